@@ -1,4 +1,4 @@
-//! Connections to the other members, for everything but Raft.
+//! Connections to the other members that stay open between calls.
 
 use crate::Network;
 use std::collections::HashMap;
@@ -15,6 +15,15 @@ pub(crate) struct MemberChannels {
 impl MemberChannels {
     pub(crate) fn new(network: Arc<dyn Network>) -> MemberChannels {
         MemberChannels { network, channels: Arc::default() }
+    }
+
+    pub(crate) fn network(&self) -> &Arc<dyn Network> {
+        &self.network
+    }
+
+    /// The next call to this address gets a new connection.
+    pub(crate) fn forget(&self, address: &str) {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(address);
     }
 
     /// # Errors

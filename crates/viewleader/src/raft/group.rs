@@ -12,9 +12,10 @@ use super::snapshot_assembly::SnapshotAssembly;
 use super::state_machine::StateMachine;
 use super::{Membership, Raft};
 use crate::identity::{Identity, MemberId};
+use crate::member_channels::MemberChannels;
 use crate::{Error, Network};
 use daemon::DataDirectory;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use openraft::{Config, ServerState, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use viewcore::{ClusterState, Command, Outcome};
 
 /// Between viewleaders. Storage nodes have an interval of their own.
 const RAFT_HEARTBEAT_INTERVAL_MS: u64 = 50;
+/// How often the leader asks for a majority before it refuses a read.
+const CONFIRMATION_ATTEMPTS: usize = 4;
 /// How long a candidate waits for votes.
 const VOTE_TIMEOUT_MS: u64 = 250;
 /// After this time without answers from a majority, a leader counts as deposed, and storage nodes should look for
@@ -123,7 +126,8 @@ impl Group {
         let (state, users) = (state_machine.watch(), state_machine.watch_users());
         let lock_table = state_machine.lock_table();
         let member_list = state_machine.watch_members();
-        let peer_clients = PeerClients { identity: identity.clone(), network, removed_by: watch::Sender::new(None) };
+        let channels = MemberChannels::new(network);
+        let peer_clients = PeerClients { identity: identity.clone(), channels, removed_by: watch::Sender::new(None) };
         let config = Config {
             cluster_name: "viewleaders".into(),
             heartbeat_interval: RAFT_HEARTBEAT_INTERVAL_MS,
@@ -174,7 +178,7 @@ impl Group {
     }
 
     pub(crate) fn network(&self) -> &Arc<dyn Network> {
-        &self.peer_clients.network
+        self.peer_clients.channels.network()
     }
 
     /// The newest state that this member has applied.
@@ -327,16 +331,25 @@ impl Group {
 async fn run_barriers(raft: Raft, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), NotDone>>>) {
     let mut round = Vec::new();
     while waiting.recv_many(&mut round, BARRIERS_WAITING_MAX).await > 0 {
-        let outcome = match raft.ensure_linearizable().await {
-            Ok(_) => Ok(()),
-            Err(RaftError::APIError(_)) => Err(NotDone::NotLeader),
-            Err(error) => Err(NotDone::Stopped(error.to_string())),
-        };
+        let outcome = confirm_leadership(&raft).await;
         for answer in round.drain(..) {
             // The read may have been cancelled meanwhile.
             let _cancelled = answer.send(outcome.clone());
         }
     }
+}
+
+/// openraft waits for the others only as long as one heartbeat takes, which a busy machine exceeds now and then.
+async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
+    for _ in 0..CONFIRMATION_ATTEMPTS {
+        match raft.ensure_linearizable().await {
+            Ok(_) => return Ok(()),
+            Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {}
+            Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_))) => break,
+            Err(error) => return Err(NotDone::Stopped(error.to_string())),
+        }
+    }
+    Err(NotDone::NotLeader)
 }
 
 async fn follow_leadership(raft: Raft, identity: Identity, publish: watch::Sender<Leadership>) {

@@ -3,8 +3,8 @@
 use super::GroupTypes;
 use super::member_list::MemberNode;
 use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};
-use crate::Network;
 use crate::identity::{DirectoryId, Identity, MemberId};
+use crate::member_channels::MemberChannels;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -14,10 +14,9 @@ use openraft::raft::{
 use openraft::{AnyError, RPCTypes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tonic::transport::Channel;
+use tonic::Code;
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::status_text;
 use wire::v1::RaftBody;
@@ -27,13 +26,15 @@ use wire::v1::raft_client::RaftClient;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Tells the sender that it was removed from the group. Members use this code for nothing else.
-pub(super) const REMOVED: tonic::Code = tonic::Code::NotFound;
+pub(super) const REMOVED: Code = Code::NotFound;
 
 /// Creates clients for the other members. Clones share the state.
 #[derive(Clone)]
 pub(super) struct PeerClients {
     pub(super) identity: Identity,
-    pub(super) network: Arc<dyn Network>,
+    /// openraft asks for a new client for each vote and each read, and waits too briefly for a TLS handshake. So all clients
+    /// of a member share one connection.
+    pub(super) channels: MemberChannels,
     /// The address of a member that says that this one was removed from the group.
     pub(super) removed_by: watch::Sender<Option<String>>,
 }
@@ -43,8 +44,6 @@ pub(super) struct PeerClient {
     clients: PeerClients,
     target: MemberId,
     address: String,
-    /// `None` if the address is invalid.
-    client: Option<RaftClient<Channel>>,
     /// Whether the last call was answered. Only changes are logged, not every failed call.
     answers: bool,
 }
@@ -81,12 +80,7 @@ enum Method {
 
 impl PeerClients {
     pub(super) fn client(&self, target: MemberId, address: &str) -> PeerClient {
-        let client = self.network.channel(address).ok().map(|channel| {
-            RaftClient::new(channel)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX)
-        });
-        PeerClient { clients: self.clone(), target, address: address.to_owned(), client, answers: true }
+        PeerClient { clients: self.clone(), target, address: address.to_owned(), answers: true }
     }
 }
 
@@ -102,7 +96,10 @@ impl PeerClient {
             Envelope { from: identity.member(), directory: identity.directory_id(), to: self.target, content };
         let mut request = tonic::Request::new(envelope.to_wire(identity.cluster())?);
         request.set_timeout(timeout);
-        let client = self.client.as_mut().ok_or(NoAnswer::Address)?;
+        let channel = self.clients.channels.channel(&self.address).map_err(|_| NoAnswer::Address)?;
+        let mut client = RaftClient::new(channel)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
         // The timeout in the request does not cover the connection, which may take long to resolve a name.
         let answered = tokio::time::timeout(timeout, async {
             match method {
@@ -114,10 +111,11 @@ impl PeerClient {
             }
         });
         let reply = answered.await.map_err(|_| NoAnswer::Timeout)?;
-        if let Err(status) = &reply
-            && status.code() == REMOVED
-        {
-            self.clients.removed_by.send_replace(Some(self.address.clone()));
+        match reply.as_ref().map_err(tonic::Status::code) {
+            Err(REMOVED) => drop(self.clients.removed_by.send_replace(Some(self.address.clone()))),
+            // The connection may be older than this member's certificate.
+            Err(Code::PermissionDenied) => self.clients.channels.forget(&self.address),
+            _ => {}
         }
         let reply: RaftBody = reply?.into_inner();
         let reply: Envelope<A> = Envelope::from_wire(&reply)?;

@@ -49,6 +49,16 @@ async fn leader_and_term(cluster: &Cluster) -> (usize, u64, u64) {
     (place, leader.raft_term, leader.last_applied)
 }
 
+/// Guards against a new connection for each read. With encryption, a busy group then does nothing but handshakes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_keep_their_connections() {
+    let (cluster, _, links) = connected().await;
+    for _ in 0..20 {
+        cluster.leader().await;
+    }
+    assert!(links.channels() <= 12, "each member needs two for each other one, not {} in all", links.channels());
+}
+
 /// Guards against a member that can send but not receive. It must not depose the leader that all others hear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_hears_no_leader_does_not_depose_it() {

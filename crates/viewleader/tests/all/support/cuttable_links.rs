@@ -20,6 +20,7 @@ pub struct Links {
     links: BTreeMap<(usize, usize), Link>,
     /// The number of connections that were cut, or that were opened while the link was cut.
     held: Arc<AtomicU64>,
+    channels: Arc<AtomicU64>,
 }
 
 impl Links {
@@ -36,14 +37,14 @@ impl Links {
                 links.insert((from, to), Link { address, cut });
             }
         }
-        Links { links, held }
+        Links { links, held, channels: Arc::default() }
     }
 
     /// The network in which a member reaches the others through these links.
     pub fn network_of(&self, from: usize, addresses: &[String]) -> LinkedNetwork {
         let links = self.links.iter().filter(|((of, _), _)| *of == from);
         let proxies = links.map(|((_, to), link)| (addresses[*to].clone(), link.address.clone())).collect();
-        LinkedNetwork { proxies }
+        LinkedNetwork { proxies, channels: self.channels.clone() }
     }
 
     /// Cuts these links, and repairs all others.
@@ -51,6 +52,11 @@ impl Links {
         for ((from, to), link) in &self.links {
             link.cut.send_replace(is_cut(*from, *to));
         }
+    }
+
+    /// How many channels all members have created. Each has a connection of its own.
+    pub fn channels(&self) -> u64 {
+        self.channels.load(Ordering::Relaxed)
     }
 
     /// The number of connections that a cut has affected.
@@ -62,10 +68,12 @@ impl Links {
 /// Replaces the address of each member by the address of its proxy.
 pub struct LinkedNetwork {
     proxies: BTreeMap<String, String>,
+    channels: Arc<AtomicU64>,
 }
 
 impl Network for LinkedNetwork {
     fn channel(&self, address: &str) -> Result<Channel, String> {
+        self.channels.fetch_add(1, Ordering::Relaxed);
         HostNetwork::default().channel(self.proxies.get(address).map_or(address, String::as_str))
     }
 }
