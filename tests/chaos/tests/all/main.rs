@@ -5,8 +5,11 @@
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Creates a `dht-chaos` command that keeps all its files in `directory`.
 fn dht_chaos(directory: &Path, arguments: &str) -> Command {
@@ -160,9 +163,7 @@ fn ctrl_c_leaves_nothing_behind() {
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     lines.find(|line| line.as_ref().unwrap().contains("clients started")).unwrap().unwrap();
     // A stopped process would not notice the end of the harness.
-    while !processes_stopped(directory.path()) {
-        std::thread::yield_now();
-    }
+    wait_for_a_stopped_server(&mut child, directory.path());
     let asked = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
     assert!(asked.success());
     let rest: Vec<String> = lines.map_while(Result::ok).collect();
@@ -200,6 +201,13 @@ fn ctrl_c_leaves_no_network_namespaces() {
     assert_nothing_is_left(directory.path());
 }
 
+fn wait_for_a_stopped_server(harness: &mut Child, directory: &Path) {
+    while !processes_stopped(directory) {
+        assert_eq!(harness.try_wait().unwrap(), None, "the harness has ended before it stopped a server");
+        std::thread::sleep(LOOK_EVERY);
+    }
+}
+
 /// Whether one of the servers is stopped.
 fn processes_stopped(directory: &Path) -> bool {
     let directory = directory.display().to_string();
@@ -220,14 +228,14 @@ fn servers_end_when_the_harness_is_killed() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    while !processes_stopped(directory.path()) {
-        std::thread::yield_now();
-    }
+    wait_for_a_stopped_server(&mut child, directory.path());
     child.kill().unwrap();
     child.wait().unwrap();
     // The kernel ends them soon.
+    let began = Instant::now();
     while !processes_of(directory.path()).is_empty() {
-        std::thread::yield_now();
+        assert!(began.elapsed() < Duration::from_secs(60), "{:?}", processes_of(directory.path()));
+        std::thread::sleep(LOOK_EVERY);
     }
 }
 
