@@ -2,6 +2,7 @@
 //!
 //! - [`SledEngine`] and [`RedbEngine`] store on disk. `sled/mod.rs` and `redb/mod.rs` explain how. [`open`] opens the
 //!   one that a directory belongs to.
+//! - [`CachedEngine`] keeps recently read records in front of either.
 //! - [`MemoryEngine`] stores in memory, for the simulator and as a model for tests.
 //! - [`FaultyEngine`] wraps another engine and fails on demand.
 //! - [`conformance::check`] tests that an engine keeps the rules below. Start there to add an engine.
@@ -23,6 +24,7 @@
 //! - Transactions. A keyspace has one writer, which applies changes in the order of the log.
 //! - Clocks and random numbers.
 
+mod cached_engine;
 pub mod conformance;
 mod engine_kind;
 mod engine_options;
@@ -37,6 +39,7 @@ mod sled;
 mod store_directory;
 mod store_failure;
 
+pub use crate::cached_engine::CachedEngine;
 pub use crate::engine_kind::EngineKind;
 pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;

@@ -1,9 +1,12 @@
 //! Opens the store in a directory with the engine that it belongs to.
 
 use crate::store_directory::stored_engine;
-use crate::{Engine, EngineError, EngineKind, EngineOptions, RedbEngine, SledEngine};
+use crate::{CachedEngine, Engine, EngineError, EngineKind, EngineOptions, RedbEngine, SledEngine};
 use std::path::Path;
 use std::sync::Arc;
+
+/// Records get this part of the cache, and the engine's pages the rest.
+const RECORDS_PART: u64 = 4;
 
 /// Opens the store in `directory`, or creates one. `None` chooses the engine that has written the store, and the default
 /// for a new one.
@@ -16,8 +19,14 @@ pub fn open(
     engine: Option<EngineKind>,
     options: &EngineOptions,
 ) -> Result<Arc<dyn Engine>, EngineError> {
+    let for_records = options.cache_bytes / RECORDS_PART;
+    let options = &EngineOptions { cache_bytes: options.cache_bytes - for_records };
     match engine.or_else(|| stored_engine(directory)).unwrap_or_default() {
-        EngineKind::Sled => Ok(Arc::new(SledEngine::open(directory, options)?)),
-        EngineKind::Redb => Ok(Arc::new(RedbEngine::open(directory, options)?)),
+        EngineKind::Sled => {
+            Ok(Arc::new(CachedEngine::new(SledEngine::open(directory, options)?, for_records as usize)))
+        }
+        EngineKind::Redb => {
+            Ok(Arc::new(CachedEngine::new(RedbEngine::open(directory, options)?, for_records as usize)))
+        }
     }
 }

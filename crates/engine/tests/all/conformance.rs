@@ -1,7 +1,7 @@
 //! Runs [`engine::conformance`] on every engine.
 
 use crate::support::one_busy_store;
-use engine::{EngineKind, EngineOptions, FaultyEngine, MemoryEngine, RedbEngine, SledEngine};
+use engine::{CachedEngine, EngineKind, EngineOptions, FaultyEngine, MemoryEngine, RedbEngine, SledEngine};
 use std::path::PathBuf;
 
 /// Less than a few pages, so that mistakes show which only happen when pages are read back from disk.
@@ -21,6 +21,11 @@ fn memory() {
 #[test]
 fn faulty_while_it_does_not_fail() {
     engine::conformance::check(|| FaultyEngine::new(MemoryEngine::new()));
+}
+
+#[test]
+fn cached() {
+    engine::conformance::check(|| CachedEngine::new(MemoryEngine::new(), 64 << 10));
 }
 
 #[test]
