@@ -305,6 +305,11 @@ impl Replica {
         }
     }
 
+    /// Whether reads still wait for an answer to the [`Body::Confirm`] with this term and nonce.
+    pub fn awaits_confirmation(&self, term: Term, nonce: u64) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.term() == term && primary.awaits_round(nonce))
+    }
+
     /// Whether [`Event::Flush`] would do anything.
     pub fn needs_flush(&self) -> bool {
         matches!(self.role, Role::Primary(_))

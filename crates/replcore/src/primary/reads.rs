@@ -41,6 +41,10 @@ impl Primary {
         }
     }
 
+    pub(crate) fn awaits_round(&self, round: u64) -> bool {
+        self.reads.awaits(round)
+    }
+
     /// A replica has not promised a later term than this one.
     pub(super) fn on_confirmed(&mut self, from: NodeId, round: u64) {
         if round > self.reads.last_round() {

@@ -16,12 +16,7 @@ impl Shard {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Persist { index, record } => self.output.persist(partition, index, &record),
-                Effect::Send { to, message } => {
-                    let message = self.rounds.on_send(to, partition, message, self.context.promises.get());
-                    if let Some(message) = message.and_then(|message| self.to_send(partition, to, message)) {
-                        self.output.send(to, partition, message);
-                    }
-                }
+                Effect::Send { to, message } => self.send(to, partition, message),
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
                 Effect::Reply { token, answer } => self.reply(slot, partition, token, answer),
                 Effect::ReportActivated { term } => self.context.reports.activated(partition, term),
@@ -124,11 +119,7 @@ impl Shard {
             self.hand_over();
         }
         self.send_transaction_messages();
-        // The answer comes back to this shard.
-        let own_partition = self.partition_at(0);
-        for (peer, question) in self.rounds.begin() {
-            self.output.send(peer, own_partition, question);
-        }
+        self.ask_for_confirmations();
         self.report_memory();
         for (lease, begins) in self.timers.take_lease_changes() {
             self.context.reports.relies_on_lease(self.context.index, lease, begins);

@@ -34,6 +34,7 @@ mod partition_state;
 mod pending_requests;
 mod requests;
 mod slow_requests;
+mod spare_questions;
 #[cfg(test)]
 mod tests;
 mod ticks;

@@ -3,11 +3,10 @@
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
 use super::worker::{Shard, TICK_MS};
-use crate::clock;
+use crate::clock::{self, Moment};
 use crate::shard::hosted_replica::FollowerReport;
 use crate::viewleaders::reports::DOUBTS_MAX;
 use replcore::{DoubtStage, Event, InDoubt};
-use std::time::Duration;
 use types::PartitionId;
 
 /// Followers that are behind are reported every so many ticks.
@@ -113,10 +112,9 @@ impl Shard {
         }
     }
 
-    /// How long until the first key expires.
-    pub(super) fn until_timer(&self) -> Duration {
-        let due = self.timers.next().unwrap_or(self.now);
-        Duration::from_millis(due.0.saturating_sub(self.context.clock.now().0))
+    /// When the first key expires, or the first spare question is overdue.
+    pub(super) fn next_due(&self) -> Option<Moment> {
+        self.timers.next().into_iter().chain(self.spare_questions.next_due()).min()
     }
 
     /// Proposes to delete keys whose time is over. Their replicas decide.

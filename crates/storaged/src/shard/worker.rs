@@ -20,6 +20,7 @@ use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
 use crate::shard::slow_requests::SlowRequests;
+use crate::shard::spare_questions::SpareQuestions;
 use crate::shard::waiting_writes::WaitingWrites;
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
@@ -28,6 +29,7 @@ use crate::viewleaders::request_counts::Answered;
 use engine::{Engine, Keyspace};
 use replcore::{Effect, Event, MemoryUse, NodeRounds, Replica, Settings, TransactionMessage};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -105,6 +107,7 @@ pub(crate) struct Shard {
     /// Peers as the replicas know them; `None`: down.
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
+    pub(super) spare_questions: SpareQuestions,
     pub(super) disk_space: DiskSpace,
 
     /// What this shard's replicas keep in memory, now and as last reported.
@@ -159,6 +162,7 @@ impl Shard {
             completed,
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
+            spare_questions: SpareQuestions::default(),
             disk_space,
             memory: MemoryUse::default(),
             reported_memory: MemoryUse::default(),
@@ -195,6 +199,7 @@ impl Shard {
         let mut ticker = tokio::time::interval(Duration::from_millis(TICK_MS));
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut forgetting = tokio::time::interval(FORGET_EVERY);
+        let (mut alarm, mut rings_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
         let recovered: Vec<usize> = (0..self.replicas.len()).filter(|slot| self.replicas[*slot].is_some()).collect();
         for slot in recovered {
             self.touch(slot);
@@ -202,7 +207,12 @@ impl Shard {
         self.begin_with_view();
         self.end_burst();
         while !self.failed && !self.is_finished() {
-            let (until_timer, any_timer) = (self.until_timer(), self.timers.next().is_some());
+            // An alarm that rings too early does no harm, and setting it for each burst would cost more.
+            if let Some(due) = self.next_due().filter(|due| rings_at.is_none_or(|rings_at| *due < rings_at)) {
+                let wait = Duration::from_millis(due.0.saturating_sub(self.context.clock.now().0));
+                alarm.set(tokio::time::sleep(wait));
+                rings_at = Some(due);
+            }
             tokio::select! {
                 biased;
                 Ok(()) = self.context.disk_space.changed() => {
@@ -219,7 +229,8 @@ impl Shard {
                     self.on_input(input);
                 }
                 _ = ticker.tick(), if self.wants_ticks() => self.now = self.context.clock.now(),
-                () = tokio::time::sleep(until_timer), if any_timer => {
+                () = &mut alarm, if rings_at.is_some() => {
+                    rings_at = None;
                     self.now = self.context.clock.now();
                 }
                 _ = forgetting.tick() => {
