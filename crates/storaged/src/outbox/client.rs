@@ -128,7 +128,7 @@ impl ClientOutbox {
     /// For a single request. The caller has reserved memory for its answer, so there is always room, and no read is given back.
     pub(crate) fn for_one_call() -> ClientOutbox {
         ClientOutbox {
-            state: Mutex::new(State { has_own_memory: true, ..State::default() }),
+            state: Mutex::new(State { has_own_memory: true, pending: 1, finishing: true, ..State::default() }),
             ..ClientOutbox::default()
         }
     }

@@ -7,13 +7,13 @@ use crate::client_request::ClientRequest;
 use crate::clock::Moment;
 use crate::codec::answers::refusal;
 use crate::outbox::client::{ClientOutbox, PENDING_MAX, answer_bytes};
-use crate::outbox::shared_memory::{CALLS, Held};
+use crate::outbox::shared_memory::{CALLS, Held, REQUESTS};
 use crate::shard_inbox::ShardInput;
 use client::{Unanswered, UnansweredCause};
 use daemon::gate::Visitor;
 use futures::future::poll_fn;
-use metrics::counter;
-use std::sync::Arc;
+use metrics::{Counter, counter};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{ErrorCode, NodeId, PartitionId, View};
@@ -70,7 +70,8 @@ pub(crate) async fn dispatch(
                 outbox.answer_now(refusal(number, node.identity.node, partition, code, detail, Some(&view)));
             }
             Route::Elsewhere(request, partition, address) => {
-                forward(node.clone(), outbox.clone(), *request, partition, &address);
+                let (answer, outbox) = (forward(node.clone(), *request, partition, address), outbox.clone());
+                tokio::spawn(async move { outbox.answer_now(answer.await) });
             }
         }
     }
@@ -110,21 +111,35 @@ pub(crate) async fn call_holding(
     request: v1::Request,
     mut memory: Held,
 ) -> (v1::Response, Held) {
-    let number = request.number;
-    let outbox = Arc::new(ClientOutbox::for_one_call());
-    let batch = v1::RequestBatch { requests: vec![request], ..Default::default() };
-    dispatch(admission, &outbox, &mut visitor.clone(), batch).await;
-    outbox.finish();
-    let answers = poll_fn(|context| outbox.poll_answers(context)).await;
-    let mut response = answers.and_then(|answers| answers.into_iter().next()).unwrap_or_else(|| {
-        let detail = Some("a request without an answer".to_owned());
-        refusal(number, own_id(admission), None, ErrorCode::Internal, detail, None)
-    });
+    let mut response = match accepting(admission, &[]) {
+        Ok(node) => answer_one(node, visitor, request).await,
+        Err((code, detail)) => refusal(request.number, own_id(admission), None, code, Some(detail), None),
+    };
     if let Some(node) = admission.node() {
         response.epoch = node.view.borrow().epoch.0;
     }
     memory.set(answer_bytes(&response));
     (response, memory)
+}
+
+async fn answer_one(node: &Arc<AcceptedNode>, visitor: &Visitor, request: v1::Request) -> v1::Response {
+    let (number, bytes, own) = (request.number, request_bytes(&request), node.identity.node);
+    let _request_memory = REQUESTS.take(bytes);
+    let view = node.view.borrow().clone();
+    let request = match route(node, &view, &mut visitor.clone(), request, node.clock.now(), false) {
+        Route::Here(request) => request,
+        Route::Elsewhere(request, partition, address) => {
+            return forward(node.clone(), *request, partition, address).await;
+        }
+        Route::Refused(partition, code, detail) => return refusal(number, own, partition, code, detail, Some(&view)),
+    };
+    let outbox = Arc::new(ClientOutbox::for_one_call());
+    let shard = node.shards.of(request.partition);
+    shard.send(ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] }).await;
+    let answers = poll_fn(|context| outbox.poll_answers(context)).await;
+    answers.and_then(|mut answers| answers.pop()).unwrap_or_else(|| {
+        refusal(number, own, None, ErrorCode::Internal, Some("a request without an answer".to_owned()), None)
+    })
 }
 
 fn own_id(admission: &Admission) -> NodeId {
@@ -285,19 +300,19 @@ fn check_sender(visitor: &Visitor, sender: Option<v1::Sender>, operation: &Clien
 /// client is told to repeat it, because the old one may never answer.
 fn forward(
     node: Arc<AcceptedNode>,
-    outbox: Arc<ClientOutbox>,
     request: v1::Request,
     partition: PartitionId,
-    address: &str,
-) {
-    counter!("storaged_forwarded_total").increment(1);
+    address: String,
+) -> impl Future<Output = v1::Response> {
+    static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
+    FORWARDED.increment(1);
     let number = request.number;
     use v1::request::Operation::{Collect, Get, Scan};
     let changes = !matches!(request.operation, Some(Get(_) | Collect(_) | Scan(_)));
     let answer_max = Duration::from_millis(u64::from(request.timeout_ms + FORWARDING_MS / 2));
-    let sent = node.streams.send(address, request, answer_max);
-    let (address, mut view) = (address.to_owned(), node.view.clone());
-    tokio::spawn(async move {
+    let sent = node.streams.send(&address, request, answer_max);
+    async move {
+        let mut view = node.view.clone();
         let moved = view.wait_for(|view| view.primary(partition).is_none_or(|primary| primary.address != address));
         let answered = tokio::select! {
             biased;
@@ -307,7 +322,7 @@ fn forward(
                 Err(Unanswered { address: address.clone(), cause: UnansweredCause::Moved, may_have_arrived: true, why })
             }
         };
-        let response = match answered {
+        match answered {
             Ok(response) => v1::Response { number, ..response },
             Err(unanswered) => {
                 // P29 (honest outcomes): a change that may have arrived may still happen.
@@ -319,7 +334,6 @@ fn forward(
                 let detail = format!("forwarding the request to its primary failed: {unanswered}");
                 refusal(number, node.identity.node, Some(partition), code, Some(detail), Some(&view))
             }
-        };
-        outbox.answer_now(response);
-    });
+        }
+    }
 }
