@@ -5,7 +5,7 @@ use crate::peer::Peer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 /// A connection, encrypted or not. It fails as soon as its other side is not trusted any more.
@@ -18,7 +18,12 @@ pub struct Stream<IO> {
 #[derive(Debug)]
 enum Io<IO> {
     Plain(IO),
-    Encrypted(Box<TlsStream<IO>>),
+    Encrypted(Box<TlsStream<BufReader<IO>>>),
+}
+
+/// rustls reads 4 KiB at a time. With a buffer below it, a usual batch takes one system call.
+pub(crate) fn buffered<IO: AsyncRead>(io: IO) -> BufReader<IO> {
+    BufReader::with_capacity(16 << 10, io)
 }
 
 impl<IO> Stream<IO> {
@@ -26,7 +31,7 @@ impl<IO> Stream<IO> {
         Stream { io: Io::Plain(io), place }
     }
 
-    pub(crate) fn encrypted(io: TlsStream<IO>, place: Place) -> Stream<IO> {
+    pub(crate) fn encrypted(io: TlsStream<BufReader<IO>>, place: Place) -> Stream<IO> {
         Stream { io: Io::Encrypted(Box::new(io)), place }
     }
 
@@ -35,10 +40,13 @@ impl<IO> Stream<IO> {
     }
 
     /// The connection below. Reading from it or writing to it would break the encryption.
-    pub fn io_mut(&mut self) -> &mut IO {
+    pub fn io_mut(&mut self) -> &mut IO
+    where
+        IO: AsyncRead,
+    {
         match &mut self.io {
             Io::Plain(io) => io,
-            Io::Encrypted(io) => io.get_mut().0,
+            Io::Encrypted(io) => io.get_mut().0.get_mut(),
         }
     }
 }
