@@ -153,8 +153,16 @@ pub(crate) fn default_flags() -> Result<GlobalFlags, Failure> {
 }
 
 /// Parses the arguments and runs the command. The program's name comes first.
-pub(crate) async fn run(arguments: Vec<OsString>) -> Result<Exit, Failure> {
-    let Cli { globals, command } = daemon::settings::parse(arguments)?;
+pub(crate) fn main(arguments: Vec<OsString>) -> std::process::ExitCode {
+    let cli = daemon::settings::parse::<Cli>(arguments);
+    let threads = match &cli {
+        Ok(Cli { command: Command::Bench(flags), .. }) => Some(usize::from(flags.threads)),
+        _ => None,
+    };
+    daemon::main_on("dhtctl", threads, async { run(cli?).await })
+}
+
+async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
     if std::env::var_os("RUST_LOG").is_some() {
         daemon::logging::init(None, daemon::logging::LogFormat::Text)?;
     }

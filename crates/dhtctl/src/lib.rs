@@ -37,6 +37,6 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
             let shell = async { shell::run(cli::commands(), cli::default_flags()?).await };
             daemon::main_with("dhtctl", shell)
         }
-        _ => daemon::main_with("dhtctl", cli::run(arguments)),
+        _ => cli::main(arguments),
     }
 }

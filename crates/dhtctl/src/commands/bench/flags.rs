@@ -54,6 +54,9 @@ pub(crate) struct BenchFlags {
     /// How many clients send requests at the same time.
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) clients: u32,
+    /// How many threads the clients share. Use more if the benchmark itself keeps a core busy.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) threads: u8,
     /// The size of each value.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
     pub(crate) value_bytes: u32,

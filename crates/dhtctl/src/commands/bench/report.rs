@@ -110,6 +110,7 @@ mod tests {
 
     fn flags() -> BenchFlags {
         BenchFlags {
+            threads: 1,
             workload: Workload::Put,
             clients: 64,
             value_bytes: 256,
