@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+#[derive(Clone)]
 pub(crate) struct Build {
     /// What was built, for the reader of the report.
     pub(crate) description: String,

@@ -20,7 +20,7 @@ use clap::{Parser, ValueEnum};
 use measurement::Sample;
 use report::Report;
 use std::path::{Path, PathBuf};
-use stores::{OtherStore, Store};
+use stores::{Access, OtherStore, Store};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Format {
@@ -40,6 +40,12 @@ struct Arguments {
     /// Also compare with these stores, which must be installed.
     #[arg(long, value_name = "STORE,…", value_enum, value_delimiter = ',')]
     with: Vec<OtherStore>,
+    /// Compare the working tree with itself: with encryption and without.
+    #[arg(long, conflicts_with_all = ["base", "with", "redis_port"])]
+    encryption: bool,
+    /// Reach Ringleader through its Redis port, with the same clients as Redis.
+    #[arg(long)]
+    redis_port: bool,
     /// Where to look for `etcd` and `redis-server` before the directories in PATH.
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     programs: Vec<PathBuf>,
@@ -81,6 +87,11 @@ fn main() -> Result<()> {
 
 /// Builds and finds everything to measure. The working tree is first.
 fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
+    if arguments.encryption {
+        let build = builds::build_working_tree(directory)?;
+        let encrypted = Store::ringleader("new", build.clone(), Access::Encrypted);
+        return Ok(vec![encrypted, Store::ringleader("plain", build, Access::Plain)]);
+    }
     // If one is not installed, nothing has to be built to notice it.
     let find = |store: &OtherStore| Ok((*store, store.find(&arguments.programs)?));
     let others: Vec<(OtherStore, PathBuf)> = arguments.with.iter().map(find).collect::<Result<_>>()?;
@@ -89,9 +100,13 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         Some(base) => Some(builds::build_commit(base, directory)?),
         None => Some(builds::build_commit(builds::commit_before_changes()?, directory)?),
     };
+    let access = match arguments.redis_port {
+        true => Access::RedisPort { load: builds::build_load(directory)? },
+        false => Access::Plain,
+    };
     // The working tree is built after the commit, so that target/release has its programs afterwards.
-    let mut stores = vec![Store::ringleader("new", builds::build_working_tree(directory)?)];
-    stores.extend(old.map(|old| Store::ringleader("old", old)));
+    let mut stores = vec![Store::ringleader("new", builds::build_working_tree(directory)?, access.clone())];
+    stores.extend(old.map(|old| Store::ringleader("old", old, access)));
     if !others.is_empty() {
         let load = builds::build_load(directory)?;
         for (store, program) in others {

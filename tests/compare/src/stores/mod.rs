@@ -4,6 +4,8 @@ mod etcd;
 mod redis;
 mod ringleader;
 
+pub(crate) use ringleader::Access;
+
 use crate::builds::Build;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -29,7 +31,7 @@ pub(crate) struct Store {
 }
 
 enum Kind {
-    Ringleader { dhtctl: PathBuf },
+    Ringleader { dhtctl: PathBuf, access: Access },
     Other { store: OtherStore, program: PathBuf, load: PathBuf },
 }
 
@@ -77,8 +79,13 @@ impl OtherStore {
 
 impl Store {
     /// A version of Ringleader.
-    pub(crate) fn ringleader(name: &'static str, build: Build) -> Store {
-        Store { name, description: build.description, kind: Kind::Ringleader { dhtctl: build.program } }
+    pub(crate) fn ringleader(name: &'static str, build: Build, access: Access) -> Store {
+        let description = match access {
+            Access::Plain => build.description,
+            Access::Encrypted => build.description + ", encrypted",
+            Access::RedisPort { .. } => build.description + ", through the Redis port of one node",
+        };
+        Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access } }
     }
 
     /// `program` is the store's server, and `load` is `compare-load`.
@@ -96,7 +103,7 @@ impl Store {
     pub(crate) fn start(&self, directory: &Path) -> Result<Cluster> {
         let data = tempfile::Builder::new().prefix("data-").tempdir_in(directory)?;
         match &self.kind {
-            Kind::Ringleader { dhtctl } => ringleader::start(dhtctl, data),
+            Kind::Ringleader { dhtctl, access } => ringleader::start(dhtctl, access, data),
             Kind::Other { store, program, load } => {
                 let (servers, addresses) = match store {
                     OtherStore::Etcd => etcd::start(program, data.path())?,

@@ -5,13 +5,26 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-pub(super) fn start(dhtctl: &Path, data: tempfile::TempDir) -> Result<Cluster> {
+/// How the clients reach the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Access {
+    Plain,
+    /// All connections are encrypted, also those between servers.
+    Encrypted,
+    /// Through the first node's Redis port. `load` is `compare-load`.
+    RedisPort {
+        load: PathBuf,
+    },
+}
+
+pub(super) fn start(dhtctl: &Path, access: &Access, data: tempfile::TempDir) -> Result<Cluster> {
     let process = Command::new(dhtctl)
         .args(["playground", "--data-dir"])
         .arg(data.path())
+        .args((*access == Access::Encrypted).then_some("--secure"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
@@ -33,7 +46,19 @@ pub(super) fn start(dhtctl: &Path, data: tempfile::TempDir) -> Result<Cluster> {
     let of = |role: &'static str| processes.iter().filter(move |process| process["role"] == role);
     let leaders: Vec<&str> = of("viewleader").filter_map(|process| process["grpc"].as_str()).collect();
     let data_pids = of("storaged").filter_map(|process| process["pid"].as_u64()?.try_into().ok()).collect();
-    let flags = ["bench", "--output", "json", "--leaders", &leaders.join(","), "--cluster-file"].map(OsString::from);
-    let bench = [dhtctl.into()].into_iter().chain(flags).chain([file.into()]).collect();
+    let mut bench: Vec<OsString> = Vec::new();
+    if let Access::RedisPort { load } = access {
+        let port = of("storaged").find_map(|node| node["redis"].as_str()).context("this version has no Redis port")?;
+        let pids: Vec<String> = processes.iter().map(|process| process["pid"].to_string()).collect();
+        bench.push(load.into());
+        bench.extend(["ringleader", "--servers", port, "--pids", &pids.join(",")].map(OsString::from));
+    } else {
+        bench.push(dhtctl.into());
+        bench.extend(["bench", "--output", "json", "--leaders", &leaders.join(",")].map(OsString::from));
+        bench.extend(["--cluster-file".into(), file.into()]);
+    }
+    if *access == Access::Encrypted {
+        bench.extend(["--identity-dir".into(), data.path().join("identity").into()]);
+    }
     Ok(Cluster { bench, data_pids, _servers: vec![playground], directory: data })
 }

@@ -22,6 +22,8 @@ use std::time::Duration;
 enum Store {
     Etcd,
     Redis,
+    /// Through its Redis port.
+    Ringleader,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -66,6 +68,7 @@ async fn main() -> Result<()> {
     let results = match arguments.store {
         Store::Etcd => load.run(etcd::connect(&arguments.servers, count).await?).await?,
         Store::Redis => load.run(redis::connect(&arguments.servers, count).await?).await?,
+        Store::Ringleader => load.run(redis::connect_to_ringleader(&arguments.servers, count).await?).await?,
     };
     println!("{results}");
     Ok(())

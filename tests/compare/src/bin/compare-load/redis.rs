@@ -15,6 +15,8 @@ const VALUE_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) struct RedisConnection {
     stream: BufReader<TcpStream>,
+    /// Whether a write is replicated before `SET` is answered, so that it needs no `WAIT`.
+    is_synchronous: bool,
     /// Reused for each request and each answer.
     request: Vec<u8>,
     line: String,
@@ -42,12 +44,27 @@ pub(crate) async fn connect(servers: &[String], count: usize) -> Result<Vec<Redi
     Ok(connections)
 }
 
+/// Connects to the Redis ports of storage nodes, to each in turn.
+pub(crate) async fn connect_to_ringleader(servers: &[String], count: usize) -> Result<Vec<RedisConnection>> {
+    let mut connections = Vec::new();
+    for server in servers.iter().cycle().take(count) {
+        connections.push(RedisConnection { is_synchronous: true, ..RedisConnection::open(server).await? });
+    }
+    Ok(connections)
+}
+
 impl RedisConnection {
     async fn open(address: &str) -> Result<RedisConnection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = BufReader::new(stream);
-        Ok(RedisConnection { stream, request: Vec::new(), line: String::new(), value: Vec::new() })
+        Ok(RedisConnection {
+            stream,
+            is_synchronous: false,
+            request: Vec::new(),
+            line: String::new(),
+            value: Vec::new(),
+        })
     }
 
     /// Writes a key, waits until so many replicas have it, and returns how many have.
@@ -101,6 +118,12 @@ impl RedisConnection {
 
 impl Connection for RedisConnection {
     async fn put(&mut self, key: &Bytes, value: &Bytes) -> Result<()> {
+        if self.is_synchronous {
+            self.add(&[b"SET", key, value])?;
+            self.send().await?;
+            ensure!(self.reply().await? == Reply::Done, "SET was not answered with OK");
+            return Ok(());
+        }
         let replicas = self.write(key, value, "1").await?;
         ensure!(replicas >= 1, "a write has reached no replica");
         Ok(())
