@@ -20,8 +20,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::fmt;
 use std::marker::PhantomData;
+use std::num::NonZeroU64;
 use types::limits::{LOCK_NAME_BYTES_MAX, TRANSACTION_STEPS_MAX};
-use types::{Condition, Edit, Fence, FencingToken, OperationResult, Seq, Transaction, TransactionOperation};
+use types::{
+    Condition, Edit, Fence, FencingToken, Lifetime, OnlyIf, OperationResult, Seq, Transaction, TransactionOperation,
+};
 
 /// Reads a transaction. [`Transaction::check`] checks its limits.
 ///
@@ -65,6 +68,9 @@ pub fn results(transaction: &Transaction, succeeded: bool, results: &[OperationR
         let word = match step {
             TransactionOperation::Edit { edit: Edit::Add(_) | Edit::AddDecimal(_), .. } => "incr",
             TransactionOperation::Edit { edit: Edit::Append(_), .. } => "append",
+            TransactionOperation::Edit { edit: Edit::Overwrite { .. }, .. } => "setrange",
+            TransactionOperation::Edit { edit: Edit::Expire { .. }, .. } => "expire",
+            TransactionOperation::Edit { edit: Edit::Persist, .. } => "persist",
             TransactionOperation::Edit { .. } => "edit",
             _ => "get",
         };
@@ -231,26 +237,50 @@ struct StepFields {
     incr: Option<Text>,
     by: Option<i64>,
     append: Option<Text>,
+    setrange: Option<Text>,
+    offset: Option<u32>,
+    expire: Option<Text>,
+    ttl_ms: Option<NonZeroU64>,
+    persist: Option<Text>,
 }
+
+const STEPS: &str = concat!(
+    r#"a step is {"set": KEY, "value": VALUE}, {"delete": KEY}, {"get": KEY}, {"incr": KEY, "by": N}, "#,
+    r#"{"append": KEY, "value": VALUE}, {"setrange": KEY, "offset": N, "value": VALUE}, "#,
+    r#"{"expire": KEY, "ttl_ms": N} or {"persist": KEY}"#,
+);
 
 impl TryFrom<StepFields> for Step {
     type Error = &'static str;
 
     fn try_from(fields: StepFields) -> Result<Self, &'static str> {
-        let StepFields { set, value, delete, get, incr, by, append } = fields;
-        let edit = |Text(key), edit| TransactionOperation::Edit { key, condition: Condition::None, edit };
-        Ok(Step(match (set, delete, get, incr, append, value, by) {
-            (Some(Text(key)), None, None, None, None, Some(Text(value)), None) => {
-                TransactionOperation::Put { key, value }
+        let StepFields { set, value, delete, get, incr, by, append, setrange, offset, expire, ttl_ms, persist } =
+            fields;
+        let words = [
+            ("set", set),
+            ("delete", delete),
+            ("get", get),
+            ("incr", incr),
+            ("append", append),
+            ("setrange", setrange),
+            ("expire", expire),
+            ("persist", persist),
+        ];
+        let mut given = words.into_iter().filter_map(|(word, key)| Some((word, key?)));
+        let (Some((word, Text(key))), None) = (given.next(), given.next()) else { return Err(STEPS) };
+        let edit = |key, edit| TransactionOperation::Edit { key, condition: Condition::None, edit };
+        Ok(Step(match (word, value, by, offset, ttl_ms) {
+            ("set", Some(Text(value)), None, None, None) => TransactionOperation::Put { key, value },
+            ("delete", None, None, None, None) => TransactionOperation::Delete { key },
+            ("get", None, None, None, None) => TransactionOperation::Get { key },
+            ("incr", None, by, None, None) => edit(key, Edit::Add(by.unwrap_or(1))),
+            ("append", Some(Text(value)), None, None, None) => edit(key, Edit::Append(value)),
+            ("setrange", Some(Text(bytes)), None, Some(offset), None) => edit(key, Edit::Overwrite { offset, bytes }),
+            ("expire", None, None, None, Some(ttl_ms)) => {
+                edit(key, Edit::Expire { lifetime: Lifetime::Milliseconds(ttl_ms.get()), only: OnlyIf::Always })
             }
-            (None, Some(Text(key)), None, None, None, None, None) => TransactionOperation::Delete { key },
-            (None, None, Some(Text(key)), None, None, None, None) => TransactionOperation::Get { key },
-            (None, None, None, Some(key), None, None, by) => edit(key, Edit::Add(by.unwrap_or(1))),
-            (None, None, None, None, Some(key), Some(Text(value)), None) => edit(key, Edit::Append(value)),
-            _ => {
-                return Err("a step is {\"set\": KEY, \"value\": VALUE}, {\"delete\": KEY}, {\"get\": KEY}, \
-                            {\"incr\": KEY, \"by\": N} or {\"append\": KEY, \"value\": VALUE}");
-            }
+            ("persist", None, None, None, None) => edit(key, Edit::Persist),
+            _ => return Err(STEPS),
         }))
     }
 }
@@ -271,6 +301,9 @@ mod tests {
             (r#"{"then": [{"set": "a", "value": 5}]}"#, "a string or"),
             (r#"{"then": [{"get": "a", "delete": "a"}]}"#, "a step is"),
             (r#"{"then": [{"set": "a", "value": "1", "by": 2}]}"#, "a step is"),
+            (r#"{"then": [{"set": "a", "value": "1", "ttl_ms": 2}]}"#, "a step is"),
+            (r#"{"then": [{"setrange": "a", "value": "1"}]}"#, "a step is"),
+            (r#"{"then": [{"expire": "a", "ttl_ms": 0}]}"#, "nonzero"),
             (r#"{"then": [{"incr": "a", "by": "2"}]}"#, "invalid type"),
             (r#"{"then": [{"get": {"base64": "?"}}]}"#, "not base64"),
             (r#"{"if": [{"key": "a", "absent": false}]}"#, "a condition has"),

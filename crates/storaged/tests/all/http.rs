@@ -122,3 +122,25 @@ async fn every_node_counts_each_acknowledged_key_at_once() {
     }
     assert_eq!(in_shards, 14);
 }
+
+/// Guards against computed changes that only Redis and gRPC clients can make.
+#[tokio::test(flavor = "multi_thread")]
+async fn values_are_edited_in_one_request() {
+    let cluster = TestCluster::start(1, 4).await;
+    let http = Http::of(&cluster.leaders, 1).await;
+    let run = async |steps: Value| http.ask("POST", "/kvs/transactions", &json!({ "then": steps }).to_string()).await;
+    for (steps, first_result) in [
+        (json!([{"expire": "a", "ttl_ms": 5}]), json!({"expire": "a", "skipped": true})),
+        (json!([{"incr": "a", "by": 12}]), json!({"incr": "a", "value": "12"})),
+        (json!([{"append": "a", "value": "3"}]), json!({"append": "a", "length": 3})),
+        (json!([{"setrange": "a", "offset": 2, "value": "xy"}]), json!({"setrange": "a", "length": 4})),
+        (json!([{"expire": "a", "ttl_ms": 3_600_000}]), json!({"expire": "a", "length": 4})),
+        (json!([{"persist": "a"}]), json!({"persist": "a", "length": 4})),
+        (json!([{"persist": "a"}]), json!({"persist": "a", "skipped": true})),
+    ] {
+        assert_eq!(run(steps).await.1["results"][0], first_result);
+    }
+    assert_eq!(run(json!([{"expire": "a", "ttl_ms": u64::MAX}])).await.0, 400);
+    assert_eq!(run(json!([{"get": "a"}, {"set": "a", "value": "new"}])).await.1["results"][0]["value"], "12xy");
+    assert_eq!(run(json!([{"get": "a"}, {"delete": "a"}])).await.1["results"][0]["value"], "new");
+}
