@@ -91,7 +91,7 @@ pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
 pub use node_rounds::{CountAnswer, NodeRounds};
-pub use primary::transactions::{DoubtStage, InDoubt};
+pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
 pub use settings::Settings;

@@ -8,7 +8,7 @@
 use super::gateway::{Answer, Gateway};
 use super::reply::{Protocol, Reply};
 use super::request_parser::{ProtocolError, RequestParser};
-use super::session::{Begun, Session, Watched};
+use super::session::{Begun, Session, Update};
 use crate::outbox::shared_memory::{Held, STREAMS, UPLOADS};
 use bytes::{Bytes, BytesMut};
 use daemon::connections::Connection;
@@ -36,8 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// A command that has ended.
 enum Ended {
     Answered(Answer),
-    /// The result of `WATCH`.
-    Watched(Watched),
+    Update(Update),
 }
 
 /// A command that runs.
@@ -169,7 +168,7 @@ impl Client {
             Begun::Done(reply) => return self.reply(reply),
             Begun::Keys(keys, answer) => (keys, false, answer.map(Ended::Answered).boxed()),
             Begun::Alone(answer) => (Vec::new(), true, answer.map(Ended::Answered).boxed()),
-            Begun::Watch(watched) => (Vec::new(), true, watched.map(Ended::Watched).boxed()),
+            Begun::Update(update) => (Vec::new(), true, update.map(Ended::Update).boxed()),
         };
         self.next = Some((Running { keys, is_alone, protocol: before }, ending));
     }
@@ -197,7 +196,7 @@ impl Client {
         }
         match ended {
             Ended::Answered(Answer { reply, memory: _until_copied }) => reply.encode(protocol, &mut self.output),
-            Ended::Watched(watched) => self.session.watched(watched).encode(protocol, &mut self.output),
+            Ended::Update(update) => update(&mut self.session).encode(protocol, &mut self.output),
         }
         self.output_memory.set(self.output.len());
     }

@@ -15,6 +15,7 @@
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
 //! | `cluster_info` | what clients for Redis Cluster ask |
+//! | `execution` | carries out plans, with `steps`, `watched_keys` and `optimistic` |
 //! | `gateway` | requests, retries and honest errors |
 //!
 //! docs/redis.md is the page for users.
@@ -24,14 +25,18 @@ mod arguments;
 mod cluster_info;
 mod commands;
 mod connection;
+mod execution;
 mod gateway;
 mod glob;
+mod optimistic;
 mod plan;
 mod reply;
 mod request_parser;
 mod server_info;
 mod session;
+mod steps;
 mod unknown_commands;
+mod watched_keys;
 
 use crate::admission::Admission;
 use daemon::connections::{self, Limits};

@@ -8,14 +8,15 @@ use types::limits::TRANSACTION_KEYS_MAX;
 use types::{Condition, Edit, EditError, OperationResult, TransactionOperation};
 
 pub(super) struct Plan {
-    /// If one of these does not hold, the command does nothing and replies 0. Only outside of transactions.
+    /// If one of these does not hold, the command does nothing and replies 0.
     pub(super) conditions: Vec<(Bytes, Condition)>,
+    /// They name every key that the command reads or writes.
     pub(super) steps: Vec<TransactionOperation>,
     /// Whether the steps may be carried out one after the other if there are too many for a transaction.
     pub(super) is_divisible: bool,
     /// Gets a result for each step.
     pub(super) reply: Box<dyn FnOnce(Vec<OperationResult>) -> Reply + Send>,
-    /// For a command that writes what follows from what its steps have read. Only outside of transactions.
+    /// For a command that writes what follows from what its steps have read.
     pub(super) rewrite: Option<Rewrite>,
 }
 
@@ -49,6 +50,11 @@ impl Plan {
     /// For a command with many keys that promises nothing about all of them together.
     pub(super) fn divisible(self) -> Plan {
         Plan { is_divisible: true, ..self }
+    }
+
+    /// Whether a transaction has to know the command's keys before it can choose the steps.
+    pub(super) fn reads_first(&self) -> bool {
+        self.rewrite.is_some() || !self.conditions.is_empty()
     }
 
     /// The steps in parts that are small enough for a transaction.

@@ -4,16 +4,17 @@ use super::all_keys;
 use super::arguments::{Arguments, Refusal, SYNTAX};
 use super::cluster_info;
 use super::commands::{self, Command, Task, Word};
+use super::execution;
 use super::gateway::{Answer, Gateway};
 use super::plan::Plan;
 use super::reply::{Protocol, Reply};
 use super::server_info;
 use super::unknown_commands;
+use super::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use types::Condition;
 use types::access::{Sender, Token};
 use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
@@ -25,12 +26,21 @@ pub(super) enum Begun {
     Keys(Vec<Bytes>, BoxFuture<'static, Answer>),
     /// Earlier commands come first, and later ones wait.
     Alone(BoxFuture<'static, Answer>),
-    /// As `Alone`, for `WATCH`. The result is for [`Session::watched`].
-    Watch(BoxFuture<'static, Watched>),
+    /// As `Alone`, for a command whose result the session has to remember.
+    Update(BoxFuture<'static, Update>),
 }
 
-/// The watched keys as they are, or why they can't be watched.
-pub(super) type Watched = Result<Vec<(Bytes, Condition)>, Reply>;
+/// Stores the result of a command in the session, and returns the reply.
+pub(super) type Update = Box<dyn FnOnce(&mut Session) -> Reply + Send>;
+
+impl Begun {
+    fn update<T: Send + 'static>(
+        running: impl Future<Output = T> + Send + 'static,
+        store: impl FnOnce(&mut Session, T) -> Reply + Send + 'static,
+    ) -> Begun {
+        Begun::Update(running.map(|result| -> Update { Box::new(|session| store(session, result)) }).boxed())
+    }
+}
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -53,7 +63,7 @@ pub(super) struct Session {
     /// The client library's name and version.
     library: [Bytes; 2],
     queue: Option<Queue>,
-    watched: Vec<(Bytes, Condition)>,
+    watched: WatchedKeys,
     /// The client wants to leave once it has its replies.
     pub(super) is_closing: bool,
 }
@@ -69,7 +79,7 @@ impl Session {
             name: Bytes::new(),
             library: Default::default(),
             queue: None,
-            watched: Vec::new(),
+            watched: WatchedKeys::default(),
             is_closing: false,
         }
     }
@@ -109,11 +119,9 @@ impl Session {
         let Some(queue) = &mut self.queue else {
             let gateway = self.gateway.clone();
             let keys = plan.steps.iter().map(|step| step.key().clone()).collect();
-            return Ok(Begun::Keys(keys, async move { gateway.run(plan).await }.boxed()));
+            let running = async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) };
+            return Ok(Begun::Keys(keys, running.boxed()));
         };
-        if !plan.conditions.is_empty() || plan.rewrite.is_some() {
-            return Err("ERR this command is not possible in a transaction; WATCH its keys instead".into());
-        }
         queue.steps += plan.steps.len();
         queue.bytes += plan.steps.iter().map(|step| step.key().len() + step.value_bytes()).sum::<usize>();
         if queue.steps > TRANSACTION_STEPS_MAX || queue.bytes > TRANSACTION_BYTES_MAX {
@@ -139,7 +147,7 @@ impl Session {
             Word::Exec => return self.execute(),
             Word::Discard => {
                 self.queue.take().ok_or("ERR DISCARD without MULTI")?;
-                self.watched.clear();
+                self.watched = WatchedKeys::default();
                 Reply::OK
             }
             Word::Quit => {
@@ -148,7 +156,7 @@ impl Session {
             }
             Word::Reset => {
                 (self.queue, self.protocol, self.name) = (None, Protocol::default(), Bytes::new());
-                self.watched.clear();
+                self.watched = WatchedKeys::default();
                 self.gateway = self.unnamed.clone();
                 Reply::Simple("RESET")
             }
@@ -156,8 +164,10 @@ impl Session {
                 return Ok(Begun::Done(Reply::error("ERR WATCH inside MULTI is not allowed")));
             }
             Word::Watch => {
-                let (gateway, keys) = (self.gateway.clone(), arguments.keys()?);
-                return Ok(Begun::Watch(async move { gateway.watch(keys).await }.boxed()));
+                let keys = arguments.keys().map_err(Reply::from).and_then(|keys| self.watched.missing(keys));
+                let gateway = self.gateway.clone();
+                let reading = async move { read_versions(&gateway, keys?).await };
+                return Ok(Begun::update(reading, |session, versions| session.watched.add(versions)));
             }
             // Other commands may be queued, too. They have their reply already, because they concern no keys.
             _ => {
@@ -184,23 +194,11 @@ impl Session {
             return Err("EXECABORT Transaction discarded because of previous errors.".into());
         }
         let steps = queue.plans.iter().flat_map(|plan| &plan.steps);
-        let keys = steps.map(|step| step.key().clone()).chain(watched.iter().map(|(key, _)| key.clone())).collect();
+        let keys = steps.map(|step| step.key().clone()).chain(watched.keys().cloned()).collect();
         let gateway = self.gateway.clone();
-        Ok(Begun::Keys(keys, async move { gateway.execute(watched, queue.plans).await }.boxed()))
-    }
-
-    /// `WATCH` has read its keys. Returns the reply.
-    pub(super) fn watched(&mut self, watched: Watched) -> Reply {
-        match watched {
-            Ok(watched) => {
-                // A key that was watched before must not have changed since then.
-                let is_new = |(key, _): &(Bytes, _)| !self.watched.iter().any(|(known, _)| known == key);
-                let new: Vec<_> = watched.into_iter().filter(is_new).collect();
-                self.watched.extend(new);
-                Reply::OK
-            }
-            Err(error) => error,
-        }
+        let running =
+            async move { execution::run_together(&gateway, watched, queue.plans).await.unwrap_or_else(Answer::from) };
+        Ok(Begun::Keys(keys, running.boxed()))
     }
 
     /// The reply to a command that concerns no keys.
@@ -216,8 +214,10 @@ impl Session {
                 0 => Reply::OK,
                 _ => return Err("ERR DB index is out of range; there is only database 0".into()),
             },
+            // `EXEC` checks the watched keys before it runs queued commands.
+            Word::Unwatch if self.queue.is_some() => Reply::OK,
             Word::Unwatch => {
-                self.watched.clear();
+                self.watched = WatchedKeys::default();
                 Reply::OK
             }
             Word::Auth => {

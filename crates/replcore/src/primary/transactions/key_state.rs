@@ -15,13 +15,13 @@ pub(crate) fn holds(condition: &Condition, current: Option<&Record>) -> bool {
     }
 }
 
-/// A key as it is between two operations.
+/// A key as it is between two operations. Gateways use it to predict what the primary will compute.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KeyState {
+pub struct KeyState {
     /// The seq is 0 if an earlier operation of the transaction has written the value.
-    pub(super) record: Option<Record>,
+    pub record: Option<Record>,
     /// `None`: forever.
-    pub(super) lifetime: Option<Lifetime>,
+    pub lifetime: Option<Lifetime>,
 }
 
 impl KeyState {
@@ -35,7 +35,13 @@ impl KeyState {
         self.record.take().is_some()
     }
 
-    pub(super) fn inspect(&self, with_value: bool) -> OperationResult {
+    /// Whether the condition holds for the key.
+    pub fn satisfies(&self, condition: &Condition) -> bool {
+        holds(condition, self.record.as_ref())
+    }
+
+    /// The result of an `Inspect` operation.
+    pub fn inspect(&self, with_value: bool) -> OperationResult {
         self.record.as_ref().map_or(OperationResult::NotFound, |record| OperationResult::Inspected {
             length: record.value.len() as u64,
             value: with_value.then(|| record.value.clone()),
@@ -44,7 +50,7 @@ impl KeyState {
     }
 
     /// Carries out an edit if its condition holds.
-    pub(super) fn edit(&mut self, condition: &Condition, edit: &Edit) -> OperationResult {
+    pub fn edit(&mut self, condition: &Condition, edit: &Edit) -> OperationResult {
         if !holds(condition, self.record.as_ref()) {
             return OperationResult::Skipped;
         }

@@ -65,6 +65,7 @@ mod recent_deletes;
 mod routing;
 mod table;
 
+pub use key_state::KeyState;
 pub(super) use key_state::holds;
 pub(super) use lock_table::{Conflict, LockTable};
 pub use table::{DoubtStage, InDoubt};

@@ -72,10 +72,12 @@ pub(super) fn copy(mut arguments: Arguments) -> Result<Plan, Refusal> {
 
 pub(super) fn rename(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let (from, to) = (arguments.key()?, arguments.key()?);
-    Ok(Plan::of_rewrite(vec![read(from.clone())], move |results| match copy_of(results.first(), &to) {
-        None => (Vec::new(), NO_SUCH_KEY),
-        Some(_) if from == to => (Vec::new(), Reply::OK),
-        Some(copy) => (vec![copy, edit(from.clone(), Edit::Delete)], Reply::OK),
+    Ok(Plan::of_rewrite(vec![read(from.clone()), inspect(to.clone())], move |results| {
+        match copy_of(results.first(), &to) {
+            None => (Vec::new(), NO_SUCH_KEY),
+            Some(_) if from == to => (Vec::new(), Reply::OK),
+            Some(copy) => (vec![copy, edit(from.clone(), Edit::Delete)], Reply::OK),
+        }
     }))
 }
 

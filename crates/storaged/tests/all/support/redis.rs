@@ -46,11 +46,42 @@ impl Redis {
         self.reply().await
     }
 
+    /// Sends the commands one after the other, and compares each reply.
+    pub(crate) async fn expect(&mut self, replies: &[(&str, &str)]) {
+        for (command, expected) in replies {
+            assert_eq!(&self.ask(command).await, expected, "{command}");
+        }
+    }
+
+    /// Repeats the command while nothing was done, as client libraries do.
+    pub(crate) async fn insist(&mut self, line: &str) -> String {
+        loop {
+            let reply = self.ask(line).await;
+            if !reply.starts_with("(LOADING") {
+                return reply;
+            }
+        }
+    }
+
+    /// Runs the commands in a transaction, and returns the reply to `EXEC`.
+    pub(crate) async fn transact(&mut self, commands: &[&str]) -> String {
+        assert_eq!(self.ask("MULTI").await, "OK");
+        for command in commands {
+            assert_eq!(self.ask(command).await, "QUEUED", "{command}");
+        }
+        self.ask("EXEC").await
+    }
+
+    /// Closes the sending side of the connection.
+    pub(crate) async fn finish(&mut self) {
+        self.0.get_mut().shutdown().await.unwrap();
+    }
+
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         self.0.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// The next reply: `OK`, `5`, `nil`, `(ERR …)`, or `[a, b]`. An empty text if the connection has ended.
+    /// The next reply: `OK`, `5`, `nil`, `(ERR …)`, `[a, b]`, or the push `>[a, b]`. Empty if the connection has ended.
     pub(crate) async fn reply(&mut self) -> String {
         let mut line = String::new();
         if self.0.read_line(&mut line).await.unwrap_or(0) == 0 {
@@ -67,13 +98,13 @@ impl Redis {
                 value.truncate(value.len() - 2);
                 value.escape_ascii().to_string()
             }
-            ("*" | "%", count) => {
+            ("*" | "%" | ">", count) => {
                 let count = count.parse::<usize>().unwrap() * if kind == "%" { 2 } else { 1 };
                 let mut replies = Vec::with_capacity(count);
                 for _ in 0..count {
                     replies.push(Box::pin(self.reply()).await);
                 }
-                format!("[{}]", replies.join(", "))
+                format!("{}[{}]", if kind == ">" { kind } else { "" }, replies.join(", "))
             }
             _ => rest.to_owned(),
         }

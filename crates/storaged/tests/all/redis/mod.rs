@@ -1,11 +1,14 @@
 //! The Redis port: what docs/redis.md promises.
 
+mod limits;
+mod transactions;
+
 use crate::permissions::{token, user};
+use crate::support::cluster::TestCluster;
 use crate::support::redis::{Redis, cluster};
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use types::NodeId;
-use types::limits::VALUE_BYTES_MAX;
 use wire::v1;
 
 const RELEASE: &str = "EVAL 'if redis.call(\"get\", KEYS[1]) == ARGV[1] then return redis.call(\"del\", KEYS[1]) else return 0 end' 1 x 6";
@@ -133,44 +136,6 @@ async fn commands_answer_as_in_redis() {
     }
 }
 
-/// Guards against a transaction of which another client sees a part, or whose commands don't see each other.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_is_atomic_over_any_keys() {
-    let (_cluster, addresses) = cluster(3, 8).await;
-    let mut redis = Redis::connect(&addresses[0]).await;
-    let mut other = Redis::connect(&addresses[1]).await;
-    let mut queue = async |commands: &[&str], expected: &str| {
-        assert_eq!(redis.ask("MULTI").await, "OK");
-        for command in commands {
-            assert_eq!(redis.ask(command).await, "QUEUED", "{command}");
-        }
-        assert_eq!(redis.ask("EXEC").await, expected, "{commands:?}");
-    };
-    let commands =
-        ["SET a 1 EX 100", "INCR a", "APPEND b x", "INCR b", "GET a", "MGET a b", "TTL a", "PING", "DEL a b"];
-    let text = "(ERR value is not an integer or out of range)";
-    queue(&commands, &format!("[OK, 2, 1, {text}, 2, [2, x], 100, PONG, 2]")).await;
-    queue(&["GET a"], "[nil]").await;
-    queue(&[], "[]").await;
-
-    assert_eq!(redis.ask("WATCH a c").await, "OK");
-    assert_eq!(other.ask("SET c 1").await, "OK");
-    assert_eq!(redis.ask("MULTI").await, "OK");
-    assert_eq!(redis.ask("SET a changed").await, "QUEUED");
-    assert_eq!(redis.ask("EXEC").await, "nil", "a watched key has changed");
-    assert_eq!(redis.ask("GET a").await, "nil");
-    assert_eq!(redis.ask("WATCH a c").await, "OK");
-    assert_eq!(redis.ask("MULTI").await, "OK");
-    assert_eq!(redis.ask("SET a changed").await, "QUEUED");
-    assert_eq!(redis.ask("EXEC").await, "[OK]");
-
-    assert_eq!(redis.ask("MULTI").await, "OK");
-    assert!(redis.ask("GET").await.starts_with("(ERR"));
-    assert_eq!(redis.ask("SET a again").await, "QUEUED");
-    assert!(redis.ask("EXEC").await.starts_with("(EXECABORT"));
-    assert_eq!(redis.ask("GET a").await, "changed");
-}
-
 /// Guards against related keys that are stored in different partitions, whichever protocol is used.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_with_the_same_hash_tag_are_neighbours() {
@@ -277,40 +242,6 @@ async fn increments_and_lifetimes_survive_a_failover() {
     }
 }
 
-/// Guards against clients that take a node's memory or stop it, by mistake or on purpose.
-#[tokio::test(flavor = "multi_thread")]
-async fn bad_input_is_refused() {
-    let (_cluster, addresses) = cluster(1, 4).await;
-    for (input, expected) in [
-        ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$99999999999\r\n".to_owned(), "(ERR Protocol error: invalid bulk length)"),
-        ("*9999999\r\n".to_owned(), "(ERR Protocol error: invalid multibulk length)"),
-        ("x".repeat(1 << 20), "(ERR Protocol error: a line is too long)"),
-        ("POST / HTTP/1.1\r\n".to_owned(), "(ERR Protocol error: this port speaks Redis, not HTTP)"),
-    ] {
-        let mut redis = Redis::connect(&addresses[0]).await;
-        redis.send(input.as_bytes()).await;
-        assert_eq!(redis.reply().await, expected);
-        assert_eq!(redis.reply().await, "", "the connection has ended");
-    }
-    let mut redis = Redis::connect(&addresses[0]).await;
-    let long = "x".repeat(VALUE_BYTES_MAX + 1);
-    redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{long}\r\n", long.len()).as_bytes()).await;
-    assert_eq!(redis.reply().await, "(ERR string exceeds maximum allowed size (1 MiB))");
-    assert!(redis.ask(&format!("GET {}", "k".repeat(1025))).await.contains("the limit is 1024"));
-
-    // A client that sends and never reads is not read from.
-    let mut greedy = Redis::connect(&addresses[0]).await;
-    assert_eq!(greedy.ask(&format!("SETRANGE big {} x", VALUE_BYTES_MAX - 1)).await, VALUE_BYTES_MAX.to_string());
-    let commands = "GET big\r\n".repeat(10_000);
-    let sending = async {
-        for _ in 0..100 {
-            greedy.send(commands.as_bytes()).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(1), sending).await.is_err(), "a million commands were taken");
-    assert_eq!(redis.ask("GET nothing").await, "nil", "others are served");
-}
-
 /// Guards against a Redis client that reads what its user may not, also by adding 0 to it, and against a password that stays
 /// valid after `RESET`.
 #[tokio::test(flavor = "multi_thread")]
@@ -346,4 +277,44 @@ async fn clients_have_the_permissions_of_their_user() {
         let found = redis.ask(&command).await;
         assert!(found.starts_with(reply), "{command}: {found}");
     }
+}
+
+/// Gives the cluster users, and connects as Ann with these permissions.
+async fn connect_as_ann(cluster: &TestCluster, address: &str, permissions: &str) -> Redis {
+    cluster.leaders.change_user(&user("root", "operate read write", 1));
+    cluster.leaders.change_user(&user("ann", permissions, 2));
+    let mut redis = Redis::connect(address).await;
+    while redis.ask(&format!("AUTH {}", token(2).reveal())).await != "OK" {}
+    redis
+}
+
+/// Guards against an error that makes a client repeat an increment that takes effect later.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_increment_without_a_majority_is_answered_honestly() {
+    let (mut cluster, addresses) = cluster(3, 4).await;
+    let keys: Vec<String> = (0..16).map(|n| format!("n{n}")).collect();
+    let mut redis = Redis::connect(&addresses[0]).await;
+    for key in &keys {
+        assert_eq!(redis.insist(&format!("GET {key}")).await, "nil");
+    }
+    cluster.take(2).crash().await;
+    cluster.take(3).crash().await;
+    let increment = async |key| Redis::connect(&addresses[0]).await.ask(&format!("INCR {key}")).await;
+    let replies = futures::future::join_all(keys.iter().map(increment)).await;
+    cluster.restart(2).await;
+    cluster.restart(3).await;
+    for (key, reply) in keys.iter().zip(replies) {
+        let value = redis.insist(&format!("GET {key}")).await;
+        let outcome = (reply.split(' ').next().unwrap(), value.as_str());
+        assert!(matches!(outcome, ("(LOADING", "nil") | ("(UNKNOWN", "nil" | "1")), "{key} is {value} after {reply}");
+    }
+}
+
+/// Guards against a command that overtakes the `RENAME` that creates its key.
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_wait_for_a_rename_to_their_key() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    redis.send(b"SET a 1\r\nRENAME a b\r\nGET b\r\n").await;
+    assert_eq!([redis.reply().await, redis.reply().await, redis.reply().await], ["OK", "OK", "1"]);
 }

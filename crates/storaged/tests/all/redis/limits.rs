@@ -1,0 +1,100 @@
+//! Bad input, and commands that are too large.
+
+use super::connect_as_ann;
+use crate::support::redis::{Redis, cluster};
+use std::time::Duration;
+use types::limits::VALUE_BYTES_MAX;
+
+/// The keys `k0`, `k1` and so on, each followed by `suffix`.
+fn keys(count: usize, suffix: &str) -> String {
+    (0..count).map(|n| format!(" k{n}{suffix}")).collect()
+}
+
+/// Guards against clients that take a node's memory or stop it, by mistake or on purpose.
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_is_refused() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    for (input, expected) in [
+        ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$99999999999\r\n".to_owned(), "(ERR Protocol error: invalid bulk length)"),
+        ("*9999999\r\n".to_owned(), "(ERR Protocol error: invalid multibulk length)"),
+        ("x".repeat(1 << 20), "(ERR Protocol error: a line is too long)"),
+        ("POST / HTTP/1.1\r\n".to_owned(), "(ERR Protocol error: this port speaks Redis, not HTTP)"),
+    ] {
+        let mut redis = Redis::connect(&addresses[0]).await;
+        redis.send(input.as_bytes()).await;
+        assert_eq!(redis.reply().await, expected);
+        assert_eq!(redis.reply().await, "", "the connection has ended");
+    }
+    let mut redis = Redis::connect(&addresses[0]).await;
+    let long = "x".repeat(VALUE_BYTES_MAX + 1);
+    redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{long}\r\n", long.len()).as_bytes()).await;
+    assert_eq!(redis.reply().await, "(ERR string exceeds maximum allowed size (1 MiB))");
+    assert!(redis.ask(&format!("GET {}", "k".repeat(1025))).await.contains("the limit is 1024"));
+
+    // A client that sends and never reads is not read from.
+    let mut greedy = Redis::connect(&addresses[0]).await;
+    assert_eq!(greedy.ask(&format!("SETRANGE big {} x", VALUE_BYTES_MAX - 1)).await, VALUE_BYTES_MAX.to_string());
+    let commands = "GET big\r\n".repeat(10_000);
+    let sending = async {
+        for _ in 0..100 {
+            greedy.send(commands.as_bytes()).await;
+        }
+    };
+    assert!(tokio::time::timeout(Duration::from_secs(1), sending).await.is_err(), "a million commands were taken");
+    assert_eq!(redis.ask("GET nothing").await, "nil", "others are served");
+}
+
+/// Guards against a connection that collects watched keys without end.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_watches_no_more_keys_than_a_transaction_has() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    redis.expect(&[(&format!("WATCH{}", keys(128, "")), "OK"), ("WATCH k0", "OK")]).await;
+    assert!(redis.ask("WATCH more").await.contains("at most 128"));
+    assert_eq!(redis.transact(&["SET k0 1"]).await, "nil");
+}
+
+/// Guards against a short command whose reply takes all of the node's memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn replies_have_a_limit() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    for n in 0..9 {
+        redis.ask(&format!("SETRANGE k{n} {} x", VALUE_BYTES_MAX - 1)).await;
+    }
+    for keys in [keys(9, ""), " k0 k1 k2 k3".repeat(3), format!(" k0{}", " none".repeat(127)).repeat(9)] {
+        let reply = redis.insist(&format!("MGET{keys}")).await;
+        assert!(reply.starts_with("(ERR") && reply.contains("8 MiB"), "{reply:.80}");
+    }
+    assert!(redis.ask("GETDEL k0").await.starts_with("(ERR"), "a write returns at most 64 KiB");
+    assert_eq!(redis.insist(&format!("WATCH{}", keys(9, ""))).await, "OK", "WATCH keeps no values");
+    assert_eq!(redis.ask("EXISTS k0").await, "1");
+}
+
+/// Guards against a transaction that is too large and takes effect in part.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_some_commands_are_carried_out_in_parts() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    assert!(redis.ask(&format!("MSET{}", keys(129, " x"))).await.contains("the limit is 128"));
+    assert_eq!(redis.ask("MULTI").await, "OK");
+    redis.expect(&[("INCR k0", "QUEUED"); 1024]).await;
+    assert!(redis.ask("INCR k0").await.contains("too large"));
+    assert!(redis.ask("EXEC").await.starts_with("(EXECABORT"));
+    assert_eq!(redis.ask("MSET k1 x k299 x").await, "OK");
+    assert_eq!(redis.ask(&format!("MGET{}", keys(300, ""))).await.matches("nil").count(), 298);
+    assert_eq!(redis.ask(&format!("EXISTS{}", keys(300, ""))).await, "2");
+    assert_eq!(redis.ask(&format!("DEL{}", keys(300, ""))).await, "2");
+}
+
+/// Guards against an error that means "nothing was done" although keys are gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_that_fails_halfway_says_so() {
+    let (cluster, addresses) = cluster(1, 4).await;
+    let mut redis = connect_as_ann(&cluster, &addresses[0], "read write:k").await;
+    let delete = format!("DEL{} forbidden", keys(128, ""));
+    assert!(redis.ask(&delete).await.starts_with("(NOPERM"));
+    assert_eq!(redis.ask("SET k0 x").await, "OK");
+    let reply = redis.ask(&delete).await;
+    assert!(reply.starts_with("(UNKNOWN some keys were deleted"), "{reply}");
+}
