@@ -102,7 +102,7 @@ fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
     let mut wanted = Wanted { pattern: None, count: PAGE_KEYS_MIN, no_kind: false };
     while let Some(option) = arguments.option() {
         match option.as_str() {
-            "MATCH" => wanted.pattern = Some(arguments.word()?),
+            "MATCH" => wanted.pattern = Some(arguments.pattern()?),
             "COUNT" => match usize::try_from(arguments.integer()?) {
                 Ok(count) if count > 0 => wanted.count = count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX),
                 _ => return Err(SYNTAX.into()),
@@ -189,7 +189,7 @@ async fn first_by_place(
 
 /// `KEYS pattern`
 async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
-    let pattern = arguments.word()?;
+    let pattern = arguments.pattern()?;
     let parts = (0..partition_count(gateway)?.get()).map(|partition| {
         let pattern = &pattern;
         async move {

@@ -72,6 +72,17 @@ impl Arguments {
         }
     }
 
+    /// A pattern or the name of a channel.
+    ///
+    /// # Errors
+    /// If it is so long that matching it could keep the node busy, or there is none.
+    pub(super) fn pattern(&mut self) -> Result<Bytes, Refusal> {
+        match self.word()? {
+            pattern if pattern.len() > 2 * KEY_BYTES_MAX => Err("ERR a pattern has at most 2048 bytes".into()),
+            pattern => Ok(pattern),
+        }
+    }
+
     /// All the rest.
     ///
     /// # Errors

@@ -19,17 +19,24 @@ use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 use std::future::ready;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// Commands of one client that run at the same time.
 const RUNNING_MAX: usize = 64;
+/// The same for a new client, and after a large reply. Otherwise one client could hold all memory for replies.
+const RUNNING_MIN: usize = 4;
+/// How long the input of a client is discarded before its connection is closed.
+const LINGER: Duration = Duration::from_secs(1);
 /// Replies are written once there are so many bytes of them.
 const OUTPUT_BYTES: usize = 64 << 10;
 /// What is read at a time.
 const INPUT_BYTES: usize = 16 << 10;
+/// A larger command is only read when earlier ones have ended.
+const PIPELINED_BYTES_MAX: usize = 128 << 10;
 /// How long a client may take to read a part of its replies, or to send the rest of a command.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -60,6 +67,8 @@ struct Client {
     ending: FuturesOrdered<BoxFuture<'static, Ended>>,
     /// In the order of `ending`.
     running: VecDeque<Running>,
+    /// How many commands may run. Grows with each small reply.
+    window: usize,
     /// How many running commands concern each key.
     busy: FxHashMap<Bytes, usize>,
     output: BytesMut,
@@ -85,6 +94,7 @@ pub(super) async fn serve(
         next: None,
         ending: FuturesOrdered::new(),
         running: VecDeque::new(),
+        window: RUNNING_MIN,
         busy: FxHashMap::default(),
         output: BytesMut::new(),
         output_memory: STREAMS.take(0),
@@ -99,7 +109,7 @@ impl Client {
             if self.running.is_empty() {
                 self.write().await?;
                 if self.session.is_closing {
-                    return self.connection.shutdown().await;
+                    return self.close().await;
                 }
                 if needs_input && !self.read().await? {
                     return Ok(());
@@ -107,6 +117,7 @@ impl Client {
                 continue;
             }
             self.input.reserve(INPUT_BYTES);
+            // The rest of a large command is left to `read`, which reserves memory for it.
             tokio::select! {
                 biased;
                 Some(ended) = self.ending.next() => {
@@ -118,10 +129,9 @@ impl Client {
                     }
                     self.write().await?;
                 }
-                read = self.connection.read_buf(&mut self.input), if needs_input => {
-                    if read? == 0 {
-                        return Ok(());
-                    }
+                read = self.connection.read_buf(&mut self.input), if needs_input && self.parser.bytes_begun() <= PIPELINED_BYTES_MAX => {
+                    // A client that has stopped sending may still wait for its replies.
+                    self.session.is_closing = read? == 0;
                 }
             }
         }
@@ -129,7 +139,7 @@ impl Client {
 
     /// Begins all commands that can begin. Returns whether more input could change something.
     fn begin_commands(&mut self) -> bool {
-        while self.running.len() < RUNNING_MAX && self.output.len() < OUTPUT_BYTES {
+        while self.running.len() < self.window && self.output.len() < OUTPUT_BYTES {
             if self.running.back().is_some_and(|last| last.is_alone) {
                 return false;
             }
@@ -194,27 +204,41 @@ impl Client {
                 }
             }
         }
+        let before = self.output.len();
         match ended {
             Ended::Answered(Answer { reply, memory: _until_copied }) => reply.encode(protocol, &mut self.output),
             Ended::Update(update) => update(&mut self.session).encode(protocol, &mut self.output),
         }
+        let is_large = self.output.len() - before > OUTPUT_BYTES;
+        self.window = if is_large { RUNNING_MIN } else { RUNNING_MAX.min(self.window + 1) };
         self.output_memory.set(self.output.len());
     }
 
+    /// Writes the output. Running commands go on meanwhile, because other clients may wait for their turns.
     async fn write(&mut self) -> io::Result<()> {
-        while !self.output.is_empty() {
-            let written = timeout(PATIENCE, self.connection.write_buf(&mut self.output)).await;
-            if written
-                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the client does not read its replies"))??
-                == 0
-            {
-                return Err(io::ErrorKind::WriteZero.into());
+        let mut ended = Vec::new();
+        if !self.output.is_empty() {
+            let mut sending = pin!(send(&mut self.connection, &mut self.output));
+            loop {
+                tokio::select! {
+                    biased;
+                    sent = &mut sending => break sent?,
+                    Some(next) = self.ending.next() => ended.push(next),
+                }
             }
         }
+        ended.into_iter().rev().for_each(|ended| self.ending.push_front(ready(ended).boxed()));
         if self.output.capacity() > 2 * OUTPUT_BYTES {
             self.output = BytesMut::new();
         }
         self.output_memory.set(0);
+        Ok(())
+    }
+
+    /// Closing a socket with unread input resets the connection, and the client could lose the error that explains why.
+    async fn close(&mut self) -> io::Result<()> {
+        timeout(PATIENCE, self.connection.shutdown()).await??;
+        let _still_sending = timeout(LINGER, tokio::io::copy(&mut self.connection, &mut tokio::io::sink())).await;
         Ok(())
     }
 
@@ -239,5 +263,43 @@ impl Client {
         };
         let read = timeout(PATIENCE, reading).await;
         Ok(read.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the rest of a command does not come"))?? > 0)
+    }
+}
+
+async fn send(connection: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
+    let unread = |_| io::Error::new(io::ErrorKind::TimedOut, "the client does not read its replies");
+    while !output.is_empty() {
+        if timeout(PATIENCE, connection.write_buf(output)).await.map_err(unread)?? == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+    }
+    // TLS keeps the bytes for which the socket had no room.
+    timeout(PATIENCE, connection.flush()).await.map_err(unread)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tls::{Authority, Credentials, Expected, Identity, now_s};
+    use types::{ClusterId, NodeId};
+
+    /// Guards against the end of a reply that stays in the buffer of an encrypted connection.
+    #[tokio::test]
+    async fn an_encrypted_reply_leaves_completely() {
+        let authority = Authority::create(ClusterId(1), now_s()).unwrap();
+        let file = authority.credentials(&Identity::Node(NodeId(1)), Duration::from_secs(1000), now_s()).unwrap();
+        let credentials = Credentials::default();
+        credentials.install_file(&file).unwrap();
+        let (near, far) = tokio::io::duplex(4096);
+        let reply = vec![7; 20_000];
+        let server = async {
+            let mut stream = credentials.accept(near, tls::Protocol::Redis).await.unwrap();
+            send(&mut stream, &mut BytesMut::from(&reply[..])).await.unwrap();
+        };
+        let client = async {
+            let mut stream = credentials.connect(far, &Expected::Server).await.unwrap();
+            stream.read_exact(&mut reply.clone()).await.unwrap();
+        };
+        tokio::join!(server, client);
     }
 }

@@ -30,6 +30,7 @@ async fn bad_input_is_refused() {
     redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{long}\r\n", long.len()).as_bytes()).await;
     assert_eq!(redis.reply().await, "(ERR string exceeds maximum allowed size (1 MiB))");
     assert!(redis.ask(&format!("GET {}", "k".repeat(1025))).await.contains("the limit is 1024"));
+    assert!(redis.ask(&format!("KEYS {}", "?".repeat(2049))).await.contains("at most 2048"));
 
     // A client that sends and never reads is not read from.
     let mut greedy = Redis::connect(&addresses[0]).await;

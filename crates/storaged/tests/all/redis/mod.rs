@@ -318,3 +318,16 @@ async fn commands_wait_for_a_rename_to_their_key() {
     redis.send(b"SET a 1\r\nRENAME a b\r\nGET b\r\n").await;
     assert_eq!([redis.reply().await, redis.reply().await, redis.reply().await], ["OK", "OK", "1"]);
 }
+
+/// Guards against commands and replies that are lost because the client has closed its side, as `nc` does.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_stops_sending_gets_all_replies() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    redis.send("INCR n\r\n".repeat(20).as_bytes()).await;
+    redis.finish().await;
+    for sum in 1..=20 {
+        assert_eq!(redis.reply().await, sum.to_string());
+    }
+    assert_eq!(redis.reply().await, "");
+}
