@@ -22,6 +22,8 @@ pub struct ChangedKey {
     pub value: Option<Bytes>,
     /// When the value expires, if it does.
     pub lifetime: Option<Lifetime>,
+    /// The key was deleted because its lifetime has ended.
+    pub expired: bool,
 }
 
 /// Changes from consecutive entries.
@@ -48,14 +50,13 @@ pub enum FeedError {
 fn changed_keys(seq: Seq, mut changes: Vec<Change>) -> impl Iterator<Item = ChangedKey> {
     // A lifetime is a hidden record of the same entry.
     let expiries: Vec<Change> = changes.extract_if(.., |change| change.key.kind == RecordKind::Expiry).collect();
-    let lifetime = move |key: &Bytes| {
-        let hidden = expiries.iter().find(|change| change.key.name == *key)?;
-        Some(Expiry::decode(hidden.value.as_ref()?).ok()?.lifetime)
-    };
     let of_clients = changes.into_iter().filter(|change| change.key.kind == RecordKind::User);
     of_clients.map(move |change| {
-        let lifetime = lifetime(&change.key.name);
-        ChangedKey { seq, key: change.key.name, value: change.value, lifetime }
+        let hidden = expiries.iter().find(|hidden| hidden.key.name == change.key.name);
+        let lifetime = hidden.and_then(|hidden| Some(Expiry::decode(hidden.value.as_ref()?).ok()?.lifetime));
+        // A client's delete leaves the hidden record behind.
+        let expired = hidden.is_some_and(|hidden| hidden.value.is_none());
+        ChangedKey { seq, key: change.key.name, value: change.value, lifetime, expired }
     })
 }
 

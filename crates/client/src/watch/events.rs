@@ -60,6 +60,8 @@ pub enum WatchEvent {
         version: Seq,
         /// When the value expires, if it does.
         lifetime: Option<Lifetime>,
+        /// The key was deleted because its TTL or lease has ended.
+        expired: bool,
     },
     /// The watch has fallen so far behind that changes of this partition were lost ([`WatchFrom::Current`] only).
     /// Forget everything that was reported about its keys; their current values follow.

@@ -94,6 +94,7 @@ mod tests {
             value: Some(vec![0; BYTES_MAX].into()),
             version: Seq(1),
             lifetime: None,
+            expired: false,
         };
         let batch =
             || Ok(EventBatch { partition: PartitionId(1), events: vec![event.clone()], complete_through: None });

@@ -329,6 +329,7 @@ impl Subscriber {
             value: change.value,
             version: Seq(change.version),
             lifetime: wire::lifetimes::lifetime_from_wire(change.ttl_ms, change.lease),
+            expired: change.expired,
         };
         let pages = &partition.initial_pages;
         let is_new = |change: &v1::WatchedChange| !pages.include(&change.key, Seq(change.version));

@@ -194,8 +194,15 @@ mod tests {
     /// Guards against changes that break scripts.
     #[test]
     fn each_format_has_one_line_per_event() {
-        let set = WatchEvent::Changed { key: "k".into(), value: Some("v".into()), version: Seq(7), lifetime: None };
-        let deleted = WatchEvent::Changed { key: "k".into(), value: None, version: Seq(8), lifetime: None };
+        let set = WatchEvent::Changed {
+            key: "k".into(),
+            value: Some("v".into()),
+            version: Seq(7),
+            lifetime: None,
+            expired: false,
+        };
+        let deleted =
+            WatchEvent::Changed { key: "k".into(), value: None, version: Seq(8), lifetime: None, expired: false };
         let present =
             WatchEvent::Present { key: "k".into(), value: vec![0xff].into(), version: Seq(6), lifetime: None };
         let text = |format, event: &WatchEvent| line(format, event).map(|line| String::from_utf8(line).unwrap());

@@ -232,7 +232,14 @@ fn part_bytes(part: &v1::WatchPart) -> usize {
 
 pub(crate) fn to_wire(change: &ChangedKey) -> v1::WatchedChange {
     let (ttl_ms, lease) = wire::lifetimes::lifetime_to_wire(change.lifetime);
-    v1::WatchedChange { key: change.key.clone(), version: change.seq.0, value: change.value.clone(), ttl_ms, lease }
+    v1::WatchedChange {
+        key: change.key.clone(),
+        version: change.seq.0,
+        value: change.value.clone(),
+        ttl_ms,
+        lease,
+        expired: change.expired,
+    }
 }
 
 #[cfg(test)]

@@ -12,13 +12,15 @@ use types::{Batch, Change, Entry, Expiry, Lifetime, Page, PageItem, PageQuery, P
 fn users(entry: &Entry) -> Vec<ChangedKey> {
     let batch = Batch::decode(&entry.payload).expect("what is committed decodes");
     let lifetimes = batch.changes.iter().filter(|change| change.key.kind == RecordKind::Expiry);
-    let lifetimes = lifetimes.filter_map(|change| Some((change.key.name.clone(), change.value.as_ref()?.clone())));
-    let lifetimes: BTreeMap<Bytes, Bytes> = lifetimes.collect();
+    let lifetimes = lifetimes.map(|change| (change.key.name.clone(), change.value.clone()));
+    let lifetimes: BTreeMap<Bytes, Option<Bytes>> = lifetimes.collect();
     let users = batch.changes.into_iter().filter(|change| change.key.kind == RecordKind::User);
     let user = |change: Change| {
+        let hidden = lifetimes.get(&change.key.name);
+        let expired = change.value.is_none() && hidden == Some(&None);
         let lifetime =
-            lifetimes.get(&change.key.name).map(|stored| Expiry::decode(stored).expect("it decodes").lifetime);
-        ChangedKey { seq: entry.id.seq, key: change.key.name, value: change.value, lifetime }
+            hidden.and_then(Option::as_ref).map(|stored| Expiry::decode(stored).expect("it decodes").lifetime);
+        ChangedKey { seq: entry.id.seq, key: change.key.name, value: change.value, lifetime, expired }
     };
     users.map(user).collect()
 }
@@ -39,7 +41,7 @@ pub(super) fn scanned(
         let entry = committed_logs
             .get(partition, Seq(seq))
             .ok_or_else(|| format!("a page shows version {}, which is not committed", page.at))?;
-        for ChangedKey { seq, key, value, lifetime } in users(entry) {
+        for ChangedKey { seq, key, value, lifetime, .. } in users(entry) {
             match value {
                 Some(value) => drop(state.insert(key, (seq, value, lifetime))),
                 None => drop(state.remove(&key)),

@@ -135,7 +135,7 @@ impl Copy {
             let (key, value, version, lifetime) = match self.watch.next().await.map_err(to_failure)? {
                 WatchEvent::Watching => continue,
                 WatchEvent::Present { key, value, version, lifetime } => (key, Some(value), version, lifetime),
-                WatchEvent::Changed { key, value, version, lifetime } => (key, value, version, lifetime),
+                WatchEvent::Changed { key, value, version, lifetime, .. } => (key, value, version, lifetime),
                 WatchEvent::Restarted { partition } => {
                     self.restart_count += 1;
                     self.restarts.insert(partition, self.position(partition).unwrap_or_default());
