@@ -39,9 +39,10 @@ impl Workload for RedisWorkload {
         Box::pin(async move {
             let mut connection = None;
             while worker.next().await {
-                let Some(mut open) = connection.take().or(connect(&worker.client, &mut worker.random).await) else {
-                    continue;
-                };
+                if connection.is_none() {
+                    connection = connect(&worker.client, &mut worker.random).await;
+                }
+                let Some(mut open) = connection.take() else { continue };
                 if self.work(&mut worker, &mut open).await {
                     connection = Some(open);
                 }
@@ -100,7 +101,12 @@ impl RedisWorkload {
         let keys = [self.key(which), self.key((which + 1) % COUNTERS)];
         match worker.random.below(4) {
             0 | 1 => {
+                let called_us = worker.load.now_us();
                 let sum = self.timed(worker, connection, &keys[..1], cmd("INCR").arg(&keys[0])).await;
+                // The sum in the reply is a read, too.
+                if let RequestOutcome::Done(Some(sum)) = sum {
+                    self.record(worker, &keys[0], called_us, Action::Read(sum), check::Outcome::Done);
+                }
                 !matches!(sum, RequestOutcome::<Option<i64>>::Unknown)
             }
             2 => {
