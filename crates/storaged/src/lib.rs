@@ -55,6 +55,7 @@ mod admission;
 pub mod cli;
 mod client_request;
 mod clock;
+mod cluster_client;
 mod codec;
 mod config;
 mod disk;

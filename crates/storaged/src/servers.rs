@@ -2,6 +2,7 @@
 //! that it is not.
 
 use crate::admission::Admission;
+use crate::cluster_client::ClusterClient;
 use crate::error::Error;
 use crate::http;
 use crate::redis::{self, RedisPort};
@@ -79,6 +80,7 @@ impl Servers {
         let scratch = ScratchServer::new(ScratchMemory::default());
         let credentials = known_view.environment.credentials.clone();
         let connector = Connector::new(None, credentials.clone());
+        let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector.clone());
         let gateway = http::router(admission.clone(), gate.clone(), known_view.viewleaders.clone(), connector)?;
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let stop_grpc = stop.clone().cancelled_owned();
@@ -92,7 +94,8 @@ impl Servers {
             Ok(())
         });
         if let Some(port) = redis {
-            let serving = redis::serve(port, admission.clone(), gate.clone(), credentials.clone(), stop.clone())?;
+            let serving =
+                redis::serve(port, admission.clone(), cluster, gate.clone(), credentials.clone(), stop.clone())?;
             tasks.spawn(async move {
                 serving.await;
                 Ok(())

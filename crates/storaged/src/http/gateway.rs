@@ -1,9 +1,9 @@
 //! What all requests of the HTTP gateway share: the way to the partitions, and answers for failures.
 
 use super::answer::{answer, bad_request, refusal};
-use super::cluster_client::ClusterClient;
 use super::input::{GetBody, parse};
 use crate::admission::{AcceptedNode, Admission};
+use crate::cluster_client::ClusterClient;
 use crate::services::router;
 use axum::body::Body;
 use axum::extract::Request;

@@ -21,7 +21,6 @@
 //! docs/http.md is the page for users. A test compares `openapi.json` with what nodes answer: `cargo test -p e2e http_api`.
 
 mod answer;
-mod cluster_client;
 mod conditions;
 mod gateway;
 mod input;

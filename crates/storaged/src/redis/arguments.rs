@@ -55,6 +55,12 @@ impl Arguments {
         self.words.next().ok_or(SYNTAX.into())
     }
 
+    /// Skips the next word if it is this one, in any case.
+    pub(super) fn skip(&mut self, option: &str) -> bool {
+        let is_next = self.words.as_slice().first().is_some_and(|word| word.eq_ignore_ascii_case(option.as_bytes()));
+        is_next && self.words.next().is_some()
+    }
+
     /// The next option in capital letters, or `None` at the end.
     pub(super) fn option(&mut self) -> Option<String> {
         self.words.next().map(|word| String::from_utf8_lossy(&word).to_ascii_uppercase())

@@ -5,7 +5,7 @@
 //!
 //! A client that does not read its replies is not read from, and is disconnected after a while.
 
-use super::gateway::{Answer, Gateway};
+use super::gateway::Answer;
 use super::reply::{Protocol, Reply};
 use super::request_parser::{ProtocolError, RequestParser};
 use super::session::{Begun, Session, Update};
@@ -20,7 +20,6 @@ use std::collections::VecDeque;
 use std::future::ready;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -79,15 +78,10 @@ struct Client {
 ///
 /// # Errors
 /// If the connection breaks or the client is too slow.
-pub(super) async fn serve(
-    connection: Connection,
-    gateway: Arc<Gateway>,
-    id: u64,
-    may_delete_all: bool,
-) -> io::Result<()> {
+pub(super) async fn serve(connection: Connection, session: Session) -> io::Result<()> {
     let client = Client {
         connection,
-        session: Session::new(gateway, id, may_delete_all),
+        session,
         parser: RequestParser::default(),
         input: BytesMut::new(),
         input_memory: None,
@@ -139,6 +133,7 @@ impl Client {
 
     /// Begins all commands that can begin. Returns whether more input could change something.
     fn begin_commands(&mut self) -> bool {
+        let mut has_notified = false;
         while self.running.len() < self.window && self.output.len() < OUTPUT_BYTES {
             if self.running.back().is_some_and(|last| last.is_alone) {
                 return false;
@@ -159,6 +154,13 @@ impl Client {
             }
             if self.session.is_closing {
                 return false;
+            }
+            // Notifications queue behind running commands, so an invalidation never overtakes the value that it concerns.
+            if !std::mem::replace(&mut has_notified, true)
+                && let Some(messages) = self.session.notifications()
+            {
+                self.reply(messages);
+                continue;
             }
             match self.parser.take(&mut self.input) {
                 Ok(None) => return true,
@@ -242,13 +244,17 @@ impl Client {
         Ok(())
     }
 
-    /// Waits for more input. Returns `false` if the client has left.
+    /// Waits for more input or a notification. Returns `false` if the client has left.
     async fn read(&mut self) -> io::Result<bool> {
         let begun = self.parser.bytes_begun();
         if begun == 0 && self.input.is_empty() {
             self.input_memory = None;
             self.input.reserve(INPUT_BYTES);
-            return Ok(self.connection.read_buf(&mut self.input).await? > 0);
+            return tokio::select! {
+                biased;
+                read = self.connection.read_buf(&mut self.input) => Ok(read? > 0),
+                () = self.session.subscriptions.ready() => Ok(true),
+            };
         }
         // A command must arrive completely, because its memory is taken from others.
         let reading = async {

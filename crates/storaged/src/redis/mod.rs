@@ -14,6 +14,7 @@
 //! | `connection` | the order of commands and replies; `session` is what it remembers |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
+//! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
 //! | `cluster_info` | what clients for Redis Cluster ask |
 //! | `execution` | carries out plans, with `steps`, `watched_keys` and `optimistic` |
 //! | `gateway` | requests, retries and honest errors |
@@ -28,6 +29,7 @@ mod connection;
 mod execution;
 mod gateway;
 mod glob;
+mod notifications;
 mod optimistic;
 mod plan;
 mod reply;
@@ -39,10 +41,13 @@ mod unknown_commands;
 mod watched_keys;
 
 use crate::admission::Admission;
+use crate::cluster_client::ClusterClient;
 use daemon::connections::{self, Limits};
 use daemon::gate::Gate;
 use futures::StreamExt;
 use gateway::{Gateway, Shared};
+use notifications::{Hub, Subscriptions};
+use session::Session;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,12 +80,14 @@ pub(crate) struct RedisPort {
 pub(crate) fn serve(
     RedisPort { listener, may_delete_all }: RedisPort,
     admission: Arc<Admission>,
+    cluster: ClusterClient,
     gate: Gate,
     credentials: Credentials,
     stop: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + 'static, crate::Error> {
     let port = listener.local_addr().map_or(0, |address| address.port());
     let shared = Arc::new(Shared::new(admission, port)?);
+    let hub = Arc::new(Hub::new(cluster));
     Ok(async move {
         let mut clients = JoinSet::new();
         let mut accepted = pin!(connections::accept(listener, LIMITS, credentials).enumerate());
@@ -91,11 +98,13 @@ pub(crate) fn serve(
                 next = accepted.next() => match next {
                     Some((number, Ok(mut connection))) => {
                         let (shared, gate, id) = (shared.clone(), gate.clone(), number as u64 + 1);
+                        let subscriptions = Subscriptions::new(hub.clone(), id);
                         let serving = async move {
                             // After the first byte, it is known whose certificate the client has.
                             connection.first_byte().await?;
                             let gateway = Gateway::new(shared, gate.visitor_on(&connection.connect_info()));
-                            connection::serve(connection, Arc::new(gateway), id, may_delete_all).await
+                            let session = Session::new(Arc::new(gateway), subscriptions, id, may_delete_all);
+                            connection::serve(connection, session).await
                         };
                         clients.spawn(async move {
                             if let Err(error) = serving.await {

@@ -25,6 +25,10 @@ pub(super) enum Reply {
     List(Vec<Reply>),
     /// In the older version, a list of names and values.
     Map(Vec<(&'static str, Reply)>),
+    /// A message that the client has subscribed to. In the older version, a list.
+    Push(Vec<Reply>),
+    /// Separate replies, one after the other.
+    Several(Vec<Reply>),
 }
 
 impl Reply {
@@ -47,7 +51,9 @@ impl Reply {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Reply::Bytes(bytes) => bytes.len(),
-            Reply::List(replies) => replies.iter().map(|reply| 16 + reply.bytes()).sum(),
+            Reply::List(replies) | Reply::Push(replies) | Reply::Several(replies) => {
+                replies.iter().map(|reply| 16 + reply.bytes()).sum()
+            }
             Reply::Map(pairs) => pairs.iter().map(|(_, reply)| 32 + reply.bytes()).sum(),
             _ => 0,
         }
@@ -74,6 +80,11 @@ impl Reply {
                 put_number(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|reply| reply.encode(protocol, out));
             }
+            Reply::Push(replies) => {
+                put_number(out, if protocol == Protocol::Resp3 { b'>' } else { b'*' }, replies.len() as i64);
+                replies.iter().for_each(|reply| reply.encode(protocol, out));
+            }
+            Reply::Several(replies) => replies.iter().for_each(|reply| reply.encode(protocol, out)),
             Reply::Map(pairs) => {
                 match protocol {
                     Protocol::Resp2 => put_number(out, b'*', 2 * pairs.len() as i64),

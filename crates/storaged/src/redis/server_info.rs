@@ -72,9 +72,17 @@ fn description(command: &Command) -> Reply {
     Reply::List(description)
 }
 
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+
 /// The settings that clients ask for, as they are in effect.
-const SETTINGS: &[(&str, &str)] =
-    &[("appendfsync", "always"), ("appendonly", "yes"), ("databases", "1"), ("maxmemory", "0"), ("save", "")];
+const SETTINGS: &[(&str, &str)] = &[
+    ("appendfsync", "always"),
+    ("appendonly", "yes"),
+    ("databases", "1"),
+    ("maxmemory", "0"),
+    (NOTIFICATIONS, "g$xKE"),
+    ("save", ""),
+];
 
 /// `CONFIG GET pattern …`
 pub(super) fn config(mut arguments: Arguments) -> Result<Reply, Refusal> {
@@ -89,6 +97,10 @@ pub(super) fn config(mut arguments: Arguments) -> Result<Reply, Refusal> {
             Ok(Reply::Map(found))
         }
         Some("RESETSTAT") => Ok(Reply::OK),
+        // Programs switch notifications on before they subscribe. Here they are always on.
+        Some("SET") if arguments.len() == 2 && arguments.word()?.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) => {
+            Ok(Reply::OK)
+        }
         Some("SET" | "REWRITE") => Err("ERR settings can't be changed here; see storaged --help".into()),
         other => Err(unknown_subcommand(other.unwrap_or_default(), "CONFIG")),
     }

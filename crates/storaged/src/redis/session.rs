@@ -6,6 +6,7 @@ use super::cluster_info;
 use super::commands::{self, Command, Task, Word};
 use super::execution;
 use super::gateway::{Answer, Gateway};
+use super::notifications::Subscriptions;
 use super::plan::Plan;
 use super::reply::{Protocol, Reply};
 use super::server_info;
@@ -64,12 +65,13 @@ pub(super) struct Session {
     library: [Bytes; 2],
     queue: Option<Queue>,
     watched: WatchedKeys,
+    pub(super) subscriptions: Subscriptions,
     /// The client wants to leave once it has its replies.
     pub(super) is_closing: bool,
 }
 
 impl Session {
-    pub(super) fn new(gateway: Arc<Gateway>, id: u64, may_delete_all: bool) -> Session {
+    pub(super) fn new(gateway: Arc<Gateway>, subscriptions: Subscriptions, id: u64, may_delete_all: bool) -> Session {
         Session {
             unnamed: gateway.clone(),
             gateway,
@@ -80,6 +82,7 @@ impl Session {
             library: Default::default(),
             queue: None,
             watched: WatchedKeys::default(),
+            subscriptions,
             is_closing: false,
         }
     }
@@ -97,10 +100,27 @@ impl Session {
         }
     }
 
+    /// The messages that wait for the client. If some were lost, an error, and the connection ends.
+    pub(super) fn notifications(&mut self) -> Option<Reply> {
+        self.subscriptions.take(self.protocol).unwrap_or_else(|error| {
+            self.is_closing = true;
+            Some(error)
+        })
+    }
+
+    /// In RESP2, a subscriber can't tell ordinary replies from messages.
+    fn only_listens(&self) -> bool {
+        self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0
+    }
+
     fn understand(&mut self, words: Vec<Bytes>) -> Result<Begun, Refusal> {
         let Some(command) = commands::find(&words[0]) else { return Err(unknown_commands::refuse(&words)) };
         if !command.takes(words.len()) {
             return Err(Refusal(format!("ERR wrong number of arguments for '{}' command", command.name).into()));
+        }
+        if self.only_listens() && !command.is_for_subscribers() {
+            let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            return Err(Refusal(format!("ERR Can't execute '{}': {allowed}", command.name).into()));
         }
         let arguments = Arguments::new(words, command.name, self.gateway.now_ms());
         match command.task {
@@ -157,6 +177,7 @@ impl Session {
             Word::Reset => {
                 (self.queue, self.protocol, self.name) = (None, Protocol::default(), Bytes::new());
                 self.watched = WatchedKeys::default();
+                self.subscriptions.reset();
                 self.gateway = self.unnamed.clone();
                 Reply::Simple("RESET")
             }
@@ -168,6 +189,15 @@ impl Session {
                 let gateway = self.gateway.clone();
                 let reading = async move { read_versions(&gateway, keys?).await };
                 return Ok(Begun::update(reading, |session, versions| session.watched.add(versions)));
+            }
+            Word::Subscribe(kind) if self.queue.is_none() => {
+                let starting = self.subscriptions.subscribe(self.gateway.visitor().clone(), kind, arguments)?;
+                return Ok(Begun::update(starting, |session, started| session.subscriptions.subscribed(started)));
+            }
+            Word::Unsubscribe(kind) if self.queue.is_none() => self.subscriptions.unsubscribe(kind, arguments)?,
+            Word::Client if self.queue.is_none() && arguments.skip("TRACKING") => {
+                let starting = self.subscriptions.track(self.gateway.visitor().clone(), self.protocol, arguments)?;
+                return Ok(Begun::update(starting, |session, started| session.subscriptions.tracked(started)));
             }
             // Other commands may be queued, too. They have their reply already, because they concern no keys.
             _ => {
@@ -204,6 +234,9 @@ impl Session {
     /// The reply to a command that concerns no keys.
     fn reply(&mut self, command: &Command, word: Word, mut arguments: Arguments) -> Result<Reply, Refusal> {
         Ok(match word {
+            Word::Ping if self.only_listens() => {
+                Reply::List(vec![Reply::text("pong"), Reply::Bytes(arguments.word().unwrap_or_default())])
+            }
             Word::Ping => match arguments.len() {
                 0 => Reply::Simple("PONG"),
                 1 => Reply::Bytes(arguments.word()?),
@@ -243,7 +276,14 @@ impl Session {
                 Ok(node) => Reply::Integer(i64::from(node.view.borrow().replication / 2)),
                 Err(error) => error,
             },
-            Word::Multi | Word::Exec | Word::Discard | Word::Quit | Word::Reset | Word::Watch => {
+            Word::Multi
+            | Word::Exec
+            | Word::Discard
+            | Word::Quit
+            | Word::Reset
+            | Word::Watch
+            | Word::Subscribe(_)
+            | Word::Unsubscribe(_) => {
                 return Err(not_in_transaction(command));
             }
         })

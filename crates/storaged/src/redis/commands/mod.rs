@@ -7,6 +7,7 @@ pub(super) mod scripts;
 mod strings;
 
 use super::arguments::{Arguments, Refusal};
+use super::notifications::Kind;
 use super::plan::Plan;
 use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
@@ -61,7 +62,9 @@ pub(super) enum Word {
     Reset,
     Script,
     Select,
+    Subscribe(Kind),
     Time,
+    Unsubscribe(Kind),
     Unwatch,
     Wait,
     Watch,
@@ -140,7 +143,9 @@ pub(super) static COMMANDS: &[Command] = &[
     read("pexpiretime", 2, lifetimes::end_in_milliseconds),
     connection("ping", -1, Word::Ping),
     write("psetex", 4, strings::set_for_milliseconds),
+    connection("psubscribe", -2, Word::Subscribe(Kind::Pattern)),
     read("pttl", 2, lifetimes::milliseconds_left),
+    connection("punsubscribe", -1, Word::Unsubscribe(Kind::Pattern)),
     connection("quit", -1, Word::Quit),
     all_keys("randomkey", 1, AllKeys::Random),
     connection("readonly", 1, Word::ReadOnly),
@@ -157,12 +162,14 @@ pub(super) static COMMANDS: &[Command] = &[
     write("setnx", 3, strings::set_if_absent),
     write("setrange", 4, strings::set_range),
     read("strlen", 2, strings::length),
+    connection("subscribe", -2, Word::Subscribe(Kind::Channel)),
     read("substr", 4, strings::get_range),
     connection("time", 1, Word::Time),
     on("touch", -2, (1, -1, 1), false, keys::exist),
     read("ttl", 2, lifetimes::seconds_left),
     read("type", 2, keys::kind),
     on("unlink", -2, (1, -1, 1), true, keys::delete),
+    connection("unsubscribe", -1, Word::Unsubscribe(Kind::Channel)),
     connection("unwatch", 1, Word::Unwatch),
     connection("wait", 3, Word::Wait),
     connection("watch", -2, Word::Watch),
@@ -184,6 +191,12 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 impl Command {
+    /// Whether a RESP2 connection can send it while it has subscriptions.
+    pub(super) fn is_for_subscribers(&self) -> bool {
+        use Word::{Ping, Quit, Reset, Subscribe, Unsubscribe};
+        matches!(self.task, Task::Connection(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset))
+    }
+
     /// Whether a request with so many words is possible.
     pub(super) fn takes(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());

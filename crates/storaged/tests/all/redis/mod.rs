@@ -1,6 +1,7 @@
 //! The Redis port: what docs/redis.md promises.
 
 mod limits;
+mod notifications;
 mod transactions;
 
 use crate::permissions::{token, user};

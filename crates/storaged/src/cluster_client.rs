@@ -1,4 +1,4 @@
-//! The gateway as a client of the whole cluster: it watches keys, and gives orders to the viewleaders.
+//! A gateway as a client of the whole cluster: it watches keys, and gives orders to the viewleaders.
 
 use crate::admission::Admission;
 use client::{Client, Connector, Error, Leaders, Options, Sender};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{OnceCell, watch};
 
 /// Connects when it is first used.
-pub(super) struct ClusterClient {
+pub(crate) struct ClusterClient {
     admission: Arc<Admission>,
     viewleaders: watch::Receiver<Vec<String>>,
     connector: Connector,
@@ -15,7 +15,7 @@ pub(super) struct ClusterClient {
 }
 
 impl ClusterClient {
-    pub(super) fn new(
+    pub(crate) fn new(
         admission: Arc<Admission>,
         viewleaders: watch::Receiver<Vec<String>>,
         connector: Connector,
@@ -27,7 +27,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`Error::Usage`] if an address is invalid.
-    pub(super) async fn leaders(&self, sender: Sender) -> Result<Leaders, Error> {
+    pub(crate) async fn leaders(&self, sender: Sender) -> Result<Leaders, Error> {
         let connect = || async {
             let mut addresses = self.viewleaders.borrow().clone();
             // This node knows the view, too. So watches can begin while no viewleader runs.
@@ -43,7 +43,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// As [`Client::connect`].
-    pub(super) async fn client(&self, sender: Sender) -> Result<Client, Error> {
+    pub(crate) async fn client(&self, sender: Sender) -> Result<Client, Error> {
         let is_shared = sender == Sender::Unnamed;
         let connect = || async { Client::connect_through(self.leaders(sender).await?, Options::default()).await };
         if is_shared { self.client.get_or_try_init(connect).await.cloned() } else { connect().await }
