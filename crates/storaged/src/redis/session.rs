@@ -116,6 +116,11 @@ impl Session {
     fn understand(&mut self, words: Vec<Bytes>) -> Result<Begun, Refusal> {
         let Some(command) = commands::find(&words[0]) else { return Err(unknown_commands::refuse(&words)) };
         if !command.takes(words.len()) {
+            // Clients take the transaction to be over after any reply to `EXEC`.
+            if matches!(command.task, Task::Connection(Word::Exec)) {
+                (self.queue, self.watched) = Default::default();
+                return Err("EXECABORT Transaction discarded because EXEC takes no arguments".into());
+            }
             return Err(Refusal(format!("ERR wrong number of arguments for '{}' command", command.name).into()));
         }
         if self.only_listens() && !command.is_for_subscribers() {

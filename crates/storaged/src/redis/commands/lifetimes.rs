@@ -63,7 +63,8 @@ pub(super) fn lifetime_of_value(arguments: &mut Arguments, unit: Unit) -> Result
 
 fn expire(mut arguments: Arguments, unit: Unit) -> Result<Plan, Refusal> {
     let key = arguments.key()?;
-    let lifetime = lifetime(&mut arguments, unit)?;
+    // Redis reports wrong options first.
+    let lifetime = lifetime(&mut arguments, unit);
     let mut only = OnlyIf::Always;
     while let Some(option) = arguments.option() {
         let wanted = match option.as_str() {
@@ -87,7 +88,7 @@ fn expire(mut arguments: Arguments, unit: Unit) -> Result<Plan, Refusal> {
             _ => return Err("ERR XX and LT options at the same time are not supported; leave XX out".into()),
         };
     }
-    Ok(match (lifetime, only) {
+    Ok(match (lifetime?, only) {
         (None, OnlyIf::Always) => Plan::of_one(edit(key, Edit::Delete), has_changed),
         // The key expires at once.
         (None, only) => Plan::of_one(edit(key, Edit::Expire { lifetime: Lifetime::until(0), only }), has_changed),

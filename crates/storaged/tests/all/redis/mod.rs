@@ -112,6 +112,8 @@ const REPLIES: &[(&str, &str)] = &[
     ("WAIT 1 100", "1"),
     ("GET", "(ERR wrong number of arguments for 'get' command)"),
     ("XADD s * a 1", "(ERR unknown command 'XADD', with args beginning with: 's' '*' 'a' '1' )"),
+    ("MULTI", "OK"),
+    ("EXEC now", "(EXECABORT Transaction discarded because EXEC takes no arguments)"),
     ("FLUSHALL", "OK"),
     ("DBSIZE", "0"),
     ("RANDOMKEY", "nil"),
