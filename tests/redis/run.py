@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs redis-py's own tests against a playground. README.md explains it.
+"""Runs the tests of redis-py and fakeredis against a playground. README.md explains it.
 
-Arguments are passed on to pytest, for example `-k incr`."""
+Usage: run.py [redis | fakeredis] [arguments for pytest, for example -k incr]"""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -11,74 +12,90 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 import venv
 
 HERE = pathlib.Path(__file__).resolve().parent
 TOP = HERE.parent.parent
-VERSION = "8.2.1"
-SUITES = ["tests/test_commands.py", "tests/test_pipeline.py", "tests/test_lock.py"]
-NEEDED = ["pytest", "pytest-asyncio", "pytest-timeout", "packaging", "numpy", "hatchling"]
-READY_MAX_S = 60
+CACHE = TOP / "target/redis-tests"
+PYTHON = CACHE / "venv/bin/python"
+PIP = [PYTHON, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+VERSIONS = {"redis": "8.2.1", "fakeredis": "2.41.0"}
+NEEDED = ["pytest", "pytest-asyncio", "pytest-timeout", "packaging", "numpy", "hatchling", "valkey"]
 
 
-def prepare(directory: pathlib.Path) -> tuple[pathlib.Path, pathlib.Path]:
-    """Returns a Python with redis-py, and the directory of its source. Both are kept for the next time."""
-    python, source = directory / "venv/bin/python", directory / f"redis-{VERSION}"
-    if not source.exists():
-        venv.create(directory / "venv", with_pip=True, clear=True)
-        pip = [python, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "install", *NEEDED], check=True)
-        sources = ["--no-deps", "--no-binary=:all:", "--no-build-isolation", f"--dest={directory}"]
-        subprocess.run([*pip, "download", *sources, f"redis=={VERSION}"], check=True)
-        with tarfile.open(directory / f"redis-{VERSION}.tar.gz") as package:
-            package.extractall(directory, filter="data")
-    return python, source
+def unpack(package: str, directory: pathlib.Path) -> pathlib.Path:
+    """Returns a fresh copy of the package's source. Downloads are kept for the next time."""
+    name = f"{package}-{VERSIONS[package]}"
+    if not (CACHE / f"{name}.tar.gz").exists():
+        venv.create(CACHE / "venv", with_pip=True)
+        subprocess.run([*PIP, "install", *NEEDED, *map("==".join, VERSIONS.items())], check=True)
+        sources = ["--no-deps", "--no-binary=:all:", "--no-build-isolation", f"--dest={CACHE}"]
+        subprocess.run([*PIP, "download", *sources, f"{package}=={VERSIONS[package]}"], check=True)
+    with tarfile.open(CACHE / f"{name}.tar.gz") as archive:
+        archive.extractall(directory, filter="data")
+    return directory / name
 
 
-def left_out() -> list[str]:
+def redis_suite(_source: pathlib.Path, address: str) -> tuple[list[str], list[str]]:
+    """Returns the options for pytest, and the files with tests."""
+    return [f"--redis-url=redis://{address}/0"], [f"tests/test_{part}.py" for part in ["commands", "pipeline", "lock"]]
+
+
+def fakeredis_suite(source: pathlib.Path, address: str) -> tuple[list[str], list[str]]:
+    """As `redis_suite`. The fixtures have a fixed port and database, so those are replaced."""
+    fixtures = source / "test/conftest.py"
+    fixtures.write_text(fixtures.read_text().replace("6390", address.rpartition(":")[2]).replace("db=2", "db=0"))
+    parts = ["string", "generic", "generic_scan", "transactions", "bitmap"]
+    return ["-m", "real"], [f"test/test_mixins/test_{part}_commands.py" for part in parts]
+
+
+SUITES = {"redis": redis_suite, "fakeredis": fakeredis_suite}
+
+
+def left_out(package: str) -> list[re.Pattern]:
     """Patterns for the names of tests. Each line of the file is a pattern, and the reason after `#`."""
-    lines = (HERE / "left_out.txt").read_text().splitlines()
-    return [pattern for line in lines if (pattern := line.split("#")[0].strip())]
+    lines = (HERE / f"left_out_{package}.txt").read_text().splitlines()
+    return [re.compile(pattern) for line in lines if (pattern := line.split("#")[0].strip())]
 
 
-def selected(python: pathlib.Path, source: pathlib.Path, options: list[str]) -> list[str]:
-    command = [python, "-m", "pytest", "--collect-only", "--quiet", *options, *SUITES]
-    listed = subprocess.run(command, cwd=source, capture_output=True, text=True)
+def run_suite(package: str, source: pathlib.Path, address: str, arguments: list[str]) -> int:
+    options, files = SUITES[package](source, address)
+    pytest = [PYTHON, "-m", "pytest", "--quiet", "--no-header", "--timeout=60", *options]
+    listed = subprocess.run([*pytest, "--collect-only", *files], cwd=source, capture_output=True, text=True)
+    if listed.returncode != 0:
+        sys.exit(f"the tests of {package} can't be listed:\n{listed.stdout}{listed.stderr}")
     tests = [line for line in listed.stdout.splitlines() if "::" in line]
-    if not tests:
-        sys.exit(f"no tests were found:\n{listed.stdout}{listed.stderr}")
-    patterns = [re.compile(pattern) for pattern in left_out()]
+    patterns = left_out(package)
     kept = [test for test in tests if not any(pattern.search(test.split("::", 1)[1]) for pattern in patterns)]
-    print(f"{len(kept)} of {len(tests)} tests; left_out.txt says why the others are left out", flush=True)
-    return kept
+    print(f"{package}: {len(kept)} of {len(tests)} tests; left_out_{package}.txt explains the others", flush=True)
+    return subprocess.run([*pytest, *arguments, *kept], cwd=source).returncode
 
 
-def main() -> int:
+@contextlib.contextmanager
+def playground(data: pathlib.Path):
+    """Runs a cluster, and yields the address for Redis clients."""
     program = pathlib.Path(os.environ.get("DHTCTL", TOP / "target/debug/dhtctl")).resolve()
     if not program.exists():
         sys.exit(f"there is no {program}; run `cargo build` first, or name the program in DHTCTL")
-    cache = TOP / "target/redis-py"
-    cache.mkdir(parents=True, exist_ok=True)
-    python, source = prepare(cache)
-    with tempfile.TemporaryDirectory() as data:
-        arguments = ["playground", "--leaders=1", f"--data-dir={data}/cluster"]
-        with subprocess.Popen([program, *arguments], stdout=subprocess.PIPE, text=True) as playground:
-            try:
-                begun = time.monotonic()
-                for line in playground.stdout:
-                    if "Ready" in line:
-                        break
-                    if time.monotonic() > begun + READY_MAX_S:
-                        sys.exit("the playground is not ready")
-                cluster = json.loads(pathlib.Path(data, "cluster/cluster.json").read_text())
-                address = next(process["redis"] for process in cluster["processes"] if "redis" in process)
-                options = [f"--redis-url=redis://{address}/0", "--timeout=60"]
-                tests = selected(python, source, options)
-                command = [python, "-m", "pytest", "--quiet", "--no-header", *options, *sys.argv[1:], *tests]
-                return subprocess.run(command, cwd=source).returncode
-            finally:
-                playground.terminate()
+    command = [program, "playground", "--leaders=1", f"--data-dir={data}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            if not any("Ready" in line for line in process.stdout):
+                sys.exit("the playground ended before it was ready")
+            cluster = json.loads((data / "cluster.json").read_text())
+            yield next(server["redis"] for server in cluster["processes"] if "redis" in server)
+        finally:
+            process.terminate()
+
+
+def main() -> int:
+    arguments = sys.argv[1:]
+    packages = [arguments.pop(0)] if arguments and arguments[0] in SUITES else list(SUITES)
+    with tempfile.TemporaryDirectory() as directory:
+        sources = {package: unpack(package, pathlib.Path(directory)) for package in packages}
+        with playground(pathlib.Path(directory, "cluster")) as address:
+            codes = [run_suite(package, source, address, arguments) for package, source in sources.items()]
+    return 1 if any(codes) else 0
 
 
 if __name__ == "__main__":
