@@ -10,6 +10,9 @@ const SLOTS: i64 = 16_384;
 pub(super) fn cluster(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Refusal> {
     let Ok(node) = gateway.node() else { return Err("CLUSTERDOWN no viewleader has accepted this node yet".into()) };
     let (port, epoch) = (gateway.port(), node.view.borrow().epoch.0);
+    // The host that the node advertises. ioredis ignores nodes without one.
+    let address = node.view.borrow().nodes.get(&node.identity.node).map(|own| own.address.clone()).unwrap_or_default();
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
     // 40 digits, as clients expect.
     let id = format!("{:032x}{:08x}", node.identity.cluster.0, node.identity.node.0);
     let slots = || vec![Reply::Integer(0), Reply::Integer(SLOTS - 1)];
@@ -21,18 +24,19 @@ pub(super) fn cluster(gateway: &Gateway, mut arguments: Arguments) -> Result<Rep
              cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:1\r\ncluster_size:1\r\n\
              cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\n"
         )),
-        // Without a host, clients take the one that they are connected to.
-        "NODES" => Reply::text(format!("{id} :{port}@{port} myself,master - 0 0 {epoch} connected 0-{}\n", SLOTS - 1)),
+        "NODES" => {
+            Reply::text(format!("{id} {host}:{port}@{port} myself,master - 0 0 {epoch} connected 0-{}\n", SLOTS - 1))
+        }
         "SLOTS" => {
-            let place = vec![Reply::text(""), Reply::Integer(port.into()), Reply::text(id), Reply::List(Vec::new())];
+            let place = vec![Reply::text(host), Reply::Integer(port.into()), Reply::text(id), Reply::List(Vec::new())];
             Reply::List(vec![Reply::List([slots(), vec![Reply::List(place)]].concat())])
         }
         "SHARDS" => {
             let node = Reply::Map(vec![
                 ("id", Reply::text(id)),
                 ("port", Reply::Integer(port.into())),
-                ("ip", Reply::text("")),
-                ("endpoint", Reply::text("")),
+                ("ip", Reply::text(host)),
+                ("endpoint", Reply::text(host)),
                 ("role", Reply::text("master")),
                 ("replication-offset", Reply::Integer(0)),
                 ("health", Reply::text("online")),

@@ -134,6 +134,8 @@ async fn commands_answer_as_in_redis() {
         }
         assert_eq!(redis.reply().await, "", "QUIT ends the connection");
         let mut redis = Redis::connect(address).await;
+        let slots = redis.ask("CLUSTER SLOTS").await;
+        assert!(slots.starts_with(&format!("[[0, 16383, [{}, ", address.replace(':', ", "))), "{slots}");
         assert!(redis.ask("HELLO 3").await.contains("proto, 3"));
         assert_eq!(redis.ask("FLUSHALL").await, "OK");
     }
