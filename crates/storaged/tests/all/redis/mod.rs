@@ -206,6 +206,11 @@ async fn increments_and_lifetimes_survive_a_failover() {
     let (mut cluster, addresses) = cluster(3, 4).await;
     let mut first = Redis::connect(&addresses[0]).await;
     let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let mut long_lived = Vec::new();
+    for n in 0..8 {
+        assert_eq!(first.insist(&format!("SET long:{n} x EX 1000")).await, "OK");
+        long_lived.push(first.insist(&format!("PEXPIRETIME long:{n}")).await.parse::<u64>().unwrap());
+    }
     let keys: Vec<String> = (0..8).map(|n| format!("short:{n}")).collect();
     for key in &keys {
         assert_eq!(first.ask(&format!("SET {key} x PX 1500")).await, "OK");
@@ -238,6 +243,9 @@ async fn increments_and_lifetimes_survive_a_failover() {
         sum += first.ask(&format!("GET counter:{counter}")).await.parse::<u64>().unwrap();
     }
     assert!((done - unknown..=done).contains(&sum), "{done} increments, {unknown} of them unknown, make {sum}");
+    for (n, end_ms) in long_lived.iter().enumerate() {
+        assert_eq!(first.insist(&format!("PEXPIRETIME long:{n}")).await, end_ms.to_string());
+    }
     for key in &keys {
         while first.ask(&format!("EXISTS {key}")).await != "0" {
             assert!(now_ms() < end_ms + 1_000, "{key} should be gone");
