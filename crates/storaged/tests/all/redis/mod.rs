@@ -8,7 +8,7 @@ use crate::permissions::{token, user};
 use crate::support::cluster::TestCluster;
 use crate::support::redis::{Redis, cluster};
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use types::NodeId;
 use wire::v1;
 
@@ -129,8 +129,16 @@ async fn commands_answer_as_in_redis() {
     let (_cluster, addresses) = cluster(3, 8).await;
     for address in &addresses {
         let mut redis = Redis::connect(address).await;
+        let begun = Instant::now();
         for (command, expected) in REPLIES {
-            assert_eq!(&redis.ask(command).await, expected, "{command}");
+            let reply = redis.ask(command).await;
+            if command.starts_with("TTL")
+                && let (Ok(left), Ok(whole)) = (reply.parse::<u64>(), expected.parse())
+            {
+                assert!(left.abs_diff(whole) <= begun.elapsed().as_secs() + 1, "{command}: {reply}");
+            } else {
+                assert_eq!(&reply, expected, "{command}");
+            }
         }
         assert_eq!(redis.reply().await, "", "QUIT ends the connection");
         let mut redis = Redis::connect(address).await;
