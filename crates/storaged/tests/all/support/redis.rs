@@ -4,18 +4,22 @@ use super::cluster::TestCluster;
 use super::leaders::FakeLeaders;
 use storaged::Config;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+
+/// While this socket exists, a node can listen on its port, but the system gives the port to no other test.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket
+}
 
 /// Nodes with Redis ports, of which the first `count` addresses are returned.
 pub(crate) async fn cluster(count: usize, partitions: u32) -> (TestCluster, Vec<String>) {
-    let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    // All are held until the last one is chosen, so that none is chosen twice.
-    let ports: Vec<_> = (0..count).map(|_| free()).collect();
+    let ports: Vec<_> = (0..count).map(|_| reserve_port()).collect();
     let addresses: Vec<String> = ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
-    drop(ports);
-    let of_node = addresses.clone();
     let configure = move |node: usize, config: Config| Config {
-        redis: Some(of_node[node].clone()),
+        redis: Some(ports[node].local_addr().unwrap().to_string()),
         redis_flushall: true,
         ..config
     };
