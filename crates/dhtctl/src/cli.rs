@@ -2,11 +2,11 @@
 
 use crate::commands::{
     backup, batch, bench, cert, cluster_settings, completion, context, doctor, export, import, incr, keys, leaders,
-    lease, lock_exec, locks, node, nodes, partitions, playground, range, rebalance, recover, restore, ring, scan,
+    lease, lock_exec, locks, man, node, nodes, partitions, playground, range, rebalance, recover, restore, ring, scan,
     scratch, servers, status, top, txn, user, watch,
 };
 use crate::global_flags::{ClusterFlags, GlobalFlags};
-use crate::output;
+use crate::{examples, output};
 use clap::{Parser, Subcommand};
 use daemon::{Exit, Failure};
 use std::ffi::OsString;
@@ -17,7 +17,9 @@ use std::ffi::OsString;
     name = "dhtctl",
     version,
     arg_required_else_help = true,
-    after_help = "Exit codes: 0 done, 1 not found or condition false, 2 wrong usage, 3 unavailable, 4 outcome unknown, \
+    mut_subcommands = examples::add,
+    after_help = "Examples:\n  dhtctl playground\n  dhtctl setr hello world\n  dhtctl status\n\n\
+                  Exit codes: 0 done, 1 not found or condition false, 2 wrong usage, 3 unavailable, 4 outcome unknown, \
                   5 denied, 70 bug.\n\n\
                   This program also contains the servers: dhtctl viewleader --help, dhtctl storaged --help."
 )]
@@ -138,6 +140,8 @@ enum Command {
     Playground(playground::PlaygroundFlags),
     /// Print a completion script for your shell.
     Completion(completion::CompletionFlags),
+    /// Write manual pages for all commands.
+    Man(man::ManFlags),
 }
 
 /// All commands with their flags, for completion.
@@ -213,6 +217,7 @@ async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
         Command::Token(action) => cert::token(&globals, action).await,
         Command::Bench(flags) => bench::run(&globals, flags).await,
         Command::Playground(flags) => playground::run(&flags).await,
+        Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),
         Command::Completion(flags) => completion::run(&flags, &mut daemon::settings::command_of::<Cli>()),
     };
     if outcome.is_ok()
@@ -236,6 +241,25 @@ mod tests {
     #[test]
     fn clap_accepts_all_flags() {
         daemon::settings::command_of::<Cli>().debug_assert();
+    }
+
+    /// Guards against a new command without an example, and against an example with a flag that no longer exists.
+    #[test]
+    fn every_command_has_an_example_that_is_accepted() {
+        let dhtctl = daemon::settings::command_of::<Cli>();
+        let mut open = vec![("dhtctl".to_owned(), &dhtctl)];
+        while let Some((name, command)) = open.pop() {
+            let help = command.get_after_help().unwrap_or_default().to_string();
+            let examples = help.split("\n\n").next().unwrap();
+            assert!(examples.starts_with("Example") && examples.contains(&name), "add `{name}` to examples.txt");
+            open.extend(command.get_subcommands().map(|below| (format!("{name} {}", below.get_name()), below)));
+        }
+        for example in examples::ALL.lines() {
+            let words = std::iter::once("dhtctl").chain(examples::arguments(example));
+            if let Err(error) = dhtctl.clone().try_get_matches_from(words) {
+                panic!("{example}: {error}");
+            }
+        }
     }
 
     /// Guards against a shell for which the script can't be generated.

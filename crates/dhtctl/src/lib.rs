@@ -14,6 +14,7 @@ mod cli;
 mod client_errors;
 mod commands;
 mod contexts;
+mod examples;
 mod global_flags;
 mod key_lines;
 mod key_writer;

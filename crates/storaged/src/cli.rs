@@ -12,7 +12,11 @@ use std::time::Duration;
 
 /// A storage node: stores keys, and replicates them to other nodes.
 #[derive(Clone, Debug, clap::Parser)]
-#[command(name = "storaged", version)]
+#[command(
+    name = "storaged",
+    version,
+    after_help = "Example:\n  dhtctl storaged --listen 10.0.0.2:38000 --leaders 10.0.0.1:39000 --token-file join.token"
+)]
 pub struct Flags {
     /// Addresses of viewleaders. The address of any storage node works too.
     #[arg(

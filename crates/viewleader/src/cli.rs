@@ -13,7 +13,11 @@ use types::limits::{EXPECTED_NODES_DEFAULT, PARTITIONS_DEFAULT, REPLICATION_DEFA
 
 /// Decide, as one of 1, 3 or 5 viewleaders, which storage nodes hold which data.
 #[derive(Debug, Parser)]
-#[command(name = "viewleader", version)]
+#[command(
+    name = "viewleader",
+    version,
+    after_help = "Example:\n  dhtctl viewleader --listen 10.0.0.2:39000 --join 10.0.0.1:39000 --token-file join.token"
+)]
 struct Flags {
     #[command(flatten)]
     common: CommonFlags,
@@ -105,6 +109,11 @@ fn init_logging(common: &CommonFlags) -> Result<(), Failure> {
     let has_filter = common.log.is_some() || std::env::var_os("RUST_LOG").is_some();
     let filter = if has_filter { common.log.as_deref() } else { Some("info,openraft=off") };
     Ok(daemon::logging::init(filter, common.log_format)?)
+}
+
+/// The flags, for the manual page.
+pub fn command() -> clap::Command {
+    daemon::settings::command_of::<Flags>()
 }
 
 /// Runs the whole program, and reports how it ended.

@@ -20,15 +20,14 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n\
-    \x20 dhtctl export keys.jsonl\n\
-    \x20 dhtctl export --prefix user/ | gzip > users.gz\n\n\
-    Each line is a key: {\"key\":\"a\",\"value\":\"1\"}. Bytes that are not UTF-8 are written as {\"base64\":\"…\"}, and a \
+#[command(
+    after_help = "Each line is a key: {\"key\":\"a\",\"value\":\"1\"}. Bytes that are not UTF-8 are written as {\"base64\":\"…\"}, and a \
     value that expires has its whole time to live in ttl_ms. dhtctl import reads such lines.\n\n\
     If an export to a file fails, run it again: it continues where it ended. The keys are in order, so an export to standard \
     output continues with --after and its last key.\n\n\
     The result has every key that was written before the export began. Changes made meanwhile may be included or not, even \
-    half of a transaction. dhtctl backup copies all keys as they were at one instant.")]
+    half of a transaction. dhtctl backup copies all keys as they were at one instant."
+)]
 pub(crate) struct ExportFlags {
     /// The file to write; without it, the keys go to standard output.
     file: Option<PathBuf>,

@@ -19,13 +19,11 @@ use types::Condition;
 const LINES_WAITING_MAX: usize = 64;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n\
-    \x20 dhtctl import keys.jsonl\n\
-    \x20 gunzip -c users.gz | dhtctl import\n\
-    \x20 echo '{\"key\":\"a\",\"value\":\"1\",\"ttl_ms\":60000}' | dhtctl import\n\n\
-    Each line is written like a setr, so existing keys get the new values. A time to live begins anew. Keys that depend on a \
+#[command(
+    after_help = "Each line is written like a setr, so existing keys get the new values. A time to live begins anew. Keys that depend on a \
     lease are left out, because leases belong to their cluster.\n\n\
-    If an import fails, it says with which --from-line it continues. To repeat lines is harmless.")]
+    If an import fails, it says with which --from-line it continues. To repeat lines is harmless."
+)]
 pub(crate) struct ImportFlags {
     /// The file with the lines; without it, they come from standard input.
     file: Option<PathBuf>,

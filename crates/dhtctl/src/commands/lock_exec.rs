@@ -42,8 +42,9 @@ pub(crate) struct HoldFlags {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Example: dhtctl lock nightly -- ./backup.sh\n\n\
-                  The exit code is that of the command. If the lock is lost, the command is ended, and the exit code is 3.")]
+#[command(
+    after_help = "The exit code is that of the command. If the lock is lost, the command is ended, and the exit code is 3."
+)]
 pub(crate) struct LockFlags {
     /// The lock's name, up to 255 bytes.
     name: String,
@@ -55,8 +56,7 @@ pub(crate) struct LockFlags {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Example: dhtctl elect primary db1:5432 -- ./serve\n\n\
-                  dhtctl observe NAME shows the winner and its value.")]
+#[command(after_help = "dhtctl observe NAME shows the winner and its value.")]
 pub(crate) struct ElectFlags {
     /// The name of the election, up to 255 bytes. It is also the name of a lock.
     name: String,

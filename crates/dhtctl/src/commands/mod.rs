@@ -16,6 +16,7 @@ pub(crate) mod leaders;
 pub(crate) mod lease;
 pub(crate) mod lock_exec;
 pub(crate) mod locks;
+pub(crate) mod man;
 pub(crate) mod node;
 pub(crate) mod nodes;
 pub(crate) mod partitions;

@@ -40,13 +40,12 @@ const TOKENS_BETWEEN_BACKUPS: u64 = 1 << 32;
 const TOKENS_PER_SECOND: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n\
-    \x20 dhtctl restore /backups/monday --leaders new-cluster:39000\n\
-    \x20 dhtctl restore /backups/monday --check\n\n\
-    The cluster must have no keys, so that nothing is overwritten. It may have another number of nodes and partitions than \
+#[command(
+    after_help = "The cluster must have no keys, so that nothing is overwritten. It may have another number of nodes and partitions than \
     the old one. Don't let clients in before the command has ended.\n\n\
     Times to live begin anew. Keys that depended on a lease are left out, because the leases of the old cluster have ended. \
-    All fencing tokens of the new cluster are greater than those of the old one.")]
+    All fencing tokens of the new cluster are greater than those of the old one."
+)]
 pub(crate) struct RestoreFlags {
     /// The directory that dhtctl backup has written.
     directory: PathBuf,

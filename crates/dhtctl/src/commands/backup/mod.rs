@@ -37,13 +37,12 @@ use types::{FencingToken, PartitionId, Seq};
 const COPY_SLICE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Example:\n\
-    \x20 dhtctl backup /backups/monday\n\
-    \x20 dhtctl restore /backups/monday --leaders new-cluster:39000\n\n\
-    The backup shows the cluster as it was at one instant, which is soon before the command ends. It never has half a \
+#[command(
+    after_help = "The backup shows the cluster as it was at one instant, which is soon before the command ends. It never has half a \
     transaction. For that, all writes wait for a few milliseconds.\n\n\
     It has all keys with their times to live, and the newest fencing token. It has no users, certificates, settings, leases \
-    or locks. The files can be read by others than dhtctl: they have a JSON object per line. Protect them like the cluster.")]
+    or locks. The files can be read by others than dhtctl: they have a JSON object per line. Protect them like the cluster."
+)]
 pub(crate) struct BackupFlags {
     /// Where to put the backup: a directory that is empty or doesn't exist.
     directory: PathBuf,

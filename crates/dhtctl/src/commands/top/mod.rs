@@ -20,10 +20,7 @@ use tokio::sync::mpsc;
 
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) const HELP: &str = "Examples:\n\
-    \x20 dhtctl top\n\
-    \x20 dhtctl top > now.txt\n\n\
-    Keys: q quits, the arrows scroll through the nodes. Without a terminal, one page is printed.\n\n\
+pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the nodes. Without a terminal, one page is printed.\n\n\
     Requests are counted and timed at the storage nodes, so the way from and to the client is not included.";
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {

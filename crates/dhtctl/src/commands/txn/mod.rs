@@ -19,7 +19,7 @@ use types::{OperationResult, Transaction, TransactionOperation};
 const FILE_BYTES_MAX: u64 = 8 * TRANSACTION_BYTES_MAX as u64;
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Example:\n\
+#[command(after_help = "The file transfer.txt:\n\
     \x20 if  alice = 10\n\
     \x20 set alice 5\n\
     \x20 set bob 15\n\n\
