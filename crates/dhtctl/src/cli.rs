@@ -6,7 +6,7 @@ use crate::commands::{
     scratch, servers, status, top, txn, user, watch,
 };
 use crate::global_flags::{ClusterFlags, GlobalFlags};
-use crate::{examples, output};
+use crate::{examples, output, waiting};
 use clap::{Parser, Subcommand};
 use daemon::{Exit, Failure};
 use std::ffi::OsString;
@@ -170,62 +170,70 @@ async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
     if std::env::var_os("RUST_LOG").is_some() {
         daemon::logging::init(None, daemon::logging::LogFormat::Text)?;
     }
-    let outcome = match command {
-        Command::Setr(flags) => keys::setr(&globals, flags).await,
-        Command::Getr(flags) => keys::getr(&globals, flags).await,
-        Command::Delr(flags) => keys::delr(&globals, flags).await,
-        Command::Incr(flags) => incr::run(&globals, flags).await,
-        Command::Txn(flags) => txn::run(&globals, flags).await,
-        Command::Batch(flags) => batch::run(&globals, flags).await,
-        Command::RangeInsert(flags) => range::insert(&globals, flags).await,
-        Command::RangeSearch(flags) => range::search(&globals, flags).await,
-        Command::Scan(flags) => scan::run(&globals, flags).await,
-        Command::Export(flags) => export::run(&globals, flags).await,
-        Command::Import(flags) => import::run(&globals, flags).await,
-        Command::Backup(flags) => backup::run(&globals, flags).await,
-        Command::Restore(flags) => restore::run(&globals, flags).await,
-        Command::Watch(flags) => watch::run(&globals, flags).await,
-        Command::QueryServers(flags) => nodes::query_servers(&globals, &flags).await,
-        Command::Status(flags) => status::run(&globals, &flags).await,
-        Command::Doctor(flags) => doctor::run(&globals, &flags).await,
-        Command::Top(flags) => top::run(&globals, &flags).await,
-        Command::Leaders(flags) => leaders::run(&globals, &flags).await,
-        Command::Nodes(flags) => nodes::nodes(&globals, &flags).await,
-        Command::AddServer(flags) => servers::add(&globals, flags).await,
-        Command::RmServer(flags) => servers::remove(&globals, flags).await,
-        Command::Node(action) => node::run(&globals, action).await,
-        Command::Cluster(action) => cluster_settings::run(&globals, action).await,
-        Command::Rebalance(action) => rebalance::run(&globals, action).await,
-        Command::User(action) => user::run(&globals, action).await,
-        Command::Context(action) => context::run(&globals, action),
-        Command::Recover(flags) => recover::run(&globals, &flags).await,
-        Command::LockGet(flags) => locks::lock_get(&globals, flags).await,
-        Command::LockRelease(flags) => locks::lock_release(&globals, flags).await,
-        Command::Locks(flags) => locks::locks(&globals, &flags).await,
-        Command::Lock(flags) => lock_exec::lock(&globals, flags).await,
-        Command::Elect(flags) => lock_exec::elect(&globals, flags).await,
-        Command::Observe(flags) => locks::observe(&globals, &flags).await,
-        Command::Lease(action) => lease::run(&globals, action).await,
-        Command::Partitions(flags) => partitions::partitions(&globals, &flags).await,
-        Command::Ring(flags) => ring::run(&globals, &flags).await,
-        Command::Route(flags) => partitions::route(&globals, &flags).await,
-        Command::Print(flags) => scratch::print(&globals, flags).await,
-        Command::Set(flags) => scratch::set(&globals, flags).await,
-        Command::Get(flags) => scratch::get(&globals, flags).await,
-        Command::QueryAllKeys => scratch::query_all_keys(&globals).await,
-        Command::Cert(action) => cert::cert(&globals, action).await,
-        Command::Token(action) => cert::token(&globals, action).await,
-        Command::Bench(flags) => bench::run(&globals, flags).await,
-        Command::Playground(flags) => playground::run(&flags).await,
-        Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),
-        Command::Completion(flags) => completion::run(&flags, &mut daemon::settings::command_of::<Cli>()),
+    let reason = match command {
+        Command::LockGet(_) | Command::Lock(_) | Command::Elect(_) => "the lock",
+        _ => "the cluster",
     };
+    let outcome = waiting::show_during(reason, Box::pin(run_command(&globals, command))).await;
     if outcome.is_ok()
         && let Err(failure) = globals.renew_certificate().await
     {
         output::note(&format!("your certificate expires soon, and can't be renewed: {failure}"));
     }
     outcome
+}
+
+async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Failure> {
+    match command {
+        Command::Setr(flags) => keys::setr(globals, flags).await,
+        Command::Getr(flags) => keys::getr(globals, flags).await,
+        Command::Delr(flags) => keys::delr(globals, flags).await,
+        Command::Incr(flags) => incr::run(globals, flags).await,
+        Command::Txn(flags) => txn::run(globals, flags).await,
+        Command::Batch(flags) => batch::run(globals, flags).await,
+        Command::RangeInsert(flags) => range::insert(globals, flags).await,
+        Command::RangeSearch(flags) => range::search(globals, flags).await,
+        Command::Scan(flags) => scan::run(globals, flags).await,
+        Command::Export(flags) => export::run(globals, flags).await,
+        Command::Import(flags) => import::run(globals, flags).await,
+        Command::Backup(flags) => backup::run(globals, flags).await,
+        Command::Restore(flags) => restore::run(globals, flags).await,
+        Command::Watch(flags) => watch::run(globals, flags).await,
+        Command::QueryServers(flags) => nodes::query_servers(globals, &flags).await,
+        Command::Status(flags) => status::run(globals, &flags).await,
+        Command::Doctor(flags) => doctor::run(globals, &flags).await,
+        Command::Top(flags) => top::run(globals, &flags).await,
+        Command::Leaders(flags) => leaders::run(globals, &flags).await,
+        Command::Nodes(flags) => nodes::nodes(globals, &flags).await,
+        Command::AddServer(flags) => servers::add(globals, flags).await,
+        Command::RmServer(flags) => servers::remove(globals, flags).await,
+        Command::Node(action) => node::run(globals, action).await,
+        Command::Cluster(action) => cluster_settings::run(globals, action).await,
+        Command::Rebalance(action) => rebalance::run(globals, action).await,
+        Command::User(action) => user::run(globals, action).await,
+        Command::Context(action) => context::run(globals, action),
+        Command::Recover(flags) => recover::run(globals, &flags).await,
+        Command::LockGet(flags) => locks::lock_get(globals, flags).await,
+        Command::LockRelease(flags) => locks::lock_release(globals, flags).await,
+        Command::Locks(flags) => locks::locks(globals, &flags).await,
+        Command::Lock(flags) => lock_exec::lock(globals, flags).await,
+        Command::Elect(flags) => lock_exec::elect(globals, flags).await,
+        Command::Observe(flags) => locks::observe(globals, &flags).await,
+        Command::Lease(action) => lease::run(globals, action).await,
+        Command::Partitions(flags) => partitions::partitions(globals, &flags).await,
+        Command::Ring(flags) => ring::run(globals, &flags).await,
+        Command::Route(flags) => partitions::route(globals, &flags).await,
+        Command::Print(flags) => scratch::print(globals, flags).await,
+        Command::Set(flags) => scratch::set(globals, flags).await,
+        Command::Get(flags) => scratch::get(globals, flags).await,
+        Command::QueryAllKeys => scratch::query_all_keys(globals).await,
+        Command::Cert(action) => cert::cert(globals, action).await,
+        Command::Token(action) => cert::token(globals, action).await,
+        Command::Bench(flags) => bench::run(globals, flags).await,
+        Command::Playground(flags) => playground::run(&flags).await,
+        Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),
+        Command::Completion(flags) => completion::run(&flags, &mut daemon::settings::command_of::<Cli>()),
+    }
 }
 
 #[cfg(test)]

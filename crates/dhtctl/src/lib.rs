@@ -24,6 +24,7 @@ mod progress;
 mod shell;
 mod user_credentials;
 mod user_directories;
+mod waiting;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

@@ -2,6 +2,7 @@
 
 pub(crate) use client::json::from_bytes as json_bytes;
 
+use crate::waiting;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use comfy_table::{CellAlignment, Table, TableStyle};
@@ -25,6 +26,7 @@ pub(crate) enum Format {
 
 /// Writes to stdout. It is not an error if the reader has gone, as with `| head`.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
+    waiting::end();
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -50,6 +52,7 @@ pub(crate) struct Lines {
 
 impl Lines {
     pub(crate) fn new() -> Lines {
+        waiting::end();
         Lines { stdout: io::BufWriter::with_capacity(64 << 10, io::stdout()) }
     }
 
@@ -77,6 +80,7 @@ fn reader_is_there(written: io::Result<()>) -> Result<bool, Failure> {
 
 /// Prints a remark to stderr. It is not an error if stderr is closed.
 pub(crate) fn note(text: &str) {
+    waiting::end();
     let _closed = writeln!(io::stderr(), "{}", escape_controls(text));
 }
 

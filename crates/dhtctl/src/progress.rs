@@ -1,12 +1,12 @@
 //! Progress of long commands, for people only: nothing is shown unless stderr is a terminal.
 
-use indicatif::{ProgressBar, ProgressStyle};
-use std::io::IsTerminal;
+use crate::waiting;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::time::Duration;
 
 const REDRAW_EVERY: Duration = Duration::from_millis(200);
 
-/// How far a command is. The line disappears when this is dropped.
+/// How far a command is. The line disappears when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -22,6 +22,12 @@ impl Progress {
         Progress::new(ProgressBar::no_length(), "{spinner} {human_pos} keys, {per_sec}, {elapsed} {msg}")
     }
 
+    /// Counts keys that go to stdout, if that is a file. Otherwise they may reach the terminal, and mix with the count.
+    pub(crate) fn of_printed_keys() -> Progress {
+        let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|stdout| stdout.is_file());
+        if is_file { Progress::of_keys() } else { Progress::hidden() }
+    }
+
     /// Counts servers that have answered.
     pub(crate) fn of_servers() -> Progress {
         Progress::new(ProgressBar::no_length(), "{spinner} {pos} servers have answered")
@@ -34,13 +40,13 @@ impl Progress {
     }
 
     fn new(bar: ProgressBar, template: &str) -> Progress {
-        if !std::io::stderr().is_terminal() {
+        if !waiting::take_terminal() {
             return Progress::hidden();
         }
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
         // Also while nothing arrives, so that the time goes on.
         bar.enable_steady_tick(REDRAW_EVERY);
-        Progress { bar }
+        Progress { bar: bar.with_finish(ProgressFinish::AndClear) }
     }
 
     pub(crate) fn add(&self, done: u64) {
@@ -50,11 +56,5 @@ impl Progress {
     /// Says what is being done.
     pub(crate) fn say(&self, what: &'static str) {
         self.bar.set_message(what);
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.bar.finish_and_clear();
     }
 }

@@ -7,6 +7,7 @@ use crate::client_errors::to_failure;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, Format, Lines};
 use crate::parsers;
+use crate::progress::Progress;
 use bytes::Bytes;
 use clap::Args;
 use client::{Client, DeleteOutcome, Error, Found};
@@ -92,6 +93,7 @@ async fn execute(
     let mut waiting: VecDeque<(usize, Request, Answer)> = VecDeque::new();
     let (mut output, mut exit) = (Lines::new(), Exit::Done);
     let mut problem = None;
+    let progress = Progress::of_printed_keys();
     for number in 1.. {
         let request = match lines.recv().await {
             None => break,
@@ -106,6 +108,7 @@ async fn execute(
                 waiting.push_back((number, request.clone(), answered));
                 // A lane ends only with this function.
                 let _ended = lanes[lane].send((request, answer)).await;
+                progress.add(1);
             }
             Err(why) => {
                 problem = Some(Failure::usage(format!("line {number}: {why}; the lines before it were executed")));

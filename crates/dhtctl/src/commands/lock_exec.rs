@@ -9,6 +9,7 @@ use crate::client_errors::to_failure;
 use crate::commands::locks::{WaitFlags, acquire};
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, Format, duration};
+use crate::waiting;
 use bytes::Bytes;
 use clap::Args;
 use client::{HeldLock, Lease, LockRequest};
@@ -129,6 +130,7 @@ async fn run(
     lease: &Lease,
     grace: Duration,
 ) -> Result<Exit, Failure> {
+    waiting::end();
     // With a terminal, the command must stay in the foreground process group to read input.
     let own_group = !std::io::stdin().is_terminal();
     let mut command = Command::new(program);

@@ -6,13 +6,13 @@ use crate::commands::rebalance::plan;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, counted, print};
 use crate::parsers::NodeName;
+use crate::waiting;
 use clap::{Args, Subcommand};
 use client::{Move, Moves, Operation};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 use std::time::Duration;
 use types::{Duty, Epoch, NodeId, View};
 
@@ -179,7 +179,7 @@ fn next_steps(moves: &Moves) -> String {
 
 /// Waits until no partition needs the node.
 pub(crate) async fn wait_until_empty(admin: &Admin, node: NodeId, since: Epoch) -> Result<(), Failure> {
-    let bar = std::io::stderr().is_terminal().then(ProgressBar::new_spinner);
+    let bar = waiting::take_terminal().then(ProgressBar::new_spinner);
     let mut reported = BTreeSet::new();
     let mut every = tokio::time::interval(POLL_INTERVAL);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

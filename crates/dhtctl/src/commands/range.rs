@@ -4,12 +4,12 @@
 use crate::client_errors::to_failure;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{counted, print};
+use crate::waiting;
 use clap::Args;
 use client::{Client, Error};
 use daemon::{Exit, Failure};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use std::io::IsTerminal;
 use tokio::task::JoinSet;
 use types::Condition;
 
@@ -84,7 +84,7 @@ async fn for_each<F>(client: &Client, last: u64, request: impl Fn(Client, u64) -
 where
     F: Future<Output = Result<State, Error>> + Send + 'static,
 {
-    let bar = std::io::stderr().is_terminal().then(|| {
+    let bar = waiting::take_terminal().then(|| {
         let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} keys, {per_sec}, {eta} left");
         ProgressBar::new(last.saturating_add(1)).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     });

@@ -3,6 +3,7 @@
 use crate::client_errors::to_failure;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, Format, Lines};
+use crate::progress::Progress;
 use clap::Args;
 use client::{ScanItem, ScanOptions};
 use daemon::{Exit, Failure};
@@ -37,6 +38,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit,
     let options = ScanOptions { prefix: prefix.into_vec().into(), limit, keys_only, ..ScanOptions::default() };
     let mut scan = client.scan(options);
     let mut lines = Lines::new();
+    let progress = Progress::of_printed_keys();
     loop {
         let next = scan.next().await;
         let Ok(Some(item)) = next else {
@@ -44,6 +46,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit,
             lines.flush()?;
             return next.map(|_| Exit::Done).map_err(to_failure);
         };
+        progress.add(1);
         if !lines.line(&line(globals.output, &item, keys_only))? {
             return Ok(Exit::Done);
         }

@@ -5,13 +5,14 @@ use crate::commands::node::wait_until_empty;
 use crate::commands::rebalance::progress::replicas_left;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{counted, print};
+use crate::waiting;
 use clap::Args;
 use client::{Moves, Operation};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
 use serde_json::json;
 use std::fs::OpenOptions;
-use std::io::{ErrorKind, IsTerminal};
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -233,7 +234,7 @@ async fn wait_until_alive(admin: &Admin, address: &str, server: &mut Child, log:
 
 /// Waits until nothing has to move any more.
 async fn wait_until_complete(admin: &Admin, since: Epoch) -> Result<(), Failure> {
-    let bar = std::io::stderr().is_terminal().then(ProgressBar::new_spinner);
+    let bar = waiting::take_terminal().then(ProgressBar::new_spinner);
     let show = |moves: &Moves| {
         let Some(bar) = &bar else { return };
         let blocked = moves.underway.iter().find_map(|moving| moving.blocked.clone());

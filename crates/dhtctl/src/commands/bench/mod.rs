@@ -10,10 +10,10 @@ pub(crate) use flags::BenchFlags;
 use crate::client_errors::to_failure;
 use crate::global_flags::GlobalFlags;
 use crate::output::{self, Format};
+use crate::waiting;
 use cpu_time::CpuTime;
 use daemon::{Exit, Failure};
 use load::{Load, Progress};
-use std::io::IsTerminal;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BenchFlags) -> Result<Exit
 
 /// Updates one line on a terminal, and prints a line per second elsewhere.
 async fn show_progress(running: &mut load::Running, flags: &BenchFlags) {
-    let bar = std::io::stderr().is_terminal().then(indicatif::ProgressBar::new_spinner);
+    let bar = waiting::take_terminal().then(indicatif::ProgressBar::new_spinner);
     let mut every = tokio::time::interval(Duration::from_secs(1));
     every.tick().await;
     let mut before = Progress::default();

@@ -4,11 +4,11 @@ use super::progress::{Progress, ProgressMeter, bytes_left, replicas_left};
 use crate::admin::Admin;
 use crate::global_flags::GlobalFlags;
 use crate::output::{self, Format, counted, print};
+use crate::waiting;
 use client::{Move, Moves};
 use daemon::{Exit, Failure};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 use types::{NodeId, PartitionId};
 
@@ -19,7 +19,7 @@ const ROWS_MAX: usize = 16;
 const BLOCKED_BELOW_BAR_MAX: usize = 5;
 
 pub(super) async fn run(globals: &GlobalFlags, admin: &Admin, watch: bool) -> Result<Exit, Failure> {
-    let show_bar = watch && globals.output == Format::Table && std::io::stderr().is_terminal();
+    let show_bar = watch && globals.output == Format::Table && waiting::take_terminal();
     let moves = if show_bar { watch_until_complete(admin).await? } else { admin.moves(None).await? };
     print(globals.output, || text(&moves), || json(&moves), || vec![state(&moves).to_owned()])
 }

@@ -8,6 +8,7 @@ use crate::admin::Admin;
 use crate::commands::status::health;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, Format};
+use crate::waiting;
 use client::{ClusterStatus, Moves};
 use daemon::{Exit, Failure};
 use page::Page;
@@ -36,6 +37,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
         );
     }
     let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
+    waiting::end();
     let mut terminal = ratatui::try_init().map_err(cannot)?;
     let outcome = watch(&mut terminal, &admin, status, moves).await;
     ratatui::restore();
