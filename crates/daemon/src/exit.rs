@@ -137,6 +137,7 @@ where
     // Otherwise, the compiler makes three copies of everything that the future does.
     let future: Pin<Box<dyn Future<Output = Result<Exit, Failure>> + '_>> = Box::pin(future);
     let outcome = runtime.block_on(future);
+    crate::traces::finish(&runtime);
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_MAX);
     match outcome {
         Ok(exit) => exit.into(),

@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     router: Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let router = router.layer(from_fn(bound_time));
+    let router = crate::traces::http_calls(router.layer(from_fn(bound_time)));
     let mut connections = pin!(connections::accept(listener, connections::HTTP, credentials));
     let mut shutdown = pin!(shutdown);
     let (stop, stopping) = watch::channel(());

@@ -1,7 +1,7 @@
 //! What the server programs have in common apart from their actual work.
 //!
 //! - [`settings`]: command-line flags, environment variables and settings files
-//! - [`logging`] and [`admin`]: logs, metrics and health checks
+//! - [`logging`], [`traces`] and [`admin`]: logs, traces, metrics and health checks
 //! - [`data_directory`]: the directory's lock, and small files that survive crashes
 //! - [`security`], [`identity_directory`] and [`new_authority`]: whether a server encrypts, and where its certificate comes from
 //! - [`Examiner`]: tells operators how the server's machine is
@@ -41,6 +41,7 @@ pub mod security;
 pub mod settings;
 pub mod shutdown;
 mod started_by;
+pub mod traces;
 
 /// The storage engine allocates and frees pages of many sizes from many threads, which is slow with the system's
 /// allocator. With mimalloc a node is filled about 1.5 times as fast.

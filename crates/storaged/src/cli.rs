@@ -142,6 +142,7 @@ pub fn main_in(environment: Environment, arguments: Vec<OsString>) -> ExitCode {
         if flags.count > 1 {
             return several_nodes::run(&flags.several_nodes(arguments)?).await;
         }
+        daemon::traces::start("storaged");
         let config = flags.config(environment);
         config.validate()?;
         let exit_with_parent = flags.common.exit_with_parent;

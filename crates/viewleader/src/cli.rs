@@ -89,6 +89,7 @@ impl Flags {
 async fn start(environment: Environment, arguments: Vec<OsString>) -> Result<Exit, Failure> {
     let flags: Flags = parse(arguments)?;
     init_logging(&flags.common)?;
+    daemon::traces::start("viewleader");
     let exit_with_parent = flags.common.exit_with_parent;
     let config = flags.config(environment)?;
     let stopped = async move {

@@ -1,6 +1,7 @@
 //! [`Guarded`]: a gRPC service behind a gate.
 
 use super::visitor::{Gate, Visitor};
+use crate::traces::{self, Traced};
 use futures::future::{Either, Ready, ready};
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -32,7 +33,7 @@ where
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Either<Ready<Result<http::Response<Body>, Infallible>>, S::Future>;
+    type Future = Either<Ready<Result<http::Response<Body>, Infallible>>, Traced<S::Future>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.1.poll_ready(context)
@@ -42,7 +43,7 @@ where
         match self.admit(&request) {
             Ok(visitor) => {
                 request.extensions_mut().insert(visitor);
-                Either::Right(self.1.call(request))
+                Either::Right(traces::grpc_call(request, |request| self.1.call(request)))
             }
             Err(status) => Either::Left(ready(Ok(status.into_http()))),
         }

@@ -67,13 +67,16 @@ impl SlowRequests {
         }
         let total = now.duration_since(slowest.began);
         let (disk, shard) = (self.sync.since(slowest.began), self.burst.since(slowest.began));
+        let other_nodes = total.saturating_sub(disk).saturating_sub(shard);
+        let parts = [("own_disk", disk), ("busy", shard), ("other_nodes", other_nodes)];
+        daemon::traces::slow_request(slowest.operation(), slowest.partition.0, total, &parts);
         tracing::warn!(
             partition = %slowest.partition,
             operation = slowest.operation(),
             total_ms = total.as_millis() as u64,
             own_disk_ms = disk.as_millis() as u64,
             busy_ms = shard.as_millis() as u64,
-            other_nodes_ms = total.saturating_sub(disk).saturating_sub(shard).as_millis() as u64,
+            other_nodes_ms = other_nodes.as_millis() as u64,
             others = self.unreported + slow - 1,
             "a slow request"
         );
