@@ -6,7 +6,7 @@
 //! {"key":{"base64":"/wA="},"value":{"base64":"gA=="}}
 //! ```
 //!
-//! Bytes that are not UTF-8 are written in base64. A value that expires has its whole time to live, `ttl_ms`, or the
+//! Bytes that are not UTF-8 are written in base64. A value that expires has its remaining time to live, `ttl_ms`, or the
 //! `lease` that it depends on. Lines of a backup also have the `version` of the key in its old cluster, and no `value` if
 //! the key was deleted.
 

@@ -76,6 +76,21 @@ impl KeyWriter {
         Ok(())
     }
 
+    /// Waits for `event`. The writes that have begun go on meanwhile; otherwise they would time out.
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub(crate) async fn continue_until<T>(&mut self, event: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut event = std::pin::pin!(event);
+        loop {
+            tokio::select! {
+                biased;
+                happened = &mut event => return Ok(happened),
+                written = self.finish_one(), if !self.running.is_empty() => written?,
+            }
+        }
+    }
+
     /// Waits until everything is written.
     ///
     /// # Errors
@@ -100,22 +115,22 @@ impl KeyWriter {
 
 async fn write(client: &Client, line: KeyLine, condition: Condition) -> Result<(), Failure> {
     let KeyLine { key, value, lifetime, .. } = line;
+    let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
         let (key, condition) = (key.clone(), condition.clone());
-        let outcome = match (&value, lifetime) {
-            (None, _) => client.delete(key, condition).await.map(|_| None),
-            (Some(value), Some(Lifetime::Milliseconds(ttl_ms))) => {
+        let outcome = match lifetime {
+            Some(Lifetime::Milliseconds(ttl_ms)) => {
                 let ttl = Duration::from_millis(ttl_ms);
-                client.put_with_ttl(key, value.clone(), ttl, condition, None).await.map(Some)
+                client.put_with_ttl(key, value.clone(), ttl, condition, None).await
             }
-            (Some(value), _) => client.put(key, value.clone(), condition).await.map(Some),
+            _ => client.put(key, value.clone(), condition).await,
         };
         match outcome {
             Err(Error::Unknown { .. }) => may_be_written = true,
             Err(error) => return Err(to_failure(error)),
-            Ok(Some(PutOutcome::ConditionFailed(_))) if !may_be_written => {
+            Ok(PutOutcome::ConditionFailed(_)) if !may_be_written => {
                 return Err(Failure::new(Exit::Denied, "the key exists already; somebody else writes to this cluster"));
             }
             Ok(_) => return Ok(()),

@@ -20,7 +20,7 @@ const LINES_WAITING_MAX: usize = 64;
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Each line is written like a setr, so existing keys get the new values. A time to live begins anew. Keys that depend on a \
+    after_help = "Each line is written like a setr, so existing keys get the new values. ttl_ms counts from now. Keys that depend on a \
     lease are left out, because leases belong to their cluster.\n\n\
     If an import fails, it says with which --from-line it continues. To repeat lines is harmless."
 )]
@@ -36,6 +36,8 @@ pub(crate) struct ImportFlags {
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exit, Failure> {
     let ImportFlags { file, from_line, cluster } = flags;
+    let file = file.filter(|file| file.as_os_str() != "-");
+    let client = globals.connect(&cluster).await?;
     let (source, progress): (Box<dyn Read + Send>, _) = match &file {
         None => (Box::new(std::io::stdin()), Progress::of_keys()),
         Some(path) => {
@@ -45,9 +47,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exi
             (Box::new(file), Progress::of_bytes(length))
         }
     };
-    let client = globals.connect(&cluster).await?;
     let mut import = Import { client, stored: 0, of_leases: 0 };
-    import.read(source, from_line, file.is_some().then_some(&progress)).await?;
+    import.read(source, from_line, |bytes| progress.add(if file.is_some() { bytes as u64 } else { 1 })).await?;
     drop(progress);
     let Import { stored, of_leases, .. } = import;
     if of_leases > 0 {
@@ -73,20 +74,23 @@ impl Import {
         &mut self,
         source: Box<dyn Read + Send>,
         from_line: u64,
-        bytes_done: Option<&Progress>,
+        on_line: impl Fn(usize),
     ) -> Result<(), Failure> {
         let mut lines = read_lines(source);
         let mut writer = KeyWriter::new(self.client.clone(), Condition::None);
         let all = async {
             for number in 1.. {
-                let Some(line) = lines.recv().await else { break };
+                let Some(line) = writer.continue_until(lines.recv()).await? else { break };
                 let wrong = |why: String| Failure::usage(format!("line {number}: {why}"));
                 let line = line.map_err(|error| wrong(error.to_string()))?;
-                bytes_done.iter().for_each(|progress| progress.add(line.len() as u64));
+                on_line(line.len());
                 if number < from_line || line.trim_ascii().is_empty() {
                     continue;
                 }
                 let line = KeyLine::parse(&line).map_err(wrong)?;
+                if line.value.is_none() {
+                    return Err(wrong("it has no value; add one, or remove the line".to_owned()));
+                }
                 if line.lease().is_some() {
                     self.of_leases += 1;
                     continue;
@@ -95,7 +99,10 @@ impl Import {
             }
             writer.finish().await
         };
-        let outcome: Result<(), Failure> = all.await;
+        let outcome: Result<(), Failure> = tokio::select! {
+            outcome = all => outcome,
+            Ok(_) = daemon::shutdown::requested(false) => Err(Failure::new(Exit::Unknown, "the import was interrupted")),
+        };
         self.stored = writer.written();
         outcome.map_err(|Failure { exit, message }| {
             let next = writer.through().max(from_line.saturating_sub(1)) + 1;

@@ -43,7 +43,7 @@ const TOKENS_PER_SECOND: u64 = 1 << 20;
 #[command(
     after_help = "The cluster must have no keys, so that nothing is overwritten. It may have another number of nodes and partitions than \
     the old one. Don't let clients in before the command has ended.\n\n\
-    Times to live begin anew. Keys that depended on a lease are left out, because the leases of the old cluster have ended. \
+    A key with a TTL gets the time that it had left. Keys that depended on a lease are left out, because it has ended. \
     All fencing tokens of the new cluster are greater than those of the old one."
 )]
 pub(crate) struct RestoreFlags {

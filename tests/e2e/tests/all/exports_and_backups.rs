@@ -60,10 +60,15 @@ async fn export_and_import(playground: &Playground) -> Result<()> {
     let complete = std::fs::read(&file)?;
     // As if the export had been interrupted in the middle of a line.
     std::fs::write(&partial, &complete[..complete.len() / 2])?;
-    run_refused(&leaders, &format!("export --prefix other {name}"), USAGE, &["another --prefix", "delete it"])?;
+    std::fs::write(partial.with_added_extension("source"), format!("{} \n", client.view().cluster))?;
+    run_refused(&leaders, &format!("export --prefix k {name}"), USAGE, &["another --prefix", "delete it"])?;
     run(&leaders, &format!("export {name}"), 0)?;
     ensure!(std::fs::read(&file)? == complete, "the continued export differs");
     ensure!(run(&leaders, "export --prefix key-0 --after key-050", 0)?.stdout.split(|b| *b == b'\n').count() == 50);
+
+    // What `scan --keys-only --output json` prints must not delete keys.
+    std::fs::write(&partial, r#"{"key":"stays","version":1}"#)?;
+    run_refused(&leaders, &format!("import {}", partial.display()), USAGE, &["line 1", "no value"])?;
 
     for item in &before {
         client.delete(item.key.clone(), Condition::None).await?;

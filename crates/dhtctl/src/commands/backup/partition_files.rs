@@ -9,6 +9,7 @@ use client::Cursor;
 use daemon::Failure;
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::{PartitionCount, PartitionId};
 
@@ -50,7 +51,8 @@ impl PartitionFiles {
     /// Forgets what is known of this partition.
     pub(super) fn restart(&mut self, partition: PartitionId) -> Result<(), Failure> {
         let path = self.directory.join(file_of(partition));
-        File::create(&path).map_err(|error| cannot_write(&path, &error))?;
+        let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        created.map_err(|error| cannot_write(&path, &error))?;
         let file = &mut self.partitions[partition.0 as usize];
         self.buffered -= file.buffer.len();
         *file = PartitionFile::default();
