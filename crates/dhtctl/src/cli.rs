@@ -180,7 +180,7 @@ async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
     {
         output::note(&format!("your certificate expires soon, and can't be renewed: {failure}"));
     }
-    outcome
+    outcome.map_err(|failure| globals.explain_expired_certificate(failure))
 }
 
 async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Failure> {

@@ -10,8 +10,8 @@ use crate::user_credentials::user_credentials;
 use crate::user_directories::user_directory;
 use clap::Args;
 use client::{Client, Connector, Coordination, Leaders, Options, Sender, Token};
-use daemon::Failure;
 use daemon::identity_directory::{Holder, IdentityDirectory};
+use daemon::{Exit, Failure};
 use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -57,6 +57,11 @@ pub(crate) struct GlobalFlags {
     /// What `given_token` has read: standard input can be read only once.
     #[arg(skip)]
     token: OnceLock<Option<Token>>,
+    /// The cluster that the command has used.
+    #[arg(skip)]
+    used_addresses: OnceLock<Vec<String>>,
+    #[arg(skip)]
+    used_expired_certificate: OnceLock<bool>,
 }
 
 /// `--leaders` after the name of the command.
@@ -112,6 +117,7 @@ impl GlobalFlags {
         let Context { leaders, token } = self.cluster(flags)?;
         let token = token.map(|token| Token::parse(&token)).transpose();
         let token = token.map_err(|why| Failure::usage(format!("the token of the context: {why}")))?;
+        self.used_addresses.get_or_init(|| leaders.clone());
         let connector = self.connector(&leaders, token.as_ref())?;
         let leaders = Leaders::through(connector, &leaders).map_err(to_failure)?;
         let leaders = leaders.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token));
@@ -139,17 +145,30 @@ impl GlobalFlags {
         // Without a certificate, only clusters without encryption answer.
         let directory = IdentityDirectory::new(self.identity_dir.clone());
         let credentials = directory.map(|directory| user_credentials(&directory)).transpose()?;
-        Ok(Connector::new(None, credentials.unwrap_or_default()))
+        let credentials = credentials.unwrap_or_default();
+        let has_expired = credentials.certificate().is_some_and(|certificate| certificate.expires_s <= now_s());
+        self.used_expired_certificate.get_or_init(|| has_expired);
+        Ok(Connector::new(None, credentials))
+    }
+
+    /// Servers just close the connection if a certificate has expired, which looks as if they were down.
+    pub(crate) fn explain_expired_certificate(&self, mut failure: Failure) -> Failure {
+        if failure.exit == Exit::Unavailable && self.used_expired_certificate.get() == Some(&true) {
+            let advice = "see \"A certificate has expired\" in docs/operations.md";
+            failure.message = format!("your certificate expired; {advice} ({})", failure.message);
+        }
+        failure
     }
 
     /// Certificates last for months. After half of that time, the first command gets a new one.
     pub(crate) async fn renew_certificate(&self) -> Result<(), Failure> {
         let Some(directory) = IdentityDirectory::new(self.identity_dir.clone()) else { return Ok(()) };
         let credentials = user_credentials(&directory)?;
-        let is_due = credentials.certificate().is_some_and(|certificate| certificate.renew_at_s() <= now_s());
-        if is_due {
-            let addresses = self.addresses(&ClusterFlags::default())?;
-            let leaders = Leaders::through(Connector::new(None, credentials), &addresses).map_err(to_failure)?;
+        let is_due = credentials
+            .certificate()
+            .is_some_and(|certificate| (certificate.renew_at_s()..certificate.expires_s).contains(&now_s()));
+        if is_due && let Some(addresses) = self.used_addresses.get() {
+            let leaders = Leaders::through(Connector::new(None, credentials), addresses).map_err(to_failure)?;
             leaders.renew_credentials().await.map_err(to_failure)?;
             if let Some(file) = leaders.connector().credentials.to_file() {
                 directory.replace(Holder::User, file).await?;

@@ -209,7 +209,11 @@ fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
     }
     let days = |expires_s: u64| expires_s.saturating_sub(now_s()) / DAY_S;
     if let Some((name, expires_s)) = found.iter().find(|(_, expires_s)| days(*expires_s) < EXPIRES_SOON_DAYS) {
-        output::note(&format!("{name} expires in {} days; renew it with: dhtctl cert rotate", days(*expires_s)));
+        output::note(&if *expires_s <= now_s() {
+            format!("{name} has expired; see \"A certificate has expired\" in docs/operations.md")
+        } else {
+            format!("{name} expires in {} days; renew it with: dhtctl cert rotate", days(*expires_s))
+        });
     }
     let row = |(name, expires_s): &(String, u64)| vec![name.clone(), format!("{} days", days(*expires_s))];
     output::print(
