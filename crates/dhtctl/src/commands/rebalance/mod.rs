@@ -49,7 +49,7 @@ pub(crate) struct PlanFlags {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusFlags {
-    /// Show a progress bar until all data is where it belongs.
+    /// Wait until all data is where it belongs. A terminal shows a progress bar.
     #[arg(long)]
     watch: bool,
     #[command(flatten)]

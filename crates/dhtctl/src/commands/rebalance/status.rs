@@ -3,7 +3,7 @@
 use super::progress::{Progress, ProgressMeter, bytes_left, replicas_left};
 use crate::admin::Admin;
 use crate::global_flags::GlobalFlags;
-use crate::output::{self, Format, counted, print};
+use crate::output::{self, counted, print};
 use crate::waiting;
 use client::{Move, Moves};
 use daemon::{Exit, Failure};
@@ -19,15 +19,14 @@ const ROWS_MAX: usize = 16;
 const BLOCKED_BELOW_BAR_MAX: usize = 5;
 
 pub(super) async fn run(globals: &GlobalFlags, admin: &Admin, watch: bool) -> Result<Exit, Failure> {
-    let show_bar = watch && globals.output == Format::Table && waiting::take_terminal();
-    let moves = if show_bar { watch_until_complete(admin).await? } else { admin.moves(None).await? };
+    let moves = if watch { watch_until_complete(admin).await? } else { admin.moves(None).await? };
     print(globals.output, || text(&moves), || json(&moves), || vec![state(&moves).to_owned()])
 }
 
 async fn watch_until_complete(admin: &Admin) -> Result<Moves, Failure> {
     let style = ProgressStyle::with_template("{wide_bar} {msg}")
         .map_err(|error| Failure::bug(format!("the progress bar's template: {error}")))?;
-    let bar = ProgressBar::new(1).with_style(style);
+    let bar = if waiting::take_terminal() { ProgressBar::new(1).with_style(style) } else { ProgressBar::hidden() };
     let (mut meter, started) = (ProgressMeter::default(), Instant::now());
     let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
     refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
