@@ -7,7 +7,11 @@ use types::ErrorCode;
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(crate) fn to_failure(error: Error) -> Failure {
-    Failure::new(exit_code(&error), error.to_string())
+    let mut message = error.to_string();
+    if matches!(error, Error::NoViewleader { .. }) && message.contains("127.0.0.1:39000: connection refused") {
+        message += "; to try things out, run `dhtctl playground` in another terminal";
+    }
+    Failure::new(exit_code(&error), message)
 }
 
 fn exit_code(error: &Error) -> Exit {
