@@ -38,21 +38,22 @@ impl PartitionFiles {
         if std::fs::read_dir(directory).map_err(cannot)?.next().is_some() {
             return Err(Failure::usage(format!("{} is not empty; choose another directory", directory.display())));
         }
-        let mut files = PartitionFiles {
+        for path in count.ids().map(|partition| directory.join(file_of(partition))) {
+            // Fails if another backup has begun here in the same moment.
+            File::options().write(true).create_new(true).mode(0o600).open(path).map_err(cannot)?;
+        }
+        Ok(PartitionFiles {
             directory: directory.to_owned(),
             count,
             partitions: vec![PartitionFile::default(); count.get() as usize],
             buffered: 0,
-        };
-        count.ids().try_for_each(|partition| files.restart(partition))?;
-        Ok(files)
+        })
     }
 
     /// Forgets what is known of this partition.
     pub(super) fn restart(&mut self, partition: PartitionId) -> Result<(), Failure> {
         let path = self.directory.join(file_of(partition));
-        let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        created.map_err(|error| cannot_write(&path, &error))?;
+        File::create(&path).map_err(|error| cannot_write(&path, &error))?;
         let file = &mut self.partitions[partition.0 as usize];
         self.buffered -= file.buffer.len();
         *file = PartitionFile::default();
