@@ -27,6 +27,8 @@ done
 class Machines:
     def __init__(self, reader):
         self.reader = reader
+        self.program = Path("bin/dhtctl").resolve()
+        reader.type("mount -t tmpfs tmpfs /dev/shm")  # libfaketime leaves files there
         add_program("systemctl", SYSTEMCTL)
         reader.replacements |= {"/var/lib/ringleader": "$MACHINE/disk", "/etc/ringleader": "$MACHINE/etc"}
         for number in ALL:
@@ -68,5 +70,7 @@ class Machines:
 
     def let_days_pass(self, days):
         """Programs that start from now on believe that so many days have passed since the test began."""
-        library = "$(faketime -m now printenv LD_PRELOAD)"
-        self.reader.type(f'export LD_PRELOAD="${{LD_PRELOAD:-{library}}}" FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1')
+        # Not for the whole shell: libfaketime fails in a process whose parent has loaded it and ended.
+        library = self.reader.type("faketime -m now printenv LD_PRELOAD")
+        clock = f"LD_PRELOAD='{library}' FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
+        add_program("dhtctl", f'{clock} exec {self.program} "$@"')

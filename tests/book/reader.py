@@ -42,6 +42,7 @@ def blocks_of(page):
 
 def add_program(name, script):
     path = Path.home() / "bin" / name
+    path.unlink(missing_ok=True)
     path.write_text(f"#!/bin/bash\n{script}\n")
     path.chmod(0o755)
 
