@@ -92,7 +92,12 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
             Ok(Exit::Done)
         }
         CertAction::Finish(flags) => {
-            take_step(&globals.leaders(&flags)?, SecurityStep::RequireEncryption).await?;
+            let leaders = globals.leaders(&flags)?;
+            take_step(&leaders, SecurityStep::RequireEncryption).await?;
+            if leaders.connector().credentials.are_installed() {
+                // This changes nothing, but like every step, it waits until all servers have taken the one before.
+                take_step(&leaders, SecurityStep::RequireEncryption).await?;
+            }
             output::text("All connections are encrypted now. Restart servers without --insecure when it suits you.")?;
             Ok(Exit::Done)
         }
@@ -111,7 +116,7 @@ pub(crate) async fn token(globals: &GlobalFlags, action: TokenAction) -> Result<
     Ok(Exit::Done)
 }
 
-/// Repeats a request while the viewleaders can't carry it out yet.
+/// Repeats a request while the viewleaders can't carry it out yet. Carrying it out twice must do no harm.
 async fn patiently<T, F>(patience: Duration, mut request: impl FnMut() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Error>>,
@@ -124,6 +129,7 @@ where
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
+            Err(Error::Unknown { .. }) if begun.elapsed() < patience => tokio::time::sleep(RETRY_PAUSE).await,
             outcome => return outcome.map_err(to_failure),
         }
     }

@@ -179,8 +179,8 @@ async fn encrypt(playground: &Playground) -> Result<()> {
     later.install_file(&serde_json::from_slice(&std::fs::read(user)?)?)?;
     let finished = run(playground, "cert finish")?;
     ensure!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
-    load.progress(500).await?;
     ensure!(unaware.put("plain", "refused", Condition::None).await.is_err(), "on an open connection");
+    load.progress(500).await?;
 
     let node = playground.of(Role::Storaged)?.remove(0);
     let report = load.stop_and_check(&client).await?;
