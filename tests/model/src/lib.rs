@@ -23,3 +23,7 @@ mod replication;
 mod transactions;
 mod viewleaders;
 mod violation;
+
+/// Every step copies a whole world, and another thread often frees it. The system's allocator is slow at that.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -362,20 +362,27 @@ fn seeds() -> std::ops::Range<u64> {
 /// or issued twice, while members are isolated, cut off in one direction, or killed.
 #[test]
 fn faults_never_split_the_view_or_lose_what_was_acknowledged() {
-    for seed in seeds() {
-        let of_panic = Seed(seed);
-        // Only processes crash here, not the machine. So a disk in memory keeps everything too, and its fsync is fast.
-        let disk = Some(Path::new("/dev/shm")).filter(|shared_memory| shared_memory.is_dir());
-        let directory = tempfile::tempdir_in(disk.map_or_else(std::env::temp_dir, Path::to_path_buf)).unwrap();
-        let mut world = World::new(seed, directory.path());
-        world.run_until_it_works();
-        for _ in 0..FAULTS {
-            world.fault();
-            let pause = world.random.between_ms(0, 2000);
-            world.run_for(pause);
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for thread in 0..threads {
+            scope.spawn(move || seeds().skip(thread).step_by(threads).for_each(simulate));
         }
-        world.run_until_it_works();
-        world.check();
-        drop(of_panic);
+    });
+}
+
+fn simulate(seed: u64) {
+    let of_panic = Seed(seed);
+    // Only processes crash here, not the machine. So a disk in memory keeps everything too, and its fsync is fast.
+    let disk = Some(Path::new("/dev/shm")).filter(|shared_memory| shared_memory.is_dir());
+    let directory = tempfile::tempdir_in(disk.map_or_else(std::env::temp_dir, Path::to_path_buf)).unwrap();
+    let mut world = World::new(seed, directory.path());
+    world.run_until_it_works();
+    for _ in 0..FAULTS {
+        world.fault();
+        let pause = world.random.between_ms(0, 2000);
+        world.run_for(pause);
     }
+    world.run_until_it_works();
+    world.check();
+    drop(of_panic);
 }
