@@ -15,7 +15,8 @@ import time
 TOP = pathlib.Path(__file__).resolve().parent.parent.parent
 WRITERS = 8
 READY_MAX_S = 60
-FIRST_PORT = 41000
+# Below the ports of outgoing connections, which could take the port of a server that is down.
+FIRST_PORT = 17000
 
 
 def program_of(version: str) -> pathlib.Path:
