@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.DOTALL | re.MULTILINE)
 FILE = re.compile(r"Save this as `(\S+)`:\n\n```\w+\n(.*?)^```", re.DOTALL | re.MULTILINE)
 # Commands that run until the reader ends them.
-ENDLESS = re.compile(r"^(?=dhtctl watch |curl -N |dhtctl storaged )", re.MULTILINE)
+ENDLESS = re.compile(r"^(?=dhtctl watch |curl -N |redis-cli P?SUBSCRIBE |dhtctl storaged )", re.MULTILINE)
 PLAYGROUND = re.compile(r"^(\w+=\S+ )?dhtctl playground([^#&\n]*)&?", re.MULTILINE)
 PATIENCE_S = 60
 
