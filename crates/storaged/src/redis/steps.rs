@@ -22,7 +22,7 @@ const PARTITIONS_AT_ONCE: usize = 16;
 
 pub(super) const REPLY_TOO_LARGE: &str = "ERR the reply would be larger than 8 MiB; ask for fewer keys";
 
-/// Results of steps with their memory, or the reply that says why there are none.
+/// The results of the steps and the memory that they hold, or an error reply.
 type Results = Result<(Vec<OperationResult>, Vec<Held>), Reply>;
 
 /// Keys as their partition has reported them.
