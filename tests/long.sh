@@ -19,7 +19,6 @@ for suite in "${suites[@]}"; do
         model) # every order of events, in all worlds that end within an hour
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network
-            run cargo test --release -p viewleader --test all the_largest_map_fits
             run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;

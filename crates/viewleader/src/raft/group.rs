@@ -1,6 +1,7 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
 use super::codec;
+use super::heartbeats::ENTRIES_TIMEOUT;
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
 use super::member_list::MemberList;
@@ -15,7 +16,7 @@ use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use crate::{Error, Network};
 use daemon::DataDirectory;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::error::{ClientWriteError, RaftError};
 use openraft::{Config, ServerState, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,10 +28,6 @@ use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{ClusterState, Command, Outcome};
 
-/// Between viewleaders. Storage nodes have an interval of their own.
-const RAFT_HEARTBEAT_INTERVAL_MS: u64 = 50;
-/// How often the leader asks for a majority before it refuses a read.
-const CONFIRMATION_ATTEMPTS: usize = 4;
 /// How long a candidate waits for votes.
 const VOTE_TIMEOUT_MS: u64 = 250;
 /// After this time without answers from a majority, a leader counts as deposed, and storage nodes should look for
@@ -130,7 +127,7 @@ impl Group {
         let peer_clients = PeerClients { identity: identity.clone(), channels, removed_by: watch::Sender::new(None) };
         let config = Config {
             cluster_name: "viewleaders".into(),
-            heartbeat_interval: RAFT_HEARTBEAT_INTERVAL_MS,
+            enable_heartbeat: false,
             // `elections` starts all elections. The minimum still limits the wait for votes, and the maximum is the
             // time for which votes are refused after hearing from a leader.
             enable_elect: false,
@@ -143,7 +140,9 @@ impl Group {
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
             ..Config::default()
         };
-        let config = config.validate().map_err(|error| Error::Raft(error.to_string()))?;
+        let mut config = config.validate().map_err(|error| Error::Raft(error.to_string()))?;
+        // Only a timeout here, see `heartbeats`. So it need not be shorter than elections, as `validate` demands.
+        config.heartbeat_interval = ENTRIES_TIMEOUT.as_millis() as u64;
         let raft = Raft::new(identity.member(), Arc::new(config), peer_clients.clone(), log.clone(), state_machine)
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
@@ -339,17 +338,12 @@ async fn run_barriers(raft: Raft, mut waiting: mpsc::Receiver<oneshot::Sender<Re
     }
 }
 
-/// openraft waits for the others only as long as one heartbeat takes, which a busy machine exceeds now and then.
 async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
-    for _ in 0..CONFIRMATION_ATTEMPTS {
-        match raft.ensure_linearizable().await {
-            Ok(_) => return Ok(()),
-            Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {}
-            Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_))) => break,
-            Err(error) => return Err(NotDone::Stopped(error.to_string())),
-        }
+    match raft.ensure_linearizable().await {
+        Ok(_) => Ok(()),
+        Err(RaftError::APIError(_)) => Err(NotDone::NotLeader),
+        Err(error) => Err(NotDone::Stopped(error.to_string())),
     }
-    Err(NotDone::NotLeader)
 }
 
 async fn follow_leadership(raft: Raft, identity: Identity, publish: watch::Sender<Leadership>) {

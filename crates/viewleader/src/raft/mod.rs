@@ -6,7 +6,7 @@
 //! - [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`bootstrap`]: how a new group begins.
-//! - [`elections`] and [`pre_vote`]: when a member starts an election.
+//! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
 //! - [`last_member`]: how the last one continues if the others are lost for good.
 
@@ -14,6 +14,7 @@ mod bootstrap;
 mod codec;
 mod elections;
 mod group;
+mod heartbeats;
 mod last_member;
 mod lock_table;
 mod log_store;
@@ -49,6 +50,7 @@ pub(crate) async fn start(options: GroupOptions) -> Result<Group, Error> {
     let group = Group::open(options).await?;
     tokio::spawn(member_upkeep::promote_learners(group.clone()));
     tokio::spawn(elections::run_elections(group.clone()));
+    tokio::spawn(heartbeats::send_heartbeats(group.raft.clone()));
     Ok(group)
 }
 

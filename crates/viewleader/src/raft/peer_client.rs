@@ -1,6 +1,7 @@
 //! Sends messages to the other members.
 
 use super::GroupTypes;
+use super::heartbeats::HEARTBEAT_TIMEOUT;
 use super::member_list::MemberNode;
 use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};
 use crate::identity::{DirectoryId, Identity, MemberId};
@@ -150,14 +151,13 @@ impl PeerClient {
         &mut self,
         method: Method,
         content: Q,
-        option: RPCOption,
+        timeout: Duration,
     ) -> Result<A, RPCError<u64, MemberNode, RaftError<u64, E>>>
     where
         Q: Serialize,
         A: DeserializeOwned,
         E: std::error::Error + DeserializeOwned,
     {
-        let timeout = option.hard_ttl();
         let asked = self.ask::<Q, Result<A, RaftError<u64, E>>>(method, content, timeout).await;
         let answer = asked.and_then(|reply| self.check_directory(reply));
         let answered_before = std::mem::replace(&mut self.answers, answer.is_ok());
@@ -203,7 +203,8 @@ impl RaftNetwork<GroupTypes> for PeerClient {
         rpc: AppendEntriesRequest<GroupTypes>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
-        self.call(Method::AppendEntries, rpc, option).await
+        let timeout = if rpc.entries.is_empty() { HEARTBEAT_TIMEOUT } else { option.hard_ttl() };
+        self.call(Method::AppendEntries, rpc, timeout).await
     }
 
     async fn install_snapshot(
@@ -211,7 +212,7 @@ impl RaftNetwork<GroupTypes> for PeerClient {
         rpc: InstallSnapshotRequest<GroupTypes>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, MemberNode, RaftError<u64, InstallSnapshotError>>> {
-        self.call(Method::InstallSnapshot, rpc, option).await
+        self.call(Method::InstallSnapshot, rpc, option.hard_ttl()).await
     }
 
     async fn vote(
@@ -219,7 +220,7 @@ impl RaftNetwork<GroupTypes> for PeerClient {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
-        self.call(Method::Vote, rpc, option).await
+        self.call(Method::Vote, rpc, option.hard_ttl()).await
     }
 
     fn backoff(&self) -> Backoff {

@@ -102,9 +102,7 @@ async fn the_death_of_a_node_is_one_change_that_everyone_sees() {
 /// Guards against limits on messages, log records or channels that are too low for the largest cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_map_fits() {
-    // Without optimisation, this map keeps a member busy for longer than the others wait for it. So only `tests/long.sh`
-    // sends it between members, in a release build.
-    let mut cluster = Cluster::new(if cfg!(debug_assertions) { 1 } else { 3 });
+    let mut cluster = Cluster::new(3);
     for member in &mut cluster.members {
         member.config.cluster.partitions = types::PartitionCount::new(types::limits::PARTITIONS_MAX).unwrap();
         member.start();

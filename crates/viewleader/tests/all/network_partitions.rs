@@ -29,10 +29,10 @@ async fn more_changes(seen: &Seen, tasks: &[JoinHandle<()>]) {
 }
 
 /// Three members whose connections to each other can be cut.
-async fn connected() -> (Cluster, Vec<String>, Links) {
+async fn connected(delay: Duration) -> (Cluster, Vec<String>, Links) {
     let mut cluster = Cluster::new(3);
     let addresses: Vec<String> = cluster.members.iter().map(|member| member.config.advertise.clone()).collect();
-    let links = Links::new(&addresses).await;
+    let links = Links::new(&addresses, delay).await;
     for (place, member) in cluster.members.iter_mut().enumerate() {
         member.network = Arc::new(links.network_of(place, &addresses));
         member.start();
@@ -52,17 +52,25 @@ async fn leader_and_term(cluster: &Cluster) -> (usize, u64, u64) {
 /// Guards against a new connection for each read. With encryption, a busy group then does nothing but handshakes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_keep_their_connections() {
-    let (cluster, _, links) = connected().await;
+    let (cluster, _, links) = connected(Duration::ZERO).await;
     for _ in 0..20 {
         cluster.leader().await;
     }
     assert!(links.channels() <= 12, "each member needs two for each other one, not {} in all", links.channels());
 }
 
+/// Guards against a group that commits nothing because each answer takes longer than a heartbeat. A slow disk, a large
+/// entry or a distant member has this effect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_answers_still_count() {
+    let (cluster, _, _links) = connected(Duration::from_millis(120)).await;
+    let _session = Node::new(1).await.join(&cluster).await;
+}
+
 /// Guards against a member that can send but not receive. It must not depose the leader that all others hear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_hears_no_leader_does_not_depose_it() {
-    let (cluster, _, links) = connected().await;
+    let (cluster, _, links) = connected(Duration::ZERO).await;
     let (leader, term, _) = leader_and_term(&cluster).await;
     let victim = (leader + 1) % 3;
     let met = links.held();
@@ -99,7 +107,7 @@ async fn a_member_that_hears_no_leader_does_not_depose_it() {
 /// isolated, killed, or deposed without noticing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn faults_never_split_the_view_or_lose_a_change() {
-    let (mut cluster, addresses, links) = connected().await;
+    let (mut cluster, addresses, links) = connected(Duration::ZERO).await;
     let mut node = Node::new(1).await;
     let _session = node.join(&cluster).await;
     let node_id = NodeId(node.register.node);

@@ -1,11 +1,14 @@
 //! Connections between members that can be cut, separately for calls in each direction. A cut connection is silent, not
-//! refused.
+//! refused. Connections can also be slow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use viewleader::{HostNetwork, Network};
 
@@ -24,8 +27,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Links between members with these addresses.
-    pub async fn new(addresses: &[String]) -> Links {
+    /// Links between members with these addresses. Each answer is held back for `delay`.
+    pub async fn new(addresses: &[String], delay: Duration) -> Links {
         let mut links = BTreeMap::new();
         let held = Arc::new(AtomicU64::new(0));
         for from in 0..addresses.len() {
@@ -33,7 +36,7 @@ impl Links {
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
                 let address = listener.local_addr().unwrap().to_string();
                 let (cut, is_cut) = watch::channel(false);
-                tokio::spawn(accept(listener, addresses[to].clone(), is_cut, held.clone()));
+                tokio::spawn(accept(listener, addresses[to].clone(), delay, is_cut, held.clone()));
                 links.insert((from, to), Link { address, cut });
             }
         }
@@ -78,19 +81,31 @@ impl Network for LinkedNetwork {
     }
 }
 
-async fn accept(listener: TcpListener, target: String, cut: watch::Receiver<bool>, held: Arc<AtomicU64>) {
+async fn accept(
+    listener: TcpListener,
+    target: String,
+    delay: Duration,
+    cut: watch::Receiver<bool>,
+    held: Arc<AtomicU64>,
+) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(carry(stream, target.clone(), cut.clone(), held.clone()));
+        tokio::spawn(carry(stream, target.clone(), delay, cut.clone(), held.clone()));
     }
 }
 
 /// Forwards bytes until the link is cut. Then keeps both connections open but silent until the link is repaired.
-async fn carry(mut from: TcpStream, target: String, mut cut: watch::Receiver<bool>, held: Arc<AtomicU64>) {
+async fn carry(
+    mut from: TcpStream,
+    target: String,
+    delay: Duration,
+    mut cut: watch::Receiver<bool>,
+    held: Arc<AtomicU64>,
+) {
     let mut to = None;
     if !*cut.borrow_and_update() {
         let Ok(mut stream) = TcpStream::connect(target).await else { return };
         tokio::select! {
-            _ended = tokio::io::copy_bidirectional(&mut from, &mut stream) => return,
+            _ended = forward(&mut from, &mut stream, delay) => return,
             _cut = cut.wait_for(|cut| *cut) => {}
         }
         to = Some(stream);
@@ -98,4 +113,30 @@ async fn carry(mut from: TcpStream, target: String, mut cut: watch::Receiver<boo
     held.fetch_add(1, Ordering::Relaxed);
     let _mended = cut.wait_for(|cut| !cut).await;
     drop((from, to));
+}
+
+/// Ends when either side closes its connection.
+async fn forward(caller: &mut TcpStream, member: &mut TcpStream, delay: Duration) -> std::io::Result<()> {
+    caller.set_nodelay(true)?;
+    member.set_nodelay(true)?;
+    let ((mut calls, mut to_caller), (mut answers, mut to_member)) = (caller.split(), member.split());
+    let (hold, mut held) = mpsc::unbounded_channel();
+    let reading = async move {
+        let mut buffer = vec![0; 64 << 10];
+        while let length @ 1.. = answers.read(&mut buffer).await? {
+            hold.send((Instant::now() + delay, buffer[..length].to_vec())).unwrap();
+        }
+        Ok(())
+    };
+    let writing = async {
+        while let Some((due, bytes)) = held.recv().await {
+            tokio::time::sleep_until(due).await;
+            to_caller.write_all(&bytes).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = tokio::io::copy(&mut calls, &mut to_member) => ended.map(drop),
+        ended = futures::future::try_join(reading, writing) => ended.map(drop),
+    }
 }
