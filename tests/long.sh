@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread book chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security book chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -30,6 +30,9 @@ for suite in "${suites[@]}"; do
             run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
+        security) # the commands of docs/security.md on three network namespaces; needs root
+            run cargo build --release --locked -p dhtctl
+            run tests/security/three_hosts.sh ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
