@@ -157,7 +157,9 @@ impl Visitor {
         let is_machine = matches!(self.connection, Caller::Node(_) | Caller::Viewleader(_));
         let (connection, token) = match sender {
             // Whoever asked had neither a token nor a certificate. The machine's own permissions are not theirs.
-            Sender::Unnamed => (Caller::Unsecured, None),
+            Sender::Unnamed if is_machine => (Caller::Unsecured, None),
+            // A client gains nothing by claiming that its request was forwarded.
+            Sender::Unnamed => (self.connection.clone(), self.token.clone()),
             Sender::Token(token) => (self.connection.clone(), Some(token)),
             Sender::User(user) if is_machine => (Caller::User(user), None),
             Sender::User(user) => return Err(self.denied(Denied::Impostor(user))),
@@ -339,5 +341,21 @@ mod tests {
         assert_eq!(ann.check(&Action::Read(b"app/x")), Err(Denied::UnknownToken));
         waiting.changed().await;
         assert!(waiting.is_unknown());
+    }
+
+    /// Guards against a stranger who gets into an encrypted cluster without users by marking a request as forwarded.
+    #[test]
+    fn forwarding_gives_strangers_nothing() {
+        let users = watch::Sender::new(Arc::new(Users::default()));
+        let gate = Gate::new(users.subscribe(), needs, AuditLog::default());
+        let read = |connection, sender| visitor(&gate, connection, &[])?.acting_for(sender)?.check(&Action::Read(b"x"));
+        for connection in [Caller::Stranger, Caller::Host("3f".into())] {
+            for sender in [Sender::Unnamed, Sender::Token(token(1)), Sender::User("admin".into())] {
+                assert!(read(connection.clone(), sender.clone()).is_err(), "{connection} for {sender:?}");
+            }
+        }
+        for connection in [Caller::Node(NodeId(1)), Caller::Unsecured] {
+            assert_eq!(read(connection, Sender::Unnamed), Ok(()));
+        }
     }
 }
