@@ -2,6 +2,7 @@
 
 use super::{LeadersService, no_leader, outcome, propose, unexpected};
 use crate::certificates::{Holder, Issuance, Proof, sign, to_wire};
+use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
 use futures::{Stream, StreamExt, stream};
 use std::pin::Pin;
@@ -163,9 +164,11 @@ impl v1::identity_server::Identity for LeadersService {
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let mut visitor = Visitor::of(&request)?;
-        let identity = match visitor.connection() {
-            Caller::Host(name) => Identity::Host(name.clone()),
-            Caller::User(name) => Identity::User(name.clone()),
+        // Only the certificate counts. A server may act for a user, but must not get that user's certificate.
+        let connection = request.extensions().get::<ConnectionHandle>();
+        let identity = match connection.map(|connection| connection.peer().caller()) {
+            Some(Caller::Host(name)) => Identity::Host(name),
+            Some(Caller::User(name)) => Identity::User(name),
             // Servers get theirs in other ways, with the names of their machines. Others may have a token.
             _ => {
                 visitor.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;

@@ -1,12 +1,15 @@
 //! Encrypted clusters: storage nodes with the certificates of others, and servers that miss a change of the authority.
 
 use crate::support::{Cluster, Node, soon};
+use daemon::identity_directory::IdentityDirectory;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, PrivateKey, now_s};
 use tonic::transport::Channel;
+use types::access::Sender;
 use types::{ClusterId, NodeId, Trust};
 use wire::Connector;
 use wire::connection::endpoint;
+use wire::sender::signed;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::leaders_client::LeadersClient;
@@ -83,4 +86,26 @@ async fn the_authority_waits_for_servers_that_are_down() {
         }
     })
     .await;
+}
+
+/// Guards against a storage node that gets a user's certificate, and so stays in the cluster after its own is revoked.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_go_only_to_their_holders() {
+    let authority = Authority::create(ClusterId(7), now_s()).unwrap();
+    let mut cluster = Cluster::new(1);
+    let identity = IdentityDirectory::new(Some(cluster.directory.path().join("identity"))).unwrap();
+    identity.write_authority(&authority).unwrap();
+    let member = &mut cluster.members[0];
+    member.config.environment.credentials = credentials(&authority, &Identity::Viewleader(1));
+    member.config.environment.host_identity.directory = Some(identity.path().to_owned());
+    member.start();
+    let gets_certificate = async |identity, sender| {
+        let channel = connect(&member.config.advertise, &credentials(&authority, &identity)).await;
+        let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
+        let request = signed(&sender, v1::FollowRequest { public_key });
+        let mut updates = IdentityClient::new(channel).follow(request).await.unwrap().into_inner();
+        !soon("credentials", updates.message()).await.unwrap().unwrap().certificates.is_empty()
+    };
+    assert!(gets_certificate(Identity::User("admin".into()), Sender::Unnamed).await);
+    assert!(!gets_certificate(Identity::Node(NodeId(1)), Sender::User("admin".into())).await);
 }
