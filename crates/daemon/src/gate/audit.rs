@@ -2,8 +2,10 @@
 //!
 //! - Every operator's command is a line of its own.
 //! - Every denial is, too, but repeats are only counted: the first one is written at once, the number of the others after a
-//!   minute. Nobody can fill the log by asking again and again, or with ever new names.
-//! - A full file is renamed, and the oldest one deleted. So the log never takes more than [`FILES`] times [`FILE_BYTES_MAX`].
+//!   minute. Long texts are cut.
+//! - A full file is renamed, and the oldest one deleted. So there are at most [`FILES`] of [`FILE_BYTES_MAX`].
+//! - Strangers can cause denials, so denials must never displace commands. They get only half of the queue, and commands are
+//!   also written to a second set of files.
 //!
 //! A thread of its own writes the lines, so that requests don't wait for the disk. The log is for people: if it can't be
 //! written, the server goes on and says so in its own log.
@@ -15,13 +17,16 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
-use types::access::Denied;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The newest file. Older ones are called `audit.1.jsonl` and so on.
-const NAME: &str = "audit.jsonl";
-/// How many files there are at most.
+/// The files with all lines. The newest is `audit.jsonl`, and older ones are `audit.1.jsonl` and so on.
+const ALL: &str = "audit";
+/// The files with commands only.
+const COMMANDS: &str = "audit.commands";
+/// How many files of each kind there are at most.
 pub const FILES: usize = 4;
 /// When a file is full.
 pub const FILE_BYTES_MAX: u64 = 8 << 20;
@@ -30,11 +35,25 @@ const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// Different denials that are written in that time. Further ones are counted together.
 const DENIALS_MAX: usize = 100;
 /// Lines that may wait for the disk.
-const WAITING_MAX: usize = 1024;
+const WAITING_MAX: usize = 2048;
+/// The longest text in a denial.
+const DENIAL_CHARS_MAX: usize = 300;
+/// The longest text in a command, which may list many permissions.
+const COMMAND_CHARS_MAX: usize = 16_000;
 
 /// Where a server reports what to remember. Clones share it. The default remembers nothing.
 #[derive(Clone, Debug, Default)]
-pub struct AuditLog(Option<SyncSender<Event>>);
+pub struct AuditLog(Option<Arc<Queue>>);
+
+#[derive(Debug)]
+struct Queue {
+    events: SyncSender<Waiting>,
+    /// One permit for each denial that may wait.
+    room_for_denials: Arc<Semaphore>,
+}
+
+/// An event in the queue. A denial holds a permit.
+type Waiting = (Event, Option<OwnedSemaphorePermit>);
 
 #[derive(Debug)]
 struct Event {
@@ -55,10 +74,11 @@ enum Outcome {
 impl AuditLog {
     /// Writes into `directory` until the last clone is dropped.
     pub fn in_directory(directory: &Path) -> AuditLog {
-        let (events, waiting) = sync_channel(WAITING_MAX);
-        let files = Files { directory: directory.to_owned(), bytes_max: FILE_BYTES_MAX, open: None };
-        match std::thread::Builder::new().name("audit".to_owned()).spawn(move || write(files, &waiting)) {
-            Ok(_runs_by_itself) => AuditLog(Some(events)),
+        let (log, waiting) = AuditLog::with_queue();
+        let directory = directory.to_owned();
+        let writing = move || write(&directory, FILE_BYTES_MAX, &waiting);
+        match std::thread::Builder::new().name("audit".to_owned()).spawn(writing) {
+            Ok(_runs_by_itself) => log,
             Err(error) => {
                 tracing::warn!(%error, "cannot start the thread that writes the audit log; there will be none");
                 AuditLog(None)
@@ -66,40 +86,56 @@ impl AuditLog {
         }
     }
 
-    /// An operator's command, and why it was refused, if it was.
-    pub fn command(&self, who: &str, from: Option<IpAddr>, what: &str, outcome: Result<(), &str>) {
-        let outcome = outcome.map_or_else(|why| Outcome::Refused(why.to_owned()), |()| Outcome::Done);
-        self.report(who, from, what.to_owned(), outcome);
+    fn with_queue() -> (AuditLog, Receiver<Waiting>) {
+        let (events, waiting) = sync_channel(WAITING_MAX);
+        let room_for_denials = Arc::new(Semaphore::new(WAITING_MAX / 2));
+        (AuditLog(Some(Arc::new(Queue { events, room_for_denials }))), waiting)
     }
 
-    /// A request that was denied.
-    pub(super) fn denied(&self, who: &str, from: Option<IpAddr>, denied: &Denied) {
-        if self.0.is_some() {
-            self.report(who, from, denied.to_string(), Outcome::Denied);
-        }
+    /// An operator's command, and why it was refused, if it was.
+    pub fn command(&self, who: &str, from: Option<IpAddr>, what: &str, outcome: Result<(), &str>) {
+        let outcome = outcome.map_or_else(|why| Outcome::Refused(cut(why, COMMAND_CHARS_MAX)), |()| Outcome::Done);
+        self.report(who, from, cut(what, COMMAND_CHARS_MAX), outcome);
+    }
+
+    /// A request or a connection that was denied.
+    pub(crate) fn denied(&self, who: &str, from: Option<IpAddr>, what: &str) {
+        self.report(who, from, cut(what, DENIAL_CHARS_MAX), Outcome::Denied);
     }
 
     fn report(&self, who: &str, from: Option<IpAddr>, what: String, outcome: Outcome) {
-        let Some(events) = &self.0 else { return };
-        let event = Event { time: SystemTime::now(), who: who.to_owned(), from, what, outcome };
-        if events.try_send(event).is_err() {
+        let Some(queue) = &self.0 else { return };
+        let permit = (outcome == Outcome::Denied).then(|| queue.room_for_denials.clone().try_acquire_owned());
+        let event = Event { time: SystemTime::now(), who: cut(who, DENIAL_CHARS_MAX), from, what, outcome };
+        if !permit.transpose().is_ok_and(|permit| queue.events.try_send((event, permit)).is_ok()) {
             metrics::counter!("audit_lines_lost_total").increment(1);
         }
     }
 }
 
-fn write(mut files: Files, waiting: &Receiver<Event>) {
+fn cut(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+fn write(directory: &Path, bytes_max: u64, waiting: &Receiver<Waiting>) {
+    let named = |name| Files { directory: directory.to_owned(), name, bytes_max, open: None };
+    let (mut files, mut commands) = (named(ALL), named(COMMANDS));
     let mut denials = Denials::default();
     loop {
         let event = match waiting.recv_timeout(denials.due_in(Instant::now())) {
-            Ok(event) => event,
+            Ok((event, _permit)) => event,
             Err(RecvTimeoutError::Timeout) => {
                 files.append(denials.take());
                 continue;
             }
             Err(RecvTimeoutError::Disconnected) => return files.append(denials.take()),
         };
-        let is_new = event.outcome != Outcome::Denied || denials.is_new(&event, Instant::now());
+        let is_command = event.outcome != Outcome::Denied;
+        commands.append(is_command.then(|| line(&event)));
+        let is_new = is_command || denials.is_new(&event, Instant::now());
         files.append(is_new.then(|| line(&event)));
     }
 }
@@ -173,6 +209,7 @@ impl Denials {
 /// The files of the log.
 struct Files {
     directory: PathBuf,
+    name: &'static str,
     bytes_max: u64,
     /// The newest file and its size.
     open: Option<(File, u64)>,
@@ -221,8 +258,8 @@ impl Files {
 
     fn path(&self, age: usize) -> PathBuf {
         match age {
-            0 => self.directory.join(NAME),
-            _ => self.directory.join(format!("audit.{age}.jsonl")),
+            0 => self.directory.join(format!("{}.jsonl", self.name)),
+            _ => self.directory.join(format!("{}.{age}.jsonl", self.name)),
         }
     }
 }
@@ -254,7 +291,7 @@ mod tests {
     #[test]
     fn the_oldest_file_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
-        let mut files = Files { directory: directory.path().to_owned(), bytes_max: 100, open: None };
+        let mut files = Files { directory: directory.path().to_owned(), name: ALL, bytes_max: 100, open: None };
         files.append((0..200).map(|number| json!({ "number": number })));
         let names = std::fs::read_dir(directory.path()).unwrap().count();
         assert_eq!(names, FILES);
@@ -271,7 +308,7 @@ mod tests {
         let from = Some(IpAddr::from([10, 0, 0, 7]));
         log.command("ann", from, "drain n3", Ok(()));
         log.command("ann", from, "drain n3", Err("it is the last one"));
-        let path = directory.path().join(NAME);
+        let path = directory.path().join("audit.jsonl");
         let read = || std::fs::read_to_string(&path).unwrap_or_default();
         while read().lines().count() < 2 {
             std::thread::yield_now();
@@ -280,5 +317,23 @@ mod tests {
         assert_eq!((&lines[0]["who"], &lines[0]["from"]), (&json!("ann"), &json!("10.0.0.7")));
         assert_eq!((&lines[0]["outcome"], &lines[1]["why"]), (&json!("done"), &json!("it is the last one")));
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    /// Guards against a stranger whose denials fill the queue or the files, so that an operator's commands are lost.
+    #[test]
+    fn denials_never_displace_commands() {
+        let directory = tempfile::tempdir().unwrap();
+        let (log, waiting) = AuditLog::with_queue();
+        log.command("root", None, "before the flood", Ok(()));
+        for number in 0..WAITING_MAX {
+            log.denied("unknown", None, &format!("{number} {}", "é".repeat(5_000)));
+        }
+        log.command("root", None, "during the flood", Ok(()));
+        drop(log);
+        write(directory.path(), 1_000, &waiting);
+        let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap();
+        let commands = read("audit.commands.jsonl");
+        assert!(commands.contains("before the flood") && commands.contains("during the flood"), "{commands}");
+        assert!(read("audit.1.jsonl").lines().all(|line| line.len() < 1_000), "a stranger chooses the size of a line");
     }
 }

@@ -219,8 +219,13 @@ impl Visitor {
         self.audit.command(&self.name(), self.from, what, outcome);
     }
 
+    /// Writes a denial into the audit log that was not decided by [`Visitor::check`].
+    pub fn log_denial(&self, what: &str) {
+        self.audit.denied(&self.name(), self.from, what);
+    }
+
     fn denied(&self, denied: Denied) -> Denied {
-        self.audit.denied(&self.name(), self.from, &denied);
+        self.log_denial(&denied.to_string());
         denied
     }
 
