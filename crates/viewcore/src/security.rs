@@ -75,6 +75,18 @@ impl Security {
     /// # Errors
     /// [`Refusal::Security`].
     pub fn check_token(&self, hash: &TokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
+        self.check_uses(hash, host, now_ms)?;
+        // A revoked host still knows its token, and could return with its old key or with a new one.
+        let admitted = self.tokens.get(hash).into_iter().flat_map(|token| &token.hosts);
+        let mut hosts = admitted.map(String::as_str).chain([host]);
+        if hosts.any(|host| self.revoked.contains_key(&format!("host/{host}"))) {
+            let why = "a host with this join token was revoked; create another token: dhtctl token create --join";
+            return Err(Refusal::Security(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn check_uses(&self, hash: &TokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
         let refuse = |why: &str| Err(Refusal::Security(why.to_owned()));
         match self.tokens.get(hash).filter(|token| token.expires_ms > now_ms) {
             None => refuse("the join token is unknown or has expired; create another: dhtctl token create --join"),
@@ -108,7 +120,12 @@ impl Security {
                 self.authorities.push(authority.clone());
                 self.newest_signs = false;
             }
-            SecurityOrder::UseNewAuthority => self.newest_signs = self.authorities.len() > 1,
+            SecurityOrder::UseNewAuthority if self.authorities.len() == 1 || self.newest_signs => {}
+            SecurityOrder::UseNewAuthority => {
+                self.newest_signs = true;
+                // All tokens pin the old authority. Only a host that ignores the pin could still use one.
+                self.tokens.clear();
+            }
             SecurityOrder::DropOldAuthority if self.authorities.len() > 1 && !self.newest_signs => {
                 return refuse("the old authority still signs certificates; continue with: dhtctl cert rotate");
             }
@@ -131,7 +148,7 @@ impl Security {
                 self.tokens.insert(*hash, token);
             }
             SecurityOrder::Redeem { hash, host, now_ms } => {
-                self.check_token(hash, host, *now_ms)?;
+                self.check_uses(hash, host, *now_ms)?;
                 if let Some(token) = self.tokens.get_mut(hash) {
                     token.hosts.insert(host.clone());
                 }
@@ -213,5 +230,22 @@ mod tests {
         security.apply(&again("old")).unwrap();
         assert!(!security.trust().unwrap().accepts_plain);
         assert!(security.apply(&again("new")).is_err());
+    }
+
+    /// Guards against a host that was locked out and returns with a join token that it has kept.
+    #[test]
+    fn old_tokens_let_no_host_back_in() {
+        let mut security = begun();
+        for hash in [[1; 32], [2; 32]] {
+            security.apply(&SecurityOrder::CreateToken { hash, uses_max: 2, expires_ms: 100, now_ms: 1 }).unwrap();
+        }
+        assert!(redeem(&mut security, 1, "a", 50));
+        security.apply(&SecurityOrder::Revoke { identity: "host/a".to_owned(), until_s: 1 }).unwrap();
+        for (token, host, is_admitted) in [(1, "a", false), (1, "b", false), (2, "a", false), (2, "b", true)] {
+            assert_eq!(security.check_token(&[token; 32], host, 50).is_ok(), is_admitted, "{host} with token {token}");
+        }
+        security.apply(&SecurityOrder::AddAuthority(authority("new"))).unwrap();
+        security.apply(&SecurityOrder::UseNewAuthority).unwrap();
+        assert!(security.check_token(&[2; 32], "b", 50).is_err(), "a token outlives its authority");
     }
 }

@@ -74,11 +74,16 @@ impl LeadersService {
         let digits = fingerprint(&request.public_key).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let host: String = digits.chars().take(HOST_NAME_LENGTH).collect();
         let (hash, now_ms) = (fingerprint(&request.secret), self.environment.wall_clock_ms());
-        let checked = self.group.state().borrow().security.check_token(&hash, &host, now_ms);
-        checked.map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
+        let check_token = || {
+            let checked = self.group.state().borrow().security.check_token(&hash, &host, now_ms);
+            checked.map_err(|refusal| error(refusal.code(), refusal.to_string()))
+        };
+        check_token()?;
         // First, so that an invalid key does not use up the token.
         let credentials = self.issue(Identity::Host(host.clone()), request.public_key)?;
         self.secure_order(SecurityOrder::Redeem { hash, host: host.clone(), now_ms }).await?;
+        // The host may have been revoked while its certificate was signed.
+        check_token()?;
         tracing::info!(host, "a join token has admitted a host");
         Ok(v1::EnrolReply { error: None, credentials: Some(credentials) })
     }
