@@ -116,8 +116,9 @@ impl LeadersService {
                 let identity: Identity = identity.parse().map_err(|why| error(ErrorCode::Invalid, why))?;
                 if let Identity::Viewleader(member) = identity {
                     let why = format!(
-                        "viewleaders have the key of the authority, so revoking a certificate does not help: remove the \
-                         viewleader (dhtctl leaders remove {member}), then replace the authority (dhtctl cert rotate)"
+                        "viewleaders have the key of the authority, so revoking a certificate does not help: block its \
+                         machine, remove it (dhtctl leaders remove {member}), then replace the authority (dhtctl cert rotate); \
+                         see docs/security.md"
                     );
                     return Err(error(ErrorCode::Refused, why));
                 }
