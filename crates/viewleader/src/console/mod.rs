@@ -19,12 +19,13 @@ mod page;
 use crate::services::LeadersService;
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
+use daemon::gate::Visitor;
 use futures::StreamExt;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -60,10 +61,13 @@ pub(crate) fn router(service: LeadersService, stopping: CancellationToken) -> Ro
 
 /// In a cluster with users, the console is for operators, because it shows the names of all locks. Browsers ask for a name
 /// and a password, which is the token.
-async fn admit(State(console): State<Console>, request: Request, next: Next) -> Response {
+async fn admit(State(console): State<Console>, mut request: Request, next: Next) -> Response {
     let visitor = console.service.gate().visitor(request.extensions(), request.headers());
-    match visitor.and_then(|mut visitor| visitor.check(&Action::Operate)) {
-        Ok(()) => next.run(request).await,
+    match visitor.and_then(|mut visitor| visitor.check(&Action::Operate).map(|()| visitor)) {
+        Ok(visitor) => {
+            request.extensions_mut().insert(visitor);
+            next.run(request).await
+        }
         Err(denied @ Denied::NotAllowed { .. }) => (StatusCode::FORBIDDEN, format!("{denied}\n")).into_response(),
         Err(denied) => {
             let ask = [(header::WWW_AUTHENTICATE, "Basic realm=\"Ringleader\"")];
@@ -76,7 +80,11 @@ async fn show_page(State(console): State<Console>) -> Response {
     page::index(&origins::http_addresses(&console.service))
 }
 
-async fn watch(State(console): State<Console>, headers: HeaderMap) -> Response {
+async fn watch(
+    State(console): State<Console>,
+    Extension(mut visitor): Extension<Visitor>,
+    headers: HeaderMap,
+) -> Response {
     let origin = match origins::reader(&headers, &origins::http_addresses(&console.service)) {
         Ok(origin) => origin,
         Err(why) => return (StatusCode::FORBIDDEN, format!("{why}\n")).into_response(),
@@ -88,7 +96,8 @@ async fn watch(State(console): State<Console>, headers: HeaderMap) -> Response {
     let (messages, waiting) = mpsc::channel(MESSAGES_WAITING_MAX);
     // Fails only if this viewleader is stopping. Then the stream ends at once.
     let _stopping = console.watchers.send(messages).await;
-    let events = ReceiverStream::new(waiting).map(move |message: Bytes| {
+    let denied = async move { visitor.until_denied(&Action::Operate).await };
+    let events = ReceiverStream::new(waiting).take_until(denied).map(move |message: Bytes| {
         let _held = &place;
         Ok::<_, Infallible>(message)
     });

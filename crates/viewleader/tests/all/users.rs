@@ -1,6 +1,8 @@
 //! Users, as the viewleaders keep them: who may change the cluster, and whose the leases and locks are.
 
 use crate::support::{Cluster, Member, Node, soon};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::StreamExt;
 use types::access::token::TOKEN_BYTES;
 use types::access::{Permissions, Sender, Token, UserChange};
@@ -176,4 +178,26 @@ async fn only_operators_give_orders_and_each_is_logged() {
     cluster.members.iter_mut().for_each(Member::start);
     let leader = cluster.leader().await;
     assert!(operate(&cluster.members[leader], &as_user(2), &Operation::PauseMoves).await.is_err());
+}
+
+/// Guards against a removed operator whose open page goes on showing the cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_console_ends_with_its_permission() {
+    let mut cluster = Cluster::new(1);
+    let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = http.local_addr().unwrap();
+    cluster.members[0].start_with_http(Some(http));
+    let member = &cluster.members[cluster.leader().await];
+    add(member, &Sender::Unnamed, "root", &["operate"], 1).await;
+    add(member, &as_user(1), "ann", &["operate"], 2).await;
+    let mut page = TcpStream::connect(address).await.unwrap();
+    let headers = format!("host: localhost\r\nconnection: close\r\nauthorization: Bearer {}", token(2).reveal());
+    page.write_all(format!("GET /console/events HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    page.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    operate(member, &as_user(1), &Operation::ChangeUser(UserChange::Remove { name: "ann".into() })).await.unwrap();
+    let mut events = Vec::new();
+    let ended = tokio::time::timeout(std::time::Duration::from_secs(10), page.read_to_end(&mut events)).await;
+    ended.expect("the events go on").unwrap();
 }

@@ -56,6 +56,10 @@ pub struct Member {
 
 impl Member {
     pub fn start(&mut self) {
+        self.start_with_http(None);
+    }
+
+    pub fn start_with_http(&mut self, http: Option<TcpListener>) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = std::net::TcpListener::bind(&self.config.listen).unwrap();
         let (stop, stopped) = oneshot::channel();
@@ -67,10 +71,10 @@ impl Member {
                 stopped.await.ok();
             });
             if config.environment.credentials.are_installed() {
-                return viewleader::run_on(Listeners { grpc, http: None }, config, stopped).await;
+                return viewleader::run_on(Listeners { grpc, http }, config, stopped).await;
             }
             let incoming = TcpIncoming::from(grpc).with_nodelay(Some(true));
-            viewleader::run_in(network, incoming, None, config, stopped).await
+            viewleader::run_in(network, incoming, http, config, stopped).await
         });
         self.running = Some((runtime, stop, task));
     }
