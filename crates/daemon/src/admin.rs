@@ -6,6 +6,7 @@
 //! - `/version` names the program and its version.
 
 use crate::browser_guard::{self, HostNames};
+use crate::gate::AuditLog;
 use crate::metrics_page::MetricsPage;
 use crate::{Error, http_server};
 use axum::Router;
@@ -42,6 +43,7 @@ pub struct Admin {
     /// Names under which this server is asked.
     pub host_names: HostNames,
     pub credentials: Credentials,
+    pub audit: AuditLog,
     pub refresh: Refresh,
 }
 
@@ -60,9 +62,9 @@ pub async fn serve(
 ) -> Result<(), Error> {
     let metrics = MetricsPage::new(admin.program, admin.version, admin.credentials.clone(), admin.refresh.clone())?;
     let guard = from_fn_with_state(admin.host_names.clone(), browser_guard::refuse_pages);
-    let credentials = admin.credentials.clone();
+    let (credentials, audit) = (admin.credentials.clone(), admin.audit.clone());
     let router = router(admin, metrics.clone()).merge(extra).layer(guard);
-    let server = http_server::serve(listener, credentials, router, shutdown);
+    let server = http_server::serve(listener, credentials, audit, router, shutdown);
     let mut upkeep = tokio::time::interval(UPKEEP_EVERY);
     tokio::pin!(server);
     loop {
@@ -140,6 +142,7 @@ mod tests {
             readiness,
             host_names: HostNames::default(),
             credentials: Credentials::default(),
+            audit: AuditLog::default(),
             refresh: Arc::new(|| Box::pin(async {})),
         };
         let server = tokio::spawn(serve(listener, admin, extra, async move {

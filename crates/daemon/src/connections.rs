@@ -6,10 +6,11 @@
 //!   handshake, and a connection without one costs as much as any other that is not used.
 
 use crate::bounded_stream::BoundedStream;
+use crate::gate::AuditLog;
 use crate::places::Places;
-use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream;
+use futures::{Stream, TryFutureExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -46,14 +47,15 @@ const FILES_SHARE: usize = 4;
 /// The pause after a failure that the next attempt would meet again, for example if the system has no files left.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections for ever. They are encrypted as `credentials` demand.
+/// Accepts connections for ever. They are encrypted as `credentials` demand. Refused certificates are reported to `audit`.
 pub fn accept(
     listener: TcpListener,
     limits: Limits,
     credentials: Credentials,
+    audit: AuditLog,
 ) -> impl Stream<Item = io::Result<Connection>> + Send + 'static {
     let places = Places::new(limits.connections_max.min(files_max() / FILES_SHARE));
-    stream::unfold((listener, places, credentials), move |(listener, places, credentials)| async move {
+    stream::unfold((listener, places, credentials, audit), move |(listener, places, credentials, audit)| async move {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
@@ -63,8 +65,8 @@ pub fn accept(
                     let handle = place.0.clone();
                     handle.set_address(peer.ip());
                     let stream = BoundedStream::new(stream, limits, place);
-                    let connection = Connection::new(stream, handle, &credentials, limits.protocol);
-                    return Some((Ok(connection), (listener, places, credentials)));
+                    let connection = Connection::new(stream, handle, &credentials, limits.protocol, &audit);
+                    return Some((Ok(connection), (listener, places, credentials, audit)));
                 }
                 // The client has given up already.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -107,9 +109,15 @@ impl Connection {
         handle: ConnectionHandle,
         credentials: &Credentials,
         protocol: Protocol,
+        audit: &AuditLog,
     ) -> Connection {
         if credentials.are_installed() {
-            let opening = open(stream, credentials.clone(), protocol);
+            let (audit, from) = (audit.clone(), handle.address());
+            let opening = open(stream, credentials.clone(), protocol).inspect_err(move |error| {
+                if let Some(why) = tls::certificate_refusal(error) {
+                    audit.denied("unknown", from, why);
+                }
+            });
             return Connection { state: State::Opening(Box::pin(opening)), handle, unread: None };
         }
         let stream = credentials.plain(stream);
@@ -269,7 +277,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let limits = Limits { connections_max, idle_max, bytes_are_use: true, protocol: Protocol::Http1 };
-        (accept(listener, limits, Credentials::default()), address)
+        (accept(listener, limits, Credentials::default(), AuditLog::default()), address)
     }
 
     /// Guards against clients that use up all files of a server by opening connections, or keep others out that way.
@@ -319,7 +327,7 @@ mod tests {
         credentials.install_file(&file).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut connections = std::pin::pin!(accept(listener, HTTP, credentials));
+        let mut connections = std::pin::pin!(accept(listener, HTTP, credentials, AuditLog::default()));
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET /kvs/keys HTTP/1.1\r\n\r\n").await.unwrap();
         let mut connection = connections.next().await.unwrap().unwrap();

@@ -2,6 +2,7 @@
 //! of a request, and [`gate`](crate::gate) finds the sender.
 
 use crate::connections::{self, Connection};
+use crate::gate::AuditLog;
 use axum::Router;
 use axum::extract::{Extension, Request};
 use axum::http::StatusCode;
@@ -28,11 +29,12 @@ const REQUEST_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn serve(
     listener: TcpListener,
     credentials: Credentials,
+    audit: AuditLog,
     router: Router,
     shutdown: impl Future<Output = ()>,
 ) {
     let router = crate::traces::http_calls(router.layer(from_fn(bound_time)));
-    let mut connections = pin!(connections::accept(listener, connections::HTTP, credentials));
+    let mut connections = pin!(connections::accept(listener, connections::HTTP, credentials, audit));
     let mut shutdown = pin!(shutdown);
     let (stop, stopping) = watch::channel(());
     let mut open = JoinSet::new();

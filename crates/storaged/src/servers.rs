@@ -87,8 +87,9 @@ impl Servers {
         let mut tasks = JoinSet::new();
         let address = grpc_listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let (for_grpc, grpc_connections) = mpsc::channel(CONNECTIONS_LENGTH);
-        let accepted = connections::accept(grpc_listener, connections::GRPC, credentials.clone());
-        let serving_peers = peer::serve(accepted, for_grpc, admission.clone(), stop.clone());
+        let audit = gate.audit();
+        let accepted = connections::accept(grpc_listener, connections::GRPC, credentials.clone(), audit.clone());
+        let serving_peers = peer::serve(accepted, for_grpc, admission.clone(), gate.clone(), stop.clone());
         tasks.spawn(async move {
             serving_peers.await;
             Ok(())
@@ -122,6 +123,7 @@ impl Servers {
             readiness,
             host_names,
             credentials,
+            audit,
             refresh: Arc::new(|| Box::pin(async {})),
         };
         tasks.spawn(

@@ -40,4 +40,5 @@ pub use identity::{Identity, check_user_name};
 pub use join_token::JoinToken;
 pub use peer::Peer;
 pub use private_key::PrivateKey;
+pub use refusal::certificate_refusal;
 pub use stream::Stream;

@@ -1,4 +1,4 @@
-//! Says in plain words why a server was not trusted.
+//! Says in plain words why a server or a client was not trusted.
 
 use rustls::{CertificateError, Error};
 use std::io;
@@ -17,4 +17,14 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
         _ => return error,
     };
     io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+/// Why a client's certificate was refused; `None` if the handshake has failed for another reason.
+pub fn certificate_refusal(error: &io::Error) -> Option<&'static str> {
+    let Error::InvalidCertificate(why) = error.get_ref()?.downcast_ref::<Error>()? else { return None };
+    Some(match why {
+        CertificateError::Revoked => "the client's certificate was revoked",
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "the client's certificate has expired",
+        _ => "the client's certificate is not valid in this cluster",
+    })
 }

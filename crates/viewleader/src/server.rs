@@ -86,9 +86,11 @@ pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
 /// # Errors
 /// Like [`run`].
 pub async fn run_on(listeners: Listeners, config: Config, shutdown: Shutdown) -> Result<(), Error> {
-    let incoming = connections::accept(listeners.grpc, connections::GRPC, config.environment.credentials.clone());
+    let (credentials, audit) = (config.environment.credentials.clone(), AuditLog::in_directory(&config.data_dir));
+    let incoming = connections::accept(listeners.grpc, connections::GRPC, credentials, audit.clone());
     let network = HostNetwork { connector: config.environment.connector() };
-    run_in(Arc::new(network), incoming, listeners.http, config, shutdown).await
+    let serve = |group: &Group, service, stopping| serve_grpc(incoming, group, service, stopping);
+    run_member(Arc::new(network), Box::new(serve), listeners.http, audit, config, shutdown).await
 }
 
 /// Like [`run_on`], in any [`Network`], with incoming connections of any kind.
@@ -103,7 +105,7 @@ pub async fn run_in<C: Connection>(
     shutdown: Shutdown,
 ) -> Result<(), Error> {
     let serve = |group: &Group, service, stopping| serve_grpc(incoming, group, service, stopping);
-    run_member(network, Box::new(serve), http, config, shutdown).await
+    run_member(network, Box::new(serve), http, AuditLog::in_directory(&config.data_dir), config, shutdown).await
 }
 
 /// Starts the gRPC server of a member.
@@ -114,6 +116,7 @@ async fn run_member(
     network: Arc<dyn Network>,
     serve: Serve,
     http: Option<TcpListener>,
+    audit: AuditLog,
     config: Config,
     mut shutdown: Shutdown,
 ) -> Result<(), Error> {
@@ -145,7 +148,6 @@ async fn run_member(
         certificate.begin(identity.member(), authority)?;
     }
     let settings = leader_settings(&config, authority.as_ref())?;
-    let audit = AuditLog::in_directory(directory.path());
     let group = raft::start(GroupOptions {
         directory,
         identity: identity.clone(),
@@ -315,7 +317,8 @@ fn serve_admin(
         let service = counted.clone();
         Box::pin(async move { service.refresh_metrics().await }) as BoxFuture<'static, ()>
     });
-    let admin = Admin { program: "viewleader", version, readiness, host_names, credentials, refresh };
+    let audit = service.gate().audit();
+    let admin = Admin { program: "viewleader", version, readiness, host_names, credentials, audit, refresh };
     let console = console::router(service, stopping.clone());
     tokio::spawn(async move { Ok(daemon::admin::serve(listener, admin, console, stopping.cancelled_owned()).await?) })
 }

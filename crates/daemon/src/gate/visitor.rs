@@ -37,6 +37,11 @@ impl Gate {
         Gate { users, needs, audit }
     }
 
+    /// Where this gate reports denials.
+    pub fn audit(&self) -> AuditLog {
+        self.audit.clone()
+    }
+
     /// The sender of a request with these extensions and headers.
     ///
     /// # Errors

@@ -90,7 +90,7 @@ pub(crate) fn serve(
     let hub = Arc::new(Hub::new(cluster));
     Ok(async move {
         let mut clients = JoinSet::new();
-        let mut accepted = pin!(connections::accept(listener, LIMITS, credentials).enumerate());
+        let mut accepted = pin!(connections::accept(listener, LIMITS, credentials, gate.audit()).enumerate());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,

@@ -13,6 +13,7 @@ use super::server_info;
 use super::unknown_commands;
 use super::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
+use daemon::gate::Visitor;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -325,12 +326,13 @@ impl Session {
         if visitor.is_unlimited() {
             return Err(NO_USERS.into());
         }
-        let token = std::str::from_utf8(token).ok().and_then(|token| Token::parse(token).ok()).ok_or(WRONG_TOKEN)?;
-        let user = visitor.acting_for(Sender::Token(token)).map_err(|_| WRONG_TOKEN)?;
-        let is_right = |name: &Bytes| *name == user.name().as_bytes() || name == "default";
-        if user.is_unknown() || !name.is_none_or(is_right) {
+        let token = std::str::from_utf8(token).ok().and_then(|token| Token::parse(token).ok());
+        let user = token.and_then(|token| visitor.acting_for(Sender::Token(token)).ok());
+        let has_name = |user: &Visitor| name.is_none_or(|name| *name == user.name().as_bytes() || name == "default");
+        let Some(user) = user.filter(|user| !user.is_unknown() && has_name(user)) else {
+            visitor.log_denial("Redis AUTH with a wrong name or token");
             return Err(WRONG_TOKEN.into());
-        }
+        };
         self.gateway = Arc::new(self.gateway.for_visitor(user));
         Ok(())
     }

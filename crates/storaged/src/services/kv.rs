@@ -80,10 +80,15 @@ impl Kv for KvService {
     ) -> Result<Response<v1::HoldWritesReply>, Status> {
         let node = self.admission.node();
         let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
+        let visitor = Visitor::of(&request)?;
         let v1::HoldWritesRequest { hold, release } = request.into_inner();
         let ask = |answer| ShardInput::HoldWrites { hold, release, answer };
         let shards = node.shards.ask_all(ask).await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
         let held_since = shards.iter().all(|shard| shard.held_since);
+        // A client asks again every few milliseconds while its hold lasts.
+        if !release && !held_since {
+            visitor.log_command("hold writes", Ok(()));
+        }
         let partitions = shards.into_iter().flat_map(|shard| shard.partitions).collect();
         Ok(Response::new(v1::HoldWritesReply { held_since, partitions }))
     }

@@ -6,7 +6,7 @@ use crate::peer_streams::plain::{self, PlainInbound};
 use crate::peer_streams::stream::{self, Inbound, Outbound, OutboundAnswer};
 use crate::peer_streams::supervisor::PeerStreams;
 use daemon::connections::Connection;
-use daemon::gate::Visitor;
+use daemon::gate::{Gate, Visitor};
 use futures::{Stream, StreamExt};
 use std::future::pending;
 use std::io;
@@ -35,8 +35,8 @@ impl Peer for PeerService {
     type ExchangeStream = OutboundAnswer;
 
     async fn exchange(&self, request: Request<Streaming<v1::PeerBatch>>) -> Result<Response<OutboundAnswer>, Status> {
-        let caller = Visitor::of(&request)?.connection().clone();
-        let peer = AcceptedPeer::greet(&self.admission, &caller, Inbound::Grpc(request.into_inner())).await?;
+        let visitor = Visitor::of(&request)?;
+        let peer = AcceptedPeer::greet(&self.admission, &visitor, Inbound::Grpc(request.into_inner())).await?;
         let outbound = Outbound::attach(peer.outbox.clone());
         tokio::spawn(peer.run(outbound.number(), pending()));
         Ok(Response::new(OutboundAnswer(outbound)))
@@ -57,16 +57,19 @@ impl AcceptedPeer {
     ///
     /// # Errors
     /// A status that says why this node does not take the stream.
-    async fn greet(admission: &Admission, caller: &Caller, mut inbound: Inbound) -> Result<AcceptedPeer, Status> {
+    async fn greet(admission: &Admission, visitor: &Visitor, mut inbound: Inbound) -> Result<AcceptedPeer, Status> {
         // P20 (node registration): before acceptance the node answers no replication message.
         let node = admission.node();
         let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
         let peers = node.peers.clone();
         let greeting = stream::greeting(&mut inbound).await.map_err(Status::invalid_argument)?;
         let peer = NodeId(greeting.from_node);
+        let caller = visitor.connection();
         // In an encrypted cluster, a node can only speak for itself.
         if *caller != Caller::Unsecured && *caller != Caller::Node(peer) {
-            return Err(Status::permission_denied(format!("{caller} can't speak for {peer}")));
+            let why = format!("{caller} can't speak for {peer}");
+            visitor.log_denial(&why);
+            return Err(Status::permission_denied(why));
         }
         // The peer's view may be newer than this node's. Then the peer dials again.
         let outbox = peers.outboxes.get(peer);
@@ -101,6 +104,7 @@ pub(crate) async fn serve(
     connections: impl Stream<Item = io::Result<Connection>>,
     for_grpc: mpsc::Sender<io::Result<Connection>>,
     admission: Arc<Admission>,
+    gate: Gate,
     stop: CancellationToken,
 ) {
     let mut serving = JoinSet::new();
@@ -110,7 +114,7 @@ pub(crate) async fn serve(
             while serving.try_join_next().is_some() {}
             match connection {
                 Ok(connection) => {
-                    serving.spawn(serve_one(connection, for_grpc.clone(), admission.clone()));
+                    serving.spawn(serve_one(connection, for_grpc.clone(), admission.clone(), gate.clone()));
                 }
                 Err(error) => tracing::warn!(%error, "cannot accept a connection"),
             }
@@ -125,6 +129,7 @@ async fn serve_one(
     mut connection: Connection,
     for_grpc: mpsc::Sender<io::Result<Connection>>,
     admission: Arc<Admission>,
+    gate: Gate,
 ) {
     match connection.first_byte().await {
         Ok(byte) if byte == plain::PREAMBLE[0] => {}
@@ -140,9 +145,9 @@ async fn serve_one(
     if let Err(error) = plain::accept(&mut connection).await {
         return tracing::debug!(%error, "a peer's stream did not begin");
     }
-    let caller = connection.connect_info().peer().caller();
+    let visitor = gate.visitor_on(&connection.connect_info());
     let (reading, writing) = tokio::io::split(connection);
-    match AcceptedPeer::greet(&admission, &caller, Inbound::Plain(PlainInbound::new(reading))).await {
+    match AcceptedPeer::greet(&admission, &visitor, Inbound::Plain(PlainInbound::new(reading))).await {
         Ok(peer) => {
             let outbox = peer.outbox.clone();
             let number = outbox.attach();

@@ -1,7 +1,7 @@
 //! Storage nodes of an encrypted cluster, and others who want to replicate data as one of them.
 
 use crate::support::leaders::{CLUSTER, FakeLeaders};
-use crate::support::nodes::{TestNode, config};
+use crate::support::nodes::{TestNode, await_audit_line, config};
 use prost::Message;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, fingerprint, now_s};
@@ -66,4 +66,5 @@ async fn only_node_1_speaks_for_node_1() {
     }
     let stranger = Credentials::pinned(fingerprint(authority.certificate())).unwrap();
     assert!(!is_taken_for_node_1(address, &stranger).await, "without a certificate");
+    await_audit_line(&directory.path().join("2"), "can't speak for n1").await;
 }

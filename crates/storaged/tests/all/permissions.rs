@@ -3,7 +3,7 @@
 
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
-use crate::support::nodes::Asker;
+use crate::support::nodes::{Asker, await_audit_line};
 use std::io::{Read, Write};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -255,4 +255,14 @@ async fn a_revoked_user_gets_in_until_the_node_hears_of_it() {
     let refused = tokio::time::timeout(Duration::from_secs(10), refused).await;
     assert_eq!(refused.expect("the node never hears that Ann was removed"), tonic::Code::PermissionDenied);
     assert!(is_denied(&ann.insist(get("app/x")).await));
+}
+
+/// Guards against an operator who stops all writes without a trace.
+#[tokio::test(flavor = "multi_thread")]
+async fn holding_writes_is_logged() {
+    let cluster = TestCluster::start(1, 4).await;
+    let mut asker = cluster.asker(1);
+    asker.put("key", "value").await;
+    asker.kv.hold_writes(v1::HoldWritesRequest { hold: 1, release: false }).await.unwrap();
+    await_audit_line(cluster.directories[0].path(), "hold writes").await;
 }

@@ -144,10 +144,15 @@ impl PeerService {
 
 /// In an encrypted cluster, a member can only speak for itself.
 fn check_caller(request: &Request<RaftBody>, from: MemberId) -> Result<(), Status> {
-    match request.extensions().get::<Visitor>().map(Visitor::connection) {
-        None | Some(Caller::Unsecured) => Ok(()),
-        Some(Caller::Viewleader(member)) if *member == from => Ok(()),
-        Some(caller) => Err(Status::permission_denied(format!("{caller} can't speak for viewleader {from}"))),
+    let Some(visitor) = request.extensions().get::<Visitor>() else { return Ok(()) };
+    match visitor.connection() {
+        Caller::Unsecured => Ok(()),
+        Caller::Viewleader(member) if *member == from => Ok(()),
+        caller => {
+            let why = format!("{caller} can't speak for viewleader {from}");
+            visitor.log_denial(&why);
+            Err(Status::permission_denied(why))
+        }
     }
 }
 

@@ -39,6 +39,10 @@ fn describe(request: &v1::SecureRequest) -> String {
     }
 }
 
+fn host_name(public_key: &[u8]) -> String {
+    fingerprint(public_key).iter().take(HOST_NAME_LENGTH / 2).map(|byte| format!("{byte:02x}")).collect()
+}
+
 fn broken(why: &tls::Error) -> v1::Error {
     error(ErrorCode::Invalid, why.to_string())
 }
@@ -71,8 +75,7 @@ impl LeadersService {
 
     async fn admit_host(&self, request: v1::EnrolRequest) -> Result<v1::EnrolReply, v1::Error> {
         self.check_authority()?;
-        let digits = fingerprint(&request.public_key).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let host: String = digits.chars().take(HOST_NAME_LENGTH).collect();
+        let host = host_name(&request.public_key);
         let (hash, now_ms) = (fingerprint(&request.secret), self.environment.wall_clock_ms());
         let check_token = || {
             let checked = self.group.state().borrow().security.check_token(&hash, &host, now_ms);
@@ -159,13 +162,21 @@ impl v1::identity_server::Identity for LeadersService {
     type FollowStream = CredentialsStream;
 
     async fn enrol(&self, request: Request<v1::EnrolRequest>) -> Result<Response<v1::EnrolReply>, Status> {
+        let visitor = Visitor::of(&request)?;
+        let what = format!("admit host/{}", host_name(&request.get_ref().public_key));
         let reply = self.at_leading_member(
             request,
             |request| self.admit_host(request),
             |leader, request| async move { IdentityClient::new(leader).enrol(request).await },
         );
         let refused = |error| v1::EnrolReply { error: Some(error), credentials: None };
-        Ok(Response::new(reply.await.unwrap_or_else(refused)))
+        let reply = reply.await.unwrap_or_else(refused);
+        match &reply.error {
+            None => visitor.log_command(&what, Ok(())),
+            // Strangers can ask, so failures must not fill the log of commands.
+            Some(error) => visitor.log_denial(&format!("{what}: {}", error.message)),
+        }
+        Ok(Response::new(reply))
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {

@@ -228,7 +228,7 @@ impl Leaders for LeadersService {
         &self,
         request: Request<Streaming<v1::NodeMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let sender = (Visitor::of(&request)?.connection().clone(), Proof::of(&request));
+        let sender = (Visitor::of(&request)?, Proof::of(&request));
         Ok(Response::new(self.begin_session(request.into_inner(), sender)))
     }
 

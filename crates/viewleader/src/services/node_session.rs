@@ -14,6 +14,7 @@ use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
 use crate::raft::{Group, MemberList};
+use daemon::gate::Visitor;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
@@ -82,7 +83,7 @@ impl LeadersService {
     pub(super) fn begin_session(
         &self,
         inbound: Streaming<v1::NodeMessage>,
-        sender: (Caller, Option<Proof>),
+        sender: (Visitor, Option<Proof>),
     ) -> ReceiverStream<Result<v1::LeaderMessage, Status>> {
         let (out, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
         let service = self.clone();
@@ -104,7 +105,7 @@ impl LeadersService {
     async fn run_session(
         &self,
         mut inbound: Streaming<v1::NodeMessage>,
-        (caller, proof): (Caller, Option<Proof>),
+        (visitor, proof): (Visitor, Option<Proof>),
         out: &Out,
     ) -> Result<(), End> {
         let first = match timeout(FIRST_MESSAGE_WAIT_MAX, inbound.message()).await {
@@ -119,10 +120,11 @@ impl LeadersService {
             return Err(End::refused(ErrorCode::Invalid, "the first message of a session must be a registration"));
         };
         // A host without a node's certificate has to know the key of the data directory.
-        if let Caller::Node(node) = &caller
+        if let Caller::Node(node) = visitor.connection()
             && register.node != node.0
         {
             let why = format!("{node} can't register as n{}: the certificate belongs to another node", register.node);
+            visitor.log_denial(&why);
             return Err(End::refused(ErrorCode::Refused, why));
         }
         let key = DirectoryKey(register.directory_key);

@@ -1,6 +1,6 @@
 //! Encrypted clusters: storage nodes with the certificates of others, and servers that miss a change of the authority.
 
-use crate::support::{Cluster, Node, soon};
+use crate::support::{Cluster, Node, await_audit_line, soon};
 use daemon::identity_directory::IdentityDirectory;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, PrivateKey, now_s};
@@ -30,7 +30,8 @@ async fn connect(address: &str, credentials: &Credentials) -> Channel {
     Connector::new(None, credentials.clone()).connect(&endpoint(address).unwrap()).await.unwrap()
 }
 
-/// Guards against a storage node, or somebody with its certificate, who takes the place of another node.
+/// Guards against a storage node, or somebody with its certificate, who takes the place of another node, and against
+/// such attempts that are missing in the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_registers_only_as_itself() {
     let authority = Authority::create(ClusterId(7), now_s()).unwrap();
@@ -56,6 +57,14 @@ async fn a_node_registers_only_as_itself() {
     }
     let accepted = register_with(Identity::Node(NodeId(victim.register.node))).await;
     assert!(matches!(accepted, ToNode::Registered(_)), "{accepted:?}");
+    await_audit_line(&cluster.data_dir(0), "can't register as").await;
+
+    let revoked = credentials(&authority, &Identity::Node(NodeId(9)));
+    let own = &cluster.members[0].config.environment.credentials;
+    let (trust, key, chain) = own.to_file().unwrap().read().unwrap();
+    own.install(Trust { revoked: [("node/9".to_owned(), now_s())].into(), ..trust }, key, chain).unwrap();
+    let _refused = Connector::new(None, revoked).stream(&address).await;
+    await_audit_line(&cluster.data_dir(0), "certificate was revoked").await;
 }
 
 /// Guards against a new authority that locks out a server that was down while the others got their certificates.

@@ -1,6 +1,6 @@
 //! Users, as the viewleaders keep them: who may change the cluster, and whose the leases and locks are.
 
-use crate::support::{Cluster, Member, Node, soon};
+use crate::support::{Cluster, Member, Node, await_audit_line, soon};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::StreamExt;
@@ -158,6 +158,8 @@ async fn only_operators_give_orders_and_each_is_logged() {
         let users = list.into_inner().users.unwrap().users;
         assert!(users.len() == 2 && users.iter().all(|user| user.token_hashes.is_empty()), "{users:?}");
     }
+    ask(&cluster.members[leader], &as_user(1), Request::RetireTokens(v1::RetireTokens { through: 7 })).await;
+    await_audit_line(&cluster.data_dir(leader), "retire fencing tokens through 7").await;
     let log = cluster.data_dir(follower).join("audit.jsonl");
     let logged = async {
         loop {

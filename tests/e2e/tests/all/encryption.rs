@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use client::{Client, Connector, Leaders, Options, SecurityStep, Sender, Token};
 use e2e::dhtctl_commands::exit_code::DENIED;
-use e2e::playground::dhtctl;
+use e2e::playground::{await_condition, dhtctl};
 use e2e::{Load, Playground, Role, await_health, free_address, insist};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -244,6 +244,12 @@ async fn join_and_revoke(playground: &Playground) -> Result<()> {
         let node = *client.view().nodes.keys().max().context("a node")?;
         let host = read_credentials(&directory.path().join("first-identity/host.json"))?;
         let host = host.certificate().and_then(|certificate| certificate.identity).context("an identity")?;
+        for words in [format!("\"admit {host}\""), "the join token has been used".to_owned()] {
+            await_condition(&format!("the audit log has {words}"), || {
+                let logs = playground.of(Role::Viewleader)?.into_iter().map(|it| it.data_dir.join("audit.jsonl"));
+                Ok(logs.flat_map(std::fs::read_to_string).any(|log| log.contains(&words)))
+            })?;
+        }
         for identity in [host, tls::Identity::Node(node)] {
             insist(|| leaders.revoke(&identity)).await?;
         }

@@ -6,6 +6,7 @@ mod transactions;
 
 use crate::permissions::{token, user};
 use crate::support::cluster::TestCluster;
+use crate::support::nodes::await_audit_line;
 use crate::support::redis::{Redis, cluster};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -263,8 +264,8 @@ async fn increments_and_lifetimes_survive_a_failover() {
     }
 }
 
-/// Guards against a Redis client that reads what its user may not, also by adding 0 to it, and against a password that stays
-/// valid after `RESET`.
+/// Guards against a Redis client that reads what its user may not, also by adding 0 to it, against a password that stays
+/// valid after `RESET`, and against wrong passwords that are not logged.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_have_the_permissions_of_their_user() {
     let (cluster, addresses) = cluster(1, 4).await;
@@ -298,6 +299,7 @@ async fn clients_have_the_permissions_of_their_user() {
         let found = redis.ask(&command).await;
         assert!(found.starts_with(reply), "{command}: {found}");
     }
+    await_audit_line(cluster.directories[0].path(), "Redis AUTH").await;
 }
 
 /// Gives the cluster users, and connects as Ann with these permissions.

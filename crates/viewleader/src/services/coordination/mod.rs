@@ -194,6 +194,7 @@ impl ClientStream {
             ClientRequest::Change(coordination::Request::Acquire { name, claim, wait }) => {
                 self.acquire(number, name, claim, wait).await
             }
+            ClientRequest::Change(coordination::Request::RetireTokens(through)) => self.retire_tokens(through).await,
             ClientRequest::Change(request) => self.change(request).await,
             // An empty renewal only checks the connection.
             ClientRequest::KeepAlive(leases) if leases.is_empty() => Reply::Kept(v1::LeasesKept { gone: Vec::new() }),
@@ -222,6 +223,19 @@ impl ClientStream {
             Ok(Err(refusal)) => refused(&refusal),
             Err(why) => Reply::Error(why),
         }
+    }
+
+    /// Runs in a task of its own, so that a client can't keep the command out of the audit log by disconnecting.
+    async fn retire_tokens(&self, through: FencingToken) -> Reply {
+        let stream = self.clone();
+        let retiring = tokio::spawn(async move {
+            let reply = stream.change(coordination::Request::RetireTokens(through)).await;
+            let outcome = if let Reply::Error(error) = &reply { Err(error.message.as_str()) } else { Ok(()) };
+            stream.visitor.log_command(&format!("retire fencing tokens through {}", through.0), outcome);
+            reply
+        });
+        // An error means that this member is stopping.
+        retiring.await.unwrap_or_else(|_| Reply::Error(no_leader()))
     }
 
     /// Takes a lock, and waits for it if the client wants that.

@@ -388,3 +388,15 @@ impl Watcher {
         self.view.as_ref().unwrap()
     }
 }
+
+/// Waits until the audit log in this data directory contains `words`.
+pub async fn await_audit_line(directory: &std::path::Path, words: &str) {
+    let read = || std::fs::read_to_string(directory.join("audit.jsonl")).unwrap_or_default();
+    let logged = async {
+        while !read().contains(words) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let in_time = tokio::time::timeout(Duration::from_secs(10), logged).await;
+    assert!(in_time.is_ok(), "the audit log lacks {words:?}: {}", read());
+}
