@@ -8,6 +8,9 @@ use super::server_info::unknown_subcommand;
 const SLOTS: i64 = 16_384;
 
 pub(super) fn cluster(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Refusal> {
+    if let Err(denied) = gateway.check_user() {
+        return Ok(denied);
+    }
     let Ok(node) = gateway.node() else { return Err("CLUSTERDOWN no viewleader has accepted this node yet".into()) };
     let (port, epoch) = (gateway.port(), node.view.borrow().epoch.0);
     // The host that the node advertises. ioredis ignores nodes without one.

@@ -57,6 +57,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use trust_steps::TrustGenerations;
+use types::access::Action;
 use types::{ErrorCode, View};
 use viewcore::{ClusterState, Command, Done, Outcome};
 use wire::convert::error;
@@ -275,6 +276,11 @@ impl Leaders for LeadersService {
     }
 
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
+        // A dry run tells which users exist and what they may do.
+        if request.get_ref().if_done.as_ref().is_some_and(operations::changes_user) {
+            let checked = Visitor::of(&request)?.check(&Action::Operate);
+            checked.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        }
         Ok(Response::new(self.answer_moves(request).await))
     }
 

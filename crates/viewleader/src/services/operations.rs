@@ -117,6 +117,10 @@ pub(super) fn describe(request: &v1::OperateRequest) -> String {
     }
 }
 
+pub(super) fn changes_user(request: &v1::OperateRequest) -> bool {
+    matches!(Operation::try_from(request.clone()), Ok(Operation::ChangeUser(_)))
+}
+
 fn operation(request: v1::OperateRequest) -> Result<Operation, v1::Error> {
     Operation::try_from(request).map_err(|malformed| error(ErrorCode::Invalid, malformed.to_string()))
 }

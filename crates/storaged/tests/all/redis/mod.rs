@@ -293,6 +293,8 @@ async fn clients_have_the_permissions_of_their_user() {
         ("SET secret 8".to_owned(), "OK"),
         ("RESET".to_owned(), "RESET"),
         ("DBSIZE".to_owned(), "(NOAUTH"),
+        ("CLUSTER NODES".to_owned(), "(NOAUTH"),
+        ("CLUSTER INFO".to_owned(), "(NOAUTH"),
         (format!("HELLO 3 AUTH default {password}"), "["),
         ("GET app/x".to_owned(), "2"),
     ] {
