@@ -1,5 +1,8 @@
 //! The places for a listener's connections. When all are taken, a new connection replaces the one that nobody has used for
 //! the longest time. So connections that are only held open can't keep others out.
+//!
+//! While strangers hold many places, only their connections are replaced. So a flood does not cost users their idle connections.
+//! While they hold few, any connection can be replaced, because each new client is a stranger until it has authenticated.
 
 use futures::task::AtomicWaker;
 use std::net::IpAddr;
@@ -10,11 +13,16 @@ use std::time::Instant;
 use tls::Peer;
 use tokio::sync::Notify;
 
+/// Strangers hold many places if they hold more than one in this many.
+const STRANGERS_SHARE: usize = 4;
+
 #[derive(Debug)]
 pub(crate) struct Places {
     begun: Instant,
     /// For each place, when its connection was last used: milliseconds since `begun`.
     used_ms: Box<[AtomicU64]>,
+    /// For each place, whether its client has authenticated.
+    authenticated: Box<[AtomicBool]>,
     taken: Mutex<Taken>,
     freed: Notify,
 }
@@ -30,7 +38,14 @@ impl Places {
     pub(crate) fn new(count: usize) -> Arc<Places> {
         let taken = Taken { free: (0..count).rev().collect(), connections: vec![None; count] };
         let used_ms = (0..count).map(|_| AtomicU64::new(0)).collect();
-        Arc::new(Places { begun: Instant::now(), used_ms, taken: Mutex::new(taken), freed: Notify::new() })
+        let authenticated = (0..count).map(|_| AtomicBool::new(false)).collect();
+        Arc::new(Places {
+            begun: Instant::now(),
+            used_ms,
+            authenticated,
+            taken: Mutex::new(taken),
+            freed: Notify::new(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
@@ -54,10 +69,15 @@ impl Places {
             let connection = ConnectionHandle::new(self.clone(), index);
             taken.connections[index] = Some(connection.clone());
             connection.used();
+            self.authenticated[index].store(false, Ordering::Relaxed);
             return Some(Place(connection));
         }
         let last_used = |index: &usize| self.used_ms[*index].load(Ordering::Relaxed);
-        let replaced = (0..self.used_ms.len()).min_by_key(last_used);
+        let all = 0..self.used_ms.len();
+        let strangers = all.clone().filter(|index| !self.authenticated[*index].load(Ordering::Relaxed));
+        let is_flooded = strangers.clone().nth(all.len() / STRANGERS_SHARE).is_some();
+        let stranger = if is_flooded { strangers.min_by_key(last_used) } else { None };
+        let replaced = stranger.or_else(|| all.min_by_key(last_used));
         if let Some(connection) = replaced.and_then(|index| taken.connections[index].take()) {
             metrics::counter!("connections_replaced_total").increment(1);
             connection.close();
@@ -131,7 +151,15 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn set_peer(&self, peer: Peer) {
+        if peer.identity().is_some() {
+            self.set_authenticated();
+        }
         self.0.peer.get_or_init(|| peer);
+    }
+
+    /// The client has shown a certificate or a valid token, or needs neither.
+    pub(crate) fn set_authenticated(&self) {
+        self.0.places.authenticated[self.0.index].store(true, Ordering::Relaxed);
     }
 
     /// Whether the connection was closed. If not, the task is woken when it is.
@@ -150,5 +178,24 @@ impl ConnectionHandle {
     /// The size of all messages that are arriving on this connection and not complete.
     pub(crate) fn arriving_bytes(&self) -> &AtomicUsize {
         &self.0.arriving_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against half-open connections that displace the idle ones of users, and against idle users who keep a new client
+    /// from finishing its handshake.
+    #[test]
+    fn a_flood_replaces_its_own_connections() {
+        for (users, replaced) in [(4, 4), (7, 0)] {
+            let places = Places::new(8);
+            let oldest_first: Vec<Place> = (0..8).map(|_| places.try_take().unwrap()).collect();
+            oldest_first[..users].iter().for_each(|place| place.0.set_authenticated());
+            assert!(places.try_take().is_none());
+            let closed = oldest_first.iter().position(|place| place.0.0.is_closed.load(Ordering::Acquire));
+            assert_eq!(closed, Some(replaced), "with {users} users");
+        }
     }
 }

@@ -47,14 +47,19 @@ impl Gate {
     /// # Errors
     /// [`Denied`] if the headers contradict the connection.
     pub fn visitor(&self, extensions: &Extensions, headers: &HeaderMap) -> Result<Visitor, Denied> {
-        let visitor = match extensions.get::<ConnectionHandle>() {
+        let connection = extensions.get::<ConnectionHandle>();
+        let visitor = match connection {
             Some(connection) => self.visitor_on(connection),
             // Tests serve connections of other kinds, too.
             None => self.begin(extensions.get::<Caller>().cloned().unwrap_or(Caller::Unsecured), None),
         };
         match headers::sender(headers) {
             Ok(Sender::Unnamed) => Ok(visitor),
-            Ok(sender) => visitor.acting_for(sender),
+            Ok(sender) => visitor.acting_for(sender).inspect(|user| {
+                if let Some(connection) = connection {
+                    user.vouch_for(connection);
+                }
+            }),
             // An open cluster takes no notice of tokens, so a wrong one does no harm there.
             Err(_) if visitor.identity == Identity::Unlimited => Ok(visitor),
             Err(denied) => Err(visitor.denied(denied)),
@@ -63,7 +68,9 @@ impl Gate {
 
     /// The sender of requests that have no headers.
     pub fn visitor_on(&self, connection: &ConnectionHandle) -> Visitor {
-        self.begin(connection.peer().caller(), connection.address())
+        let visitor = self.begin(connection.peer().caller(), connection.address());
+        visitor.vouch_for(connection);
+        visitor
     }
 
     fn begin(&self, connection: Caller, from: Option<IpAddr>) -> Visitor {
@@ -192,6 +199,13 @@ impl Visitor {
     /// Whether the visitor is not a user. Then it helps to ask for a token.
     pub fn is_unknown(&self) -> bool {
         matches!(self.identity, Identity::Unknown(_))
+    }
+
+    /// Protects the connection from floods of strangers, unless the visitor is a stranger too.
+    pub fn vouch_for(&self, connection: &ConnectionHandle) {
+        if !self.is_unknown() {
+            connection.set_authenticated();
+        }
     }
 
     /// Resolves when the visitor may do other things than before.

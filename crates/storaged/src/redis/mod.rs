@@ -102,8 +102,9 @@ pub(crate) fn serve(
                         let serving = async move {
                             // After the first byte, it is known whose certificate the client has.
                             connection.first_byte().await?;
-                            let gateway = Gateway::new(shared, gate.visitor_on(&connection.connect_info()));
-                            let session = Session::new(Arc::new(gateway), subscriptions, id, may_delete_all);
+                            let handle = connection.connect_info();
+                            let gateway = Gateway::new(shared, gate.visitor_on(&handle));
+                            let session = Session::new(Arc::new(gateway), handle, subscriptions, id, may_delete_all);
                             connection::serve(connection, session).await
                         };
                         clients.spawn(async move {

@@ -13,6 +13,7 @@ use super::server_info;
 use super::unknown_commands;
 use super::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
+use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -58,6 +59,7 @@ pub(super) struct Session {
     gateway: Arc<Gateway>,
     /// The gateway before `AUTH`.
     unnamed: Arc<Gateway>,
+    connection: ConnectionHandle,
     id: u64,
     may_delete_all: bool,
     pub(super) protocol: Protocol,
@@ -72,10 +74,17 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(gateway: Arc<Gateway>, subscriptions: Subscriptions, id: u64, may_delete_all: bool) -> Session {
+    pub(super) fn new(
+        gateway: Arc<Gateway>,
+        connection: ConnectionHandle,
+        subscriptions: Subscriptions,
+        id: u64,
+        may_delete_all: bool,
+    ) -> Session {
         Session {
             unnamed: gateway.clone(),
             gateway,
+            connection,
             id,
             may_delete_all,
             protocol: Protocol::default(),
@@ -333,6 +342,7 @@ impl Session {
             visitor.log_denial("Redis AUTH with a wrong name or token");
             return Err(WRONG_TOKEN.into());
         };
+        user.vouch_for(&self.connection);
         self.gateway = Arc::new(self.gateway.for_visitor(user));
         Ok(())
     }
