@@ -86,7 +86,7 @@ async fn serve(
         console_hint(&cluster, processes.identity())
     ))?;
     output::line(&format!("\n{}\n\nPress Ctrl-C to stop it.", processes_table(&cluster)))?;
-    if let Some(hint) = redis_hint(&cluster) {
+    if let Some(hint) = redis_hint(&cluster, processes.identity()) {
         output::line(&hint)?;
     }
     let until = if flags.data_dir.is_some() { "" } else { " until then" };
@@ -126,9 +126,13 @@ fn console_hint(cluster: &ClusterFile, identity: Option<&IdentityDirectory>) -> 
     first.map(|process| format!(" Watch it in a browser: http://{}/", process.http)).unwrap_or_default()
 }
 
-fn redis_hint(cluster: &ClusterFile) -> Option<String> {
+fn redis_hint(cluster: &ClusterFile, identity: Option<&IdentityDirectory>) -> Option<String> {
     let (_, port) = cluster.of(Role::Storaged).find_map(|process| process.redis.as_ref()?.rsplit_once(':'))?;
-    Some(format!("Redis clients can connect, too: redis-cli -p {port}"))
+    let tls = identity.map(|identity| {
+        let path = identity.path().display();
+        format!(" --tls --cacert {path}/authorities.pem --cert {path}/user.pem --key {path}/user.pem")
+    });
+    Some(format!("Redis clients can connect, too: redis-cli -p {port}{}", tls.unwrap_or_default()))
 }
 
 fn processes_table(cluster: &ClusterFile) -> String {
