@@ -1,5 +1,5 @@
-//! Contexts: clusters that this user works with, each with the token that identifies the user there. They are in
-//! `~/.config/ringleader/contexts.json`, which only the user can read.
+//! Contexts: clusters that this user works with, each with the token or certificate that identifies the user there.
+//! They are in `~/.config/ringleader/contexts.json`, which only the user can read.
 
 use crate::user_directories::user_directory;
 use daemon::{Exit, Failure};
@@ -26,6 +26,9 @@ pub(crate) struct Context {
     /// `None` in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
+    /// Where the user's certificate is. It is renewed there, so the context keeps no copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) identity_dir: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for Context {
@@ -103,7 +106,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new").join(FILE);
         assert_eq!(Contexts::read_from(&path), Ok(Contexts::default()));
-        let context = Context { leaders: vec!["a:1".into()], token: Some("rl_0123456789abcdef".into()) };
+        let context =
+            Context { leaders: vec!["a:1".into()], token: Some("rl_0123456789abcdef".into()), identity_dir: None };
         let contexts =
             Contexts { current: Some("prod".into()), contexts: [("prod".to_owned(), context.clone())].into() };
         contexts.write_to(&path).unwrap();

@@ -38,7 +38,7 @@ pub(crate) struct GlobalFlags {
     /// Directory with your certificate for encrypted clusters. [default: ~/.config/ringleader/identity, for servers on other
     /// machines]
     #[arg(long, value_name = "DIR", global = true, hide_short_help = true)]
-    identity_dir: Option<PathBuf>,
+    pub(crate) identity_dir: Option<PathBuf>,
     /// A file with your token, or - for standard input. The variable DHT_TOKEN can contain the token itself.
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
     token_file: Option<PathBuf>,
@@ -59,7 +59,7 @@ pub(crate) struct GlobalFlags {
     token: OnceLock<Option<Token>>,
     /// The cluster that the command has used.
     #[arg(skip)]
-    used_addresses: OnceLock<Vec<String>>,
+    used_cluster: OnceLock<Context>,
     #[arg(skip)]
     used_expired_certificate: OnceLock<bool>,
 }
@@ -84,15 +84,22 @@ impl GlobalFlags {
 
     /// Where the cluster is, and who asks.
     fn cluster(&self, flags: &ClusterFlags) -> Result<Context, Failure> {
+        let context = self.context(flags)?;
+        let token = self.given_token()?.map(|token| token.reveal().to_owned()).or(context.token);
+        Ok(Context { token, ..context })
+    }
+
+    /// The context that applies, with the addresses and the identity directory that flags override.
+    fn context(&self, flags: &ClusterFlags) -> Result<Context, Failure> {
         let given = self.given_addresses(flags).map(<[String]>::to_vec);
         let context = match (&self.context, &given) {
             (None, Some(_)) => None,
             (name, _) => Contexts::read()?.find(name.as_deref())?,
         };
-        let default = || Context { leaders: vec![LEADERS_DEFAULT.to_owned()], token: None };
-        let Context { leaders, token } = context.unwrap_or_else(default);
-        let token = self.given_token()?.map(|token| token.reveal().to_owned()).or(token);
-        Ok(Context { leaders: given.unwrap_or(leaders), token })
+        let default = || Context { leaders: vec![LEADERS_DEFAULT.to_owned()], token: None, identity_dir: None };
+        let Context { leaders, token, identity_dir } = context.unwrap_or_else(default);
+        let identity_dir = self.identity_dir.clone().or(identity_dir);
+        Ok(Context { leaders: given.unwrap_or(leaders), token, identity_dir })
     }
 
     /// The token from `--token-file` or `DHT_TOKEN`.
@@ -114,11 +121,12 @@ impl GlobalFlags {
     }
 
     pub(crate) fn leaders(&self, flags: &ClusterFlags) -> Result<Leaders, Failure> {
-        let Context { leaders, token } = self.cluster(flags)?;
+        let cluster = self.cluster(flags)?;
+        self.used_cluster.get_or_init(|| cluster.clone());
+        let Context { leaders, token, identity_dir } = cluster;
         let token = token.map(|token| Token::parse(&token)).transpose();
         let token = token.map_err(|why| Failure::usage(format!("the token of the context: {why}")))?;
-        self.used_addresses.get_or_init(|| leaders.clone());
-        let connector = self.connector(&leaders, token.as_ref())?;
+        let connector = self.connector(&leaders, token.as_ref(), identity_dir)?;
         let leaders = Leaders::through(connector, &leaders).map_err(to_failure)?;
         let leaders = leaders.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token));
         Ok(match cache_directory() {
@@ -132,18 +140,28 @@ impl GlobalFlags {
         directory.ok_or_else(|| Failure::usage("you have no home directory; choose one with --identity-dir"))
     }
 
+    /// As [`GlobalFlags::identity_directory`], for a cluster that a context may describe.
+    pub(crate) fn identity_directory_of(&self, flags: &ClusterFlags) -> Result<IdentityDirectory, Failure> {
+        IdentityDirectory::new(self.context(flags)?.identity_dir).map_or_else(|| self.identity_directory(), Ok)
+    }
+
     /// How to connect to these servers. Clusters that only this machine can reach are usually not encrypted.
-    pub(crate) fn connector(&self, addresses: &[String], token: Option<&Token>) -> Result<Connector, Failure> {
+    pub(crate) fn connector(
+        &self,
+        addresses: &[String],
+        token: Option<&Token>,
+        identity_dir: Option<PathBuf>,
+    ) -> Result<Connector, Failure> {
         // The token of an encrypted cluster tells whom to trust.
         if let Some(authority) = token.and_then(Token::authority) {
             let pinned = Credentials::pinned(authority);
             return Ok(Connector::new(None, pinned.map_err(|error| Failure::bug(error.to_string()))?));
         }
-        if self.identity_dir.is_none() && addresses.iter().all(|address| is_local(address)) {
+        if identity_dir.is_none() && addresses.iter().all(|address| is_local(address)) {
             return Ok(Connector::default());
         }
         // Without a certificate, only clusters without encryption answer.
-        let directory = IdentityDirectory::new(self.identity_dir.clone());
+        let directory = IdentityDirectory::new(identity_dir);
         let credentials = directory.map(|directory| user_credentials(&directory)).transpose()?;
         let credentials = credentials.unwrap_or_default();
         let has_expired = credentials.certificate().is_some_and(|certificate| certificate.expires_s <= now_s());
@@ -162,12 +180,13 @@ impl GlobalFlags {
 
     /// Certificates last for months. After half of that time, the first command gets a new one.
     pub(crate) async fn renew_certificate(&self) -> Result<(), Failure> {
-        let Some(directory) = IdentityDirectory::new(self.identity_dir.clone()) else { return Ok(()) };
+        let Some(Context { leaders: addresses, identity_dir, .. }) = self.used_cluster.get() else { return Ok(()) };
+        let Some(directory) = IdentityDirectory::new(identity_dir.clone()) else { return Ok(()) };
         let credentials = user_credentials(&directory)?;
         let is_due = credentials
             .certificate()
             .is_some_and(|certificate| (certificate.renew_at_s()..certificate.expires_s).contains(&now_s()));
-        if is_due && let Some(addresses) = self.used_addresses.get() {
+        if is_due {
             let leaders = Leaders::through(Connector::new(None, credentials), addresses).map_err(to_failure)?;
             leaders.renew_credentials().await.map_err(to_failure)?;
             if let Some(file) = leaders.connector().credentials.to_file() {

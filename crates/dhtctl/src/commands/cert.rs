@@ -140,7 +140,7 @@ async fn take_step(leaders: &Leaders, step: SecurityStep) -> Result<(), Failure>
 }
 
 async fn encrypt_running(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let directory = globals.identity_directory()?;
+    let directory = globals.identity_directory_of(flags)?;
     if directory.read(Holder::User)?.is_some() {
         return Err(Failure::usage(format!(
             "{} has the certificate of another cluster; choose another --identity-dir",
@@ -168,7 +168,7 @@ async fn store_user(directory: &IdentityDirectory, leaders: &Leaders) -> Result<
 }
 
 async fn rotate(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let (directory, leaders) = (globals.identity_directory()?, globals.leaders(flags)?);
+    let (directory, leaders) = (globals.identity_directory_of(flags)?, globals.leaders(flags)?);
     let explanations = [
         "1/3 everybody trusts a new authority, besides the old one",
         "2/3 everybody gets a certificate from the new authority",
@@ -187,7 +187,7 @@ async fn rotate(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Fai
 }
 
 fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
-    let directory = globals.identity_directory()?;
+    let directory = globals.identity_directory_of(&ClusterFlags::default())?;
     let mut found: Vec<(String, u64)> = Vec::new();
     for holder in [Holder::Host, Holder::User] {
         let Some(file) = directory.read(holder)? else { continue };

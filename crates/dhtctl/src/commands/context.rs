@@ -12,7 +12,9 @@ use serde_json::json;
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ContextAction {
     /// Remember a cluster under a name, and use it from now on. Replaces a context of the same name.
-    #[command(after_help = "The token comes from --token-file or the variable DHT_TOKEN.")]
+    #[command(
+        after_help = "The token comes from --token-file or the variable DHT_TOKEN, a certificate from --identity-dir."
+    )]
     Add(AddFlags),
     /// Use a cluster from now on.
     Use(NameFlags),
@@ -44,7 +46,9 @@ pub(crate) fn run(globals: &GlobalFlags, action: ContextAction) -> Result<Exit, 
         ContextAction::Add(AddFlags { name, leaders }) => {
             drop(Leaders::new(&leaders).map_err(to_failure)?);
             let token = globals.given_token()?.map(|token| token.reveal().to_owned());
-            contexts.contexts.insert(name.clone(), Context { leaders, token });
+            let identity_dir = globals.identity_dir.as_ref().map(std::path::absolute).transpose();
+            let identity_dir = identity_dir.map_err(|error| Failure::usage(format!("--identity-dir: {error}")))?;
+            contexts.contexts.insert(name.clone(), Context { leaders, token, identity_dir });
             contexts.current = Some(name.clone());
             name
         }
@@ -81,19 +85,21 @@ fn list(globals: &GlobalFlags, contexts: &Contexts) -> Result<Exit, Failure> {
             let row = |(name, context): (&String, &Context)| {
                 let token = if context.token.is_some() { "yes" } else { "–" };
                 let mark = if is_current(name) { "*" } else { "" };
-                vec![mark.to_owned(), name.clone(), context.leaders.join(","), token.to_owned()]
+                let identity =
+                    context.identity_dir.as_ref().map_or("–".to_owned(), |path| path.display().to_string());
+                vec![mark.to_owned(), name.clone(), context.leaders.join(","), token.to_owned(), identity]
             };
             let rows: Vec<_> = contexts.contexts.iter().map(row).collect();
             match rows.is_empty() {
                 true => "no contexts; add one with: dhtctl context add NAME --leaders HOST:PORT".to_owned(),
-                false => output::table(&["", "context", "leaders", "token"], &rows),
+                false => output::table(&["", "context", "leaders", "token", "certificate"], &rows),
             }
         },
         || {
             let context = |(name, context): (&String, &Context)| {
                 json!({
                     "context": name, "leaders": context.leaders, "has_token": context.token.is_some(),
-                    "current": is_current(name),
+                    "current": is_current(name), "identity_dir": context.identity_dir,
                 })
             };
             contexts.contexts.iter().map(context).collect()

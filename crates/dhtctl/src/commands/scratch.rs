@@ -29,7 +29,8 @@ pub(crate) struct GetFlags {
 fn server(globals: &GlobalFlags) -> Result<Scratch, Failure> {
     // No context knows single servers.
     let token = globals.given_token()?;
-    let connector = globals.connector(std::slice::from_ref(&globals.server), token.as_ref())?;
+    let connector =
+        globals.connector(std::slice::from_ref(&globals.server), token.as_ref(), globals.identity_dir.clone())?;
     let server = Scratch::at(&globals.server, &connector, globals.timeout).map_err(to_failure)?;
     Ok(server.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token)))
 }

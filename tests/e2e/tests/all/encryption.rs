@@ -131,7 +131,15 @@ async fn rotate(playground: &Playground) -> Result<()> {
     let before = user(playground)?;
     let mut load = Load::start(&client, 4);
     load.progress(500).await?;
-    let rotated = run(playground, "cert rotate")?;
+    // A context has to find the certificate from any directory, and to store the new one in the same place.
+    let with_context = |line: &str| {
+        let mut command = e2e::dhtctl_commands::command(&[], line);
+        command.env_remove("DHT_LEADERS").env("XDG_CONFIG_HOME", playground.directory().join("configuration"));
+        command
+    };
+    let add = format!("context add test --leaders {} --identity-dir identity", playground.leaders()?.join(","));
+    ensure!(with_context(&add).current_dir(playground.directory()).output()?.status.success(), "{add}");
+    let rotated = with_context("cert rotate").output()?;
     ensure!(rotated.status.success(), "{}", String::from_utf8_lossy(&rotated.stderr));
     load.progress(500).await?;
     let report = load.stop_and_check(&client).await?;
