@@ -38,6 +38,11 @@ impl NodeCertificate {
         self.connector.credentials.generation()
     }
 
+    /// When the certificate expires, in seconds since 1970; 0 without one.
+    pub(crate) fn expires_s(&self) -> u64 {
+        self.connector.credentials.certificate().map_or(0, |certificate| certificate.expires_s)
+    }
+
     /// Uses new credentials from now on, also after the next start.
     ///
     /// # Errors

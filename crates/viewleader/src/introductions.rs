@@ -78,6 +78,7 @@ impl Introductions {
             http_addresses: self.http_addresses.to_vec(),
             started_by: Some(self.started_by.clone().into()),
             trust_generation: self.credentials.generation(),
+            certificate_expires_s: self.credentials.certificate().map_or(0, |certificate| certificate.expires_s),
         }
     }
 

@@ -13,7 +13,7 @@ use tls::{Certificate, Identity, fingerprint, now_s};
 use types::ErrorCode;
 
 const DAY_S: u64 = 24 * 3600;
-/// From then on, `cert show` asks to do something.
+/// From then on, `cert show` and `status` ask to do something.
 const EXPIRES_SOON_DAYS: u64 = 14;
 /// How long all servers and clients may take to get new certificates.
 const STEP_MAX: Duration = Duration::from_secs(60);
@@ -186,8 +186,8 @@ async fn rotate(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Fai
     Ok(Exit::Done)
 }
 
-fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
-    let directory = globals.identity_directory_of(&ClusterFlags::default())?;
+/// The names of the certificates in a directory, and when each expires.
+fn certificates(directory: &IdentityDirectory) -> Result<Vec<(String, u64)>, Failure> {
     let mut found: Vec<(String, u64)> = Vec::new();
     for holder in [Holder::Host, Holder::User] {
         let Some(file) = directory.read(holder)? else { continue };
@@ -207,19 +207,34 @@ fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
     }
     found.sort();
     found.dedup();
+    Ok(found)
+}
+
+fn days(expires_s: u64) -> u64 {
+    expires_s.saturating_sub(now_s()) / DAY_S
+}
+
+/// One line if a certificate in this directory expires soon.
+pub(crate) fn expiry_warning(directory: &IdentityDirectory) -> Option<String> {
+    let (name, expires_s) = certificates(directory).ok()?.into_iter().min_by_key(|(_, expires_s)| *expires_s)?;
+    if expires_s <= now_s() {
+        return Some(format!("{name} has expired; see \"A certificate has expired\" in docs/operations.md"));
+    }
+    let days = days(expires_s);
+    (days < EXPIRES_SOON_DAYS).then(|| format!("{name} expires in {days} days; renew it with: dhtctl cert rotate"))
+}
+
+fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
+    let directory = globals.identity_directory_of(&ClusterFlags::default())?;
+    let found = certificates(&directory)?;
     if found.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,
             format!("there are no certificates in {}; create some: dhtctl cert init", directory.path().display()),
         ));
     }
-    let days = |expires_s: u64| expires_s.saturating_sub(now_s()) / DAY_S;
-    if let Some((name, expires_s)) = found.iter().find(|(_, expires_s)| days(*expires_s) < EXPIRES_SOON_DAYS) {
-        output::note(&if *expires_s <= now_s() {
-            format!("{name} has expired; see \"A certificate has expired\" in docs/operations.md")
-        } else {
-            format!("{name} expires in {} days; renew it with: dhtctl cert rotate", days(*expires_s))
-        });
+    if let Some(warning) = expiry_warning(&directory) {
+        output::note(&warning);
     }
     let row = |(name, expires_s): &(String, u64)| vec![name.clone(), format!("{} days", days(*expires_s))];
     output::print(
@@ -228,4 +243,25 @@ fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
         || found.iter().map(|(name, expires_s)| json!({ "name": name, "expires_s": expires_s })).collect::<Value>(),
         || found.iter().map(|(name, _)| name.clone()).collect(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a host whose certificate expires without a warning.
+    #[test]
+    fn an_expiring_host_certificate_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = IdentityDirectory::new(Some(root.path().to_owned())).unwrap();
+        let authority = tls::Authority::create(types::ClusterId(7), now_s()).unwrap();
+        let warning = |days| {
+            let valid = Duration::from_secs(days * DAY_S + 3600);
+            let file = authority.credentials(&Identity::Host("3f".into()), valid, now_s()).unwrap();
+            directory.write(Holder::Host, &file).unwrap();
+            expiry_warning(&directory)
+        };
+        assert_eq!(warning(45), None);
+        assert!(warning(3).unwrap().contains("host/3f expires in 3 days"));
+    }
 }

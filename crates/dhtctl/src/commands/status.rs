@@ -1,6 +1,7 @@
 //! `status`: whether the cluster is healthy.
 
 use crate::admin::Admin;
+use crate::commands::cert::expiry_warning;
 use crate::commands::leaders::{member_json, members_table};
 use crate::commands::nodes::{node_json, nodes_table};
 use crate::global_flags::{ClusterFlags, GlobalFlags};
@@ -33,6 +34,12 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
         || status_json(&status, &moves),
         || vec![health(&status).to_owned()],
     )?;
+    if admin.authority().is_some()
+        && let Ok(directory) = globals.identity_directory_of(flags)
+        && let Some(warning) = expiry_warning(&directory)
+    {
+        output::note(&warning);
+    }
     if let Some(failure) = failure {
         return Err(failure);
     }

@@ -273,6 +273,7 @@ impl Session {
             traffic: self.reports.requests.take(),
             silent_peers: self.reports.silent_peers(),
             trust_generation: self.certificate.generation(),
+            certificate_expires_s: self.certificate.expires_s(),
             ..Default::default()
         }
     }

@@ -332,7 +332,7 @@ impl Session {
                 return Err(End::refused(ErrorCode::Invalid, "the node has already registered in this session"));
             }
             FromNode::Heartbeat(mut heartbeat) => {
-                self.generations.note(self.node, heartbeat.trust_generation);
+                self.generations.note(self.node, heartbeat.trust_generation, heartbeat.certificate_expires_s);
                 let leases = std::mem::take(&mut heartbeat.leases).into_iter().map(LeaseId);
                 if let Some(ended) = self.key_leases.check(&self.group, leases).await {
                     self.send(ToNode::LeasesEnded(ended)).await?;

@@ -6,7 +6,7 @@
 //! [`HistoryKeeper`]: crate::history_keeper::HistoryKeeper
 
 use super::facts::arriving;
-use super::status::{alarms, known_members};
+use super::status::known_members;
 use super::{LeadersService, no_leader, partition_sizes};
 use crate::leader_task::LeaderMemory;
 use crate::raft::LockTable;
@@ -57,7 +57,7 @@ impl LeadersService {
         let none = viewcore::Heartbeats::default();
         let health = partition_health::check(&state, memory.map_or(&none, |memory| memory.leader.heartbeats()));
         let members = known_members(&self.introductions);
-        let facts = self.facts(&state, memory, &members, &health, alarms(&state, memory));
+        let facts = self.facts(&state, memory, &members, &health, self.alarms(&state, memory));
         let now_ms = self.history.now_ms();
         let overview = json!({
             "time": now_ms,

@@ -16,6 +16,8 @@ use wire::v1;
 
 /// From then on, the status reminds operators to replace the authority.
 const AUTHORITY_EXPIRES_SOON_DAYS: u64 = 90;
+/// A server renews its certificate 84 hours before it expires. With less than this left, the renewal has failed.
+const CERTIFICATE_EXPIRES_SOON_HOURS: u64 = 48;
 
 impl LeadersService {
     /// The status as the leader knows it. If the leader can't be asked, the reply has an error and what this member
@@ -35,6 +37,20 @@ impl LeadersService {
         }
     }
 
+    /// What an operator should look at, one line each.
+    pub(super) fn alarms(&self, state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
+        let mut alarms = cluster_alarms(state, memory);
+        for (member, known) in self.introductions.members() {
+            let expires_s = known.introduction.certificate_expires_s;
+            alarms.extend(expiring_certificate(&format!("viewleader {member}"), expires_s));
+        }
+        // Only the leader hears from the storage nodes.
+        for node in state.nodes().filter(|_| memory.is_some()) {
+            alarms.extend(expiring_certificate(&node.id.to_string(), self.generations.expires_s(node.id)));
+        }
+        alarms
+    }
+
     async fn own_status(&self, memory: Option<&LeaderMemory>) -> v1::StatusReply {
         let mut members: Vec<v1::Member> = self.group.members().await.into_iter().map(member).collect();
         let introductions = self.introductions.members();
@@ -44,7 +60,7 @@ impl LeadersService {
         let state = self.group.state().borrow().clone();
         let none = Heartbeats::default();
         let health = partition_health::check(&state, memory.map_or(&none, |memory| memory.leader.heartbeats()));
-        let alarms = alarms(&state, memory);
+        let alarms = self.alarms(&state, memory);
         let facts = self.facts(&state, memory, &members, &health, alarms.clone());
         let numbers = |partitions: Vec<PartitionId>| partitions.into_iter().map(|partition| partition.0).collect();
         let stored = match memory {
@@ -109,8 +125,7 @@ fn traffic(memory: &LeaderMemory) -> Vec<v1::TrafficSecond> {
     memory.traffic.seconds().map(second).collect()
 }
 
-/// What an operator should look at, one line each.
-pub(super) fn alarms(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
+fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
     let halted = state.halted().map(str::to_owned);
     let damaged = state.out_of_service().map(|(partition, node, _)| {
         format!(
@@ -145,6 +160,17 @@ pub(super) fn alarms(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec
     let expiring = expiring_authority(state);
     let of_nodes = claims.chain(damaged).chain(silent).chain(full);
     halted.into_iter().chain(expiring).chain(of_nodes).chain(slow.map(str::to_owned)).collect()
+}
+
+/// `expires_s` is 0 for a server without a certificate.
+fn expiring_certificate(server: &str, expires_s: u64) -> Option<String> {
+    let when = match expires_s.checked_sub(now_s()).map(|left_s| left_s / 3600) {
+        _ if expires_s == 0 => return None,
+        Some(CERTIFICATE_EXPIRES_SOON_HOURS..) => return None,
+        Some(hours) => format!("expires in {hours} h"),
+        None => "has expired".to_owned(),
+    };
+    Some(format!("the certificate of {server} was not renewed and {when}: look into the server's log, and restart it"))
 }
 
 /// Certificates renew themselves, but only an operator can replace the authority.

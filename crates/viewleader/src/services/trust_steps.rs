@@ -25,6 +25,8 @@ pub(super) struct TrustGenerations(Arc<Mutex<Known>>);
 #[derive(Default)]
 struct Known {
     nodes: BTreeMap<NodeId, u64>,
+    /// When each node's certificate expires.
+    expires_s: BTreeMap<NodeId, u64>,
     /// The newest generation that all servers have, and since when.
     everywhere: Option<(u64, Instant)>,
 }
@@ -34,9 +36,16 @@ impl TrustGenerations {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A storage node has told which generation it uses.
-    pub(super) fn note(&self, node: NodeId, generation: u64) {
-        self.lock().nodes.insert(node, generation);
+    /// A storage node has told which generation it uses, and when its certificate expires.
+    pub(super) fn note(&self, node: NodeId, generation: u64, expires_s: u64) {
+        let mut known = self.lock();
+        known.nodes.insert(node, generation);
+        known.expires_s.insert(node, expires_s);
+    }
+
+    /// When the node's certificate expires, in seconds since 1970; 0 if it has none or has not told.
+    pub(super) fn expires_s(&self, node: NodeId) -> u64 {
+        self.lock().expires_s.get(&node).copied().unwrap_or(0)
     }
 
     /// How long all servers have had this generation.

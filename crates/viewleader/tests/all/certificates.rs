@@ -67,7 +67,8 @@ async fn a_node_registers_only_as_itself() {
     await_audit_line(&cluster.data_dir(0), "certificate was revoked").await;
 }
 
-/// Guards against a new authority that locks out a server that was down while the others got their certificates.
+/// Guards against a new authority that locks out a server that was down while the others got their certificates, and
+/// against a certificate that expires without a warning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_waits_for_servers_that_are_down() {
     let cluster = Cluster::started(1);
@@ -87,7 +88,10 @@ async fn the_authority_waits_for_servers_that_are_down() {
     };
     let early = use_new().await;
     assert!(early.contains("n1"), "{early}");
-    let heartbeat = v1::Heartbeat { trust_generation: added.generation, ..Default::default() };
+    let alarms = async || cluster.members[0].client().status(v1::StatusRequest {}).await.unwrap().into_inner().alarms;
+    assert!(!alarms().await.concat().contains("certificate"));
+    let certificate_expires_s = now_s() + 5 * 3600 + 1800;
+    let heartbeat = v1::Heartbeat { trust_generation: added.generation, certificate_expires_s, ..Default::default() };
     session.send(FromNode::Heartbeat(heartbeat)).await;
     soon("the next step waits only for clients", async {
         while !use_new().await.contains("clients") {
@@ -95,6 +99,7 @@ async fn the_authority_waits_for_servers_that_are_down() {
         }
     })
     .await;
+    assert!(alarms().await.concat().contains("the certificate of n1 was not renewed and expires in 5 h"));
 }
 
 /// Guards against a storage node that gets a user's certificate, and so stays in the cluster after its own is revoked.
