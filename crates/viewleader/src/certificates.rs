@@ -43,11 +43,11 @@ pub(crate) struct Holder {
 ///
 /// # Errors
 /// One line. `None` stands for a cluster without encryption.
-pub(crate) fn sign(security: &Security, holder: &Holder) -> Result<Option<Issued>, tls::Error> {
+pub(crate) fn sign(security: &Security, holder: &Holder, now_s: u64) -> Result<Option<Issued>, tls::Error> {
     let Some((trust, keys)) = security.trust().zip(security.signer()) else { return Ok(None) };
     // Whoever returns after a revocation gets a certificate that it doesn't refuse.
     let after_revocation = security.revoked_until(&holder.identity.to_string()).map_or(0, |until| until + 1);
-    let issued_s = now_s().max(after_revocation);
+    let issued_s = now_s.max(after_revocation);
     let certificate = signed_by(&Authority::from_parts(&keys.certificate, &keys.key)?, holder, issued_s)?;
     Ok(Some((trust, vec![certificate, keys.certificate.clone()])))
 }
@@ -119,9 +119,14 @@ impl Issuance {
     /// Waits until the holder needs other credentials than it has. In a cluster without encryption, that is never. Nothing is
     /// lost if the caller stops waiting.
     pub(crate) async fn next(&mut self) -> Issued {
+        self.next_by(now_s).await
+    }
+
+    /// As [`Issuance::next`], by a clock that tells the seconds since 1970.
+    async fn next_by(&mut self, clock: impl Fn() -> u64) -> Issued {
         loop {
             let state = self.state.borrow_and_update().clone();
-            if let Some(issued) = self.due(&state.security) {
+            if let Some(issued) = self.due(&state.security, clock()) {
                 return issued;
             }
             tokio::select! {
@@ -134,16 +139,16 @@ impl Issuance {
         }
     }
 
-    fn due(&mut self, security: &Security) -> Option<Issued> {
+    fn due(&mut self, security: &Security, now_s: u64) -> Option<Issued> {
         let generation = security.generation();
-        let is_due = self.issued.is_none_or(|(issued, renew_at_s)| issued != generation || renew_at_s <= now_s());
+        let is_due = self.issued.is_none_or(|(issued, renew_at_s)| issued != generation || renew_at_s <= now_s);
         // The connection may have been accepted before this member knew of the revocation.
         let is_revoked = self.proof.as_ref().is_some_and(|proof| proof.is_revoked(security))
             || security.revoked_until(&self.holder.identity.to_string()) != self.revoked_before;
         if !is_due || self.holder.public_key.is_empty() || is_revoked {
             return None;
         }
-        match sign(security, &self.holder) {
+        match sign(security, &self.holder, now_s) {
             Ok(None) => None,
             Ok(Some(issued)) => {
                 let certificate = issued.1.first().and_then(|der| tls::Certificate::read(der).ok());
@@ -153,7 +158,7 @@ impl Issuance {
             }
             Err(error) => {
                 tracing::error!(holder = %self.holder.identity, %error, "cannot sign a certificate");
-                self.issued = Some((generation, now_s() + RETRY_AFTER_S));
+                self.issued = Some((generation, now_s + RETRY_AFTER_S));
                 None
             }
         }
@@ -241,14 +246,10 @@ mod tests {
     use types::PartitionCount;
     use viewcore::Bootstrap;
 
-    /// Guards against somebody who was locked out, and gets a new certificate from a viewleader that did not know it when the
-    /// connection began. Whoever has proved its identity again gets one that counts.
-    #[test]
-    fn a_revoked_certificate_is_not_renewed() {
+    fn encrypted_cluster() -> ClusterState {
         let authority = Authority::create(types::ClusterId(7), now_s()).unwrap();
         let (certificate, key) = (authority.certificate().to_vec().into(), authority.key().pkcs8().to_vec().into());
         let begin = SecurityOrder::Begin { authority: AuthorityKeys { certificate, key }, accepts_plain: false };
-        let until_s = now_s() + 1000;
         let mut state = ClusterState::default();
         let bootstrap = Bootstrap {
             cluster: authority.cluster(),
@@ -257,18 +258,43 @@ mod tests {
             expected_nodes: 3,
         };
         state.apply(&Command::Bootstrap(bootstrap)).unwrap();
-        for order in [begin, SecurityOrder::Revoke { identity: "user/ann".to_owned(), until_s }] {
-            state.apply(&Command::Secure(order)).unwrap();
-        }
+        state.apply(&Command::Secure(begin)).unwrap();
+        state
+    }
+
+    /// Guards against somebody who was locked out, and gets a new certificate from a viewleader that did not know it when the
+    /// connection began. Whoever has proved its identity again gets one that counts.
+    #[test]
+    fn a_revoked_certificate_is_not_renewed() {
+        let (mut state, until_s) = (encrypted_cluster(), now_s() + 1000);
+        state.apply(&Command::Secure(SecurityOrder::Revoke { identity: "user/ann".to_owned(), until_s })).unwrap();
         let (_sender, receiver) = watch::channel(Arc::new(state.clone()));
         let renewed = |issued_s| {
             let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
             let holder = Holder { identity: Identity::User("ann".to_owned()), public_key, hosts: Vec::new() };
             let proof = Some(Proof { identity: "user/ann".to_owned(), issued_s });
-            let (_, chain) = Issuance::new(receiver.clone(), holder, proof).due(&state.security)?;
+            let (_, chain) = Issuance::new(receiver.clone(), holder, proof).due(&state.security, now_s())?;
             Some(tls::Certificate::read(&chain[0]).unwrap().issued_s)
         };
         assert_eq!(renewed(until_s), None);
         assert!(renewed(until_s + 1) > Some(until_s));
+    }
+
+    /// Guards against certificates that expire in a cluster where nothing else happens.
+    #[tokio::test(start_paused = true)]
+    async fn certificates_are_renewed_after_half_of_their_time() {
+        let (_sender, state) = watch::channel(Arc::new(encrypted_cluster()));
+        let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
+        let holder = Holder { identity: Identity::Viewleader(1), public_key, hosts: Vec::new() };
+        let mut issuance = Issuance::new(state, holder, None);
+        let (begun_s, begun) = (now_s(), tokio::time::Instant::now());
+        let mut due_s = begun_s;
+        for _ in 0..3 {
+            let next = issuance.next_by(|| begun_s + begun.elapsed().as_secs());
+            let (_, chain) = tokio::time::timeout(SERVER_VALID, next).await.expect("the certificate has expired");
+            let issued_s = tls::Certificate::read(&chain[0]).unwrap().issued_s;
+            assert!((due_s..=due_s + RENEWAL_CHECK_EVERY.as_secs()).contains(&issued_s), "{issued_s}, due at {due_s}");
+            due_s = issued_s + SERVER_VALID.as_secs() / 2;
+        }
     }
 }

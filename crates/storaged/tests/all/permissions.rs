@@ -3,9 +3,10 @@
 
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
-use crate::support::nodes::{Asker, await_audit_line};
+use crate::support::nodes::{Asker, TestNode, await_audit_line, config};
 use std::io::{Read, Write};
 use std::time::Duration;
+use storaged::Config;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use types::access::token::TOKEN_BYTES;
@@ -13,6 +14,8 @@ use types::access::{Sender, Token, UserChange};
 use types::{ErrorCode, NodeId};
 use wire::sender::{signed, to_sender};
 use wire::v1;
+use wire::v1::leaders_client::LeadersClient;
+use wire::v1::node_message::Message as FromNode;
 use wire::v1::request::Operation;
 use wire::v1::response::Result as Outcome;
 
@@ -265,4 +268,60 @@ async fn holding_writes_is_logged() {
     asker.put("key", "value").await;
     asker.kv.hold_writes(v1::HoldWritesRequest { hold: 1, release: false }).await.unwrap();
     await_audit_line(cluster.directories[0].path(), "hold writes").await;
+}
+
+/// docs/users.md: what a removed user can do at a node that is cut off from the viewleaders. Guards against a user who reaches
+/// other nodes through it or keeps its keys after the failover, and against a node that forgets its users with a restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_serves_a_removed_user_until_the_failover() {
+    let leaders = FakeLeaders::new(3, 4);
+    leaders.change_user(&user("root", "read,write,operate", 1));
+    leaders.change_user(&user("ann", "read,write:app/", 2));
+    let (link, cut_link) = leaders.serve().await;
+    let configure = move |index, config| match index {
+        0 => Config { leaders: vec![link.clone()], ..config },
+        _ => config,
+    };
+    let mut closed = Closed { cluster: TestCluster::start_with(leaders.clone(), 3, configure).await };
+    let view = leaders.view();
+    let [own, foreign] = [1, 2].map(|node| {
+        let is_there = |key: &String| view.primary(view.partition_of(key.as_bytes())).unwrap().id == NodeId(node);
+        (0..1000).map(|number| format!("app/{number}")).find(is_there).unwrap()
+    });
+    let (mut root, mut ann) = (closed.as_user(2, 1), closed.ann(1));
+    root.put(&own, "before").await;
+
+    cut_link.cancel();
+    leaders.change_user(&UserChange::Remove { name: "ann".into() });
+    let refused = async { while !is_denied(&ann.insist(get(&foreign)).await) {} };
+    timeout(PATIENCE, refused).await.expect("forwarded requests are not checked again");
+    assert_eq!(timeout(PATIENCE, ann.get(&own)).await.unwrap().as_deref(), Some("before"));
+
+    leaders.depose(NodeId(1));
+    let partition = view.partition_of(own.as_bytes()).0;
+    let term = leaders.view().epoch.0;
+    let is_successor = |serving: &v1::Serving| (serving.partition, serving.term) == (partition, term);
+    let serves = |message: &FromNode| matches!(message, FromNode::Heartbeat(it) if it.serving.iter().any(is_successor));
+    timeout(PATIENCE, leaders.heard(serves)).await.expect("no other node takes over");
+    for operation in [get(&own), Operation::Put(put(&own, ann.request_id()))] {
+        let request = v1::Request { timeout_ms: 200, operation: Some(operation), ..Default::default() };
+        let outcome = ann.kv.call(signed(&ann.sender, request)).await.unwrap().into_inner().result;
+        assert!(matches!(outcome, Some(Outcome::Error(_))), "{outcome:?}");
+    }
+    assert_eq!(timeout(PATIENCE, root.get(&own)).await.unwrap().as_deref(), Some("before"));
+
+    closed.cluster.stop_leaders.cancel();
+    closed.cluster.take(2).crash().await;
+    let listen = view.nodes[&NodeId(2)].address.clone();
+    let mut node = LeadersClient::new(wire::connection::endpoint(&listen).unwrap().connect_lazy());
+    let config = config(closed.cluster.directories[1].path(), &[closed.cluster.leaders_address().to_owned()]);
+    let _restarted = TestNode::start_with(Config { listen, ..config });
+    let mut ask = async |sender: &Sender| node.get_view(signed(sender, v1::GetViewRequest::default())).await;
+    let admitted = async {
+        while ask(&root.sender).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, admitted).await.expect("the restarted node locks out its users");
+    assert_eq!(ask(&ann.sender).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 }

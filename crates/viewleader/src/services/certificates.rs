@@ -68,7 +68,7 @@ impl LeadersService {
     /// Credentials from the newest state.
     fn issue(&self, identity: Identity, public_key: bytes::Bytes) -> Result<v1::Credentials, v1::Error> {
         let state = self.group.state().borrow().clone();
-        let issued = sign(&state.security, &Holder { identity, public_key, hosts: Vec::new() });
+        let issued = sign(&state.security, &Holder { identity, public_key, hosts: Vec::new() }, now_s());
         let not_encrypted = || error(ErrorCode::Refused, "this cluster is not encrypted, so nobody needs a token");
         issued.map_err(|why| broken(&why))?.as_ref().map(to_wire).ok_or_else(not_encrypted)
     }
