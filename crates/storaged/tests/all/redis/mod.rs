@@ -7,9 +7,10 @@ mod transactions;
 use crate::permissions::{token, user};
 use crate::support::cluster::TestCluster;
 use crate::support::nodes::await_audit_line;
-use crate::support::redis::{Redis, cluster};
+use crate::support::redis::{Redis, cluster, cluster_with};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::NodeId;
 use wire::v1;
 
@@ -355,4 +356,24 @@ async fn a_client_that_stops_sending_gets_all_replies() {
         assert_eq!(redis.reply().await, sum.to_string());
     }
     assert_eq!(redis.reply().await, "");
+}
+
+/// Guards against a `FLUSHALL` that works without its switch, and against unknown commands that the metrics don't name.
+#[tokio::test(flavor = "multi_thread")]
+async fn flushall_is_off_and_unknown_commands_are_counted() {
+    let (cluster, addresses) = cluster_with(1, 4, false).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    assert_eq!(redis.insist("SET kept 1").await, "OK");
+    assert!(redis.ask("FLUSHALL").await.contains("--redis-flushall"));
+    assert_eq!(redis.ask("GET kept").await, "1");
+
+    for command in ["GEOADD a", "geoadd b"] {
+        assert!(redis.ask(command).await.starts_with("(ERR unknown command"));
+    }
+    let address = cluster.leaders.view().nodes[&NodeId(1)].http_address.clone();
+    let mut http = tokio::net::TcpStream::connect(address).await.unwrap();
+    http.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+    let mut metrics = String::new();
+    http.read_to_string(&mut metrics).await.unwrap();
+    assert!(metrics.contains("storaged_redis_unknown_commands_total{command=\"geoadd\"} 2\n"), "{metrics}");
 }

@@ -16,11 +16,16 @@ fn reserve_port() -> TcpSocket {
 
 /// Nodes with Redis ports, of which the first `count` addresses are returned.
 pub(crate) async fn cluster(count: usize, partitions: u32) -> (TestCluster, Vec<String>) {
+    cluster_with(count, partitions, true).await
+}
+
+/// As [`cluster`], with or without `--redis-flushall`.
+pub(crate) async fn cluster_with(count: usize, partitions: u32, redis_flushall: bool) -> (TestCluster, Vec<String>) {
     let ports: Vec<_> = (0..count).map(|_| reserve_port()).collect();
     let addresses: Vec<String> = ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
     let configure = move |node: usize, config: Config| Config {
         redis: Some(ports[node].local_addr().unwrap().to_string()),
-        redis_flushall: true,
+        redis_flushall,
         ..config
     };
     let cluster = TestCluster::start_with(FakeLeaders::new(count, partitions), count, configure).await;
