@@ -133,7 +133,7 @@ impl RunFlags {
     /// Whether connections are encrypted. `chosen` is the seed's choice.
     pub(crate) fn secure(&self, chosen: bool) -> bool {
         let needs_it = || self.faults.iter().flatten().any(|name| name == FaultKind::Rotate.name());
-        self.attach.is_empty() && self.secure.unwrap_or_else(|| chosen && !self.names_redis() || needs_it())
+        self.attach.is_empty() && self.secure.unwrap_or_else(|| chosen || needs_it())
     }
 
     /// Turns the flags of `matrix` into those of a run: one round, unless a duration or a number of rounds is given. Some faults
@@ -189,14 +189,11 @@ impl RunFlags {
     ///
     /// # Errors
     /// One line that names an unknown or repeated workload.
-    pub(crate) fn chosen_workloads(&self, secure: bool) -> Result<Vec<usize>, String> {
+    pub(crate) fn chosen_workloads(&self) -> Result<Vec<usize>, String> {
         if self.workloads == ["all"] {
-            // This workload doesn't encrypt, and doesn't know the Redis ports of a cluster that is running already.
-            let is_possible = |which: &usize| self.attach.is_empty() && !secure || WORKLOADS[*which].0 != REDIS;
+            // This workload doesn't know the Redis ports of a cluster that is running already.
+            let is_possible = |which: &usize| self.attach.is_empty() || WORKLOADS[*which].0 != REDIS;
             return Ok((0..WORKLOADS.len()).filter(is_possible).collect());
-        }
-        if secure && self.names_redis() {
-            return Err("the workload `redis` doesn't encrypt; add --secure=false".to_owned());
         }
         let index = |wanted: &String| {
             let found = WORKLOADS.iter().position(|(name, ..)| name == wanted);
@@ -209,10 +206,6 @@ impl RunFlags {
             }
             None => Ok(indices),
         }
-    }
-
-    fn names_redis(&self) -> bool {
-        self.workloads.iter().any(|name| name == REDIS)
     }
 
     /// The command that repeats this run.
@@ -299,7 +292,7 @@ mod tests {
             panic!("not a run")
         };
         assert!(flags.kinds(true).unwrap_err().contains("`kil`"));
-        assert!(flags.chosen_workloads(false).unwrap_err().contains("`set`"));
+        assert!(flags.chosen_workloads().unwrap_err().contains("`set`"));
         for (line, word) in [
             ("--viewleaders 1 --faults kill,leader-wipe", "leader-wipe"),
             ("--netns --faults slow", "slow"),
@@ -312,7 +305,7 @@ mod tests {
             let why = flags
                 .kinds(flags.secure(true))
                 .map(|_| ())
-                .and_then(|()| flags.chosen_workloads(false).map(|_| ()))
+                .and_then(|()| flags.chosen_workloads().map(|_| ()))
                 .unwrap_err();
             assert!(why.contains(word), "{why}");
         }

@@ -33,15 +33,16 @@ impl LoadClients {
         for _ in 0..count {
             let leaders = access.leaders()?;
             let client = Client::connect_through(leaders.clone(), Options { timeout: CLIENT_TIMEOUT }).await?;
-            connected.push((client, Coordination::through(leaders, CLIENT_TIMEOUT)?));
+            connected.push((client, leaders.connector(), Coordination::through(leaders, CLIENT_TIMEOUT)?));
         }
         let load = Arc::new(SharedLoad::new(Instant::now(), workloads.len()));
         let mut tasks = JoinSet::new();
         let mut random = Random::part(seed, DRAWS_LOAD);
         for (index, (_, workload)) in workloads.iter().enumerate() {
-            for ((client, coordination), number) in connected.iter().zip(0..) {
+            for ((client, connector, coordination), number) in connected.iter().zip(0..) {
                 tasks.spawn(workload.clone().client(WorkloadClient {
                     client: client.clone(),
+                    connector: connector.clone(),
                     coordination: coordination.clone(),
                     workload: index,
                     number,

@@ -51,7 +51,7 @@ pub(crate) async fn run(flags: &RunFlags) -> Result<Exit, Failure> {
     };
     let secure = flags.secure(Random::part(seed, DRAWS_SECURITY).percent(50));
     let kinds = flags.kinds(secure).map_err(Failure::usage)?;
-    let workloads = flags.chosen_workloads(secure).map_err(Failure::usage)?;
+    let workloads = flags.chosen_workloads().map_err(Failure::usage)?;
     if !flags.attach.is_empty() && !kinds.is_empty() {
         return Err(Failure::usage("cannot inject faults into a running cluster; use --attach with --faults none"));
     }

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
 use crate::random::Random;
 use check::report::{Verdict, WorkloadResult};
-use client::{Client, Coordination};
+use client::{Client, Connector, Coordination};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::sync::Arc;
@@ -62,6 +62,8 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
 #[derive(Clone)]
 pub(crate) struct WorkloadClient {
     pub(crate) client: Client,
+    /// Opens connections with the credentials of `client`, which keeps them valid.
+    pub(crate) connector: Connector,
     pub(crate) coordination: Coordination,
     /// The index of the workload in the list of this run.
     pub(crate) workload: usize,

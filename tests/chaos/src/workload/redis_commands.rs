@@ -6,14 +6,13 @@ use super::timed_request::RequestOutcome;
 use super::{Workload, WorkloadClient, never_read_back, read_all};
 use crate::cluster::REDIS_PORT;
 use crate::error::Error;
-use crate::random::Random;
 use bytes::Bytes;
 use check::counters::{Action, Operation};
 use check::report::WorkloadResult;
 use client::Client;
 use futures::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, cmd};
+use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, cmd};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -40,7 +39,7 @@ impl Workload for RedisWorkload {
             let mut connection = None;
             while worker.next().await {
                 if connection.is_none() {
-                    connection = connect(&worker.client, &mut worker.random).await;
+                    connection = tokio::time::timeout(CONNECT_MAX, connect(&mut worker)).await.ok().flatten();
                 }
                 let Some(mut open) = connection.take() else { continue };
                 if self.work(&mut worker, &mut open).await {
@@ -80,14 +79,18 @@ impl Workload for RedisWorkload {
     }
 }
 
-/// Connects to a random node.
-async fn connect(client: &Client, random: &mut Random) -> Option<MultiplexedConnection> {
-    let view = client.view();
-    let node = view.nodes.values().nth(random.below(view.nodes.len().max(1)))?;
+/// Connects to a random node, with TLS if the cluster is encrypted.
+async fn connect(worker: &mut WorkloadClient) -> Option<MultiplexedConnection> {
+    let view = worker.client.view();
+    let node = view.nodes.values().nth(worker.random.below(view.nodes.len().max(1)))?;
     let (host, _) = node.http_address.rsplit_once(':')?;
-    let config = AsyncConnectionConfig::new().set_response_timeout(ANSWER_MAX).set_connection_timeout(CONNECT_MAX);
-    let client = redis::Client::open(format!("redis://{host}:{REDIS_PORT}")).ok()?;
-    client.get_multiplexed_async_connection_with_config(&config).await.ok()
+    let config = AsyncConnectionConfig::new().set_response_timeout(ANSWER_MAX);
+    let stream = worker.connector.stream(&format!("{host}:{REDIS_PORT}")).await.ok()?;
+    let settings = RedisConnectionInfo::default();
+    let (connection, driver) = MultiplexedConnection::new_with_config(&settings, stream, config).await.ok()?;
+    // It ends with the connection.
+    tokio::spawn(driver);
+    Some(connection)
 }
 
 impl RedisWorkload {
