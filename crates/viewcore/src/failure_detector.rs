@@ -12,8 +12,9 @@
 //!   nothing meanwhile.
 //!
 //! If more than a third of the nodes would die of silence at once, the leader itself may be cut off from them. Then it
-//! waits until something refuses a connection. Nodes that have been quiet for half the timeout already count towards the
-//! third, because a leader that is cut off loses the nodes one after the other.
+//! needs evidence: a refused connection, or the witnesses' reports while it hears most nodes. That is the case when a whole
+//! zone is lost. Nodes that have been quiet for half the timeout already count towards the third, because a leader that is
+//! cut off loses the nodes one after the other.
 //!
 //! A wrong decision moves primaries for nothing, but never loses data. Times are milliseconds of any clock that never
 //! jumps back.
@@ -146,21 +147,30 @@ impl FailureDetector {
         };
         let quiet = alive.iter().filter(is_quiet).count();
         let too_many = (dead.len() + quiet + gone_before) * 3 > alive.len() + gone_before;
-        if too_many {
-            return Verdict { dead, held_back: silent };
-        }
-        dead.extend(silent);
-        Verdict { dead, held_back: BTreeSet::new() }
+        let heard = alive.iter().filter(|node| !dead.contains(node) && self.is_heard(**node, now_ms)).count();
+        let hears_most = heard * 2 > alive.len() + gone_before;
+        let is_certain = |node: &NodeId| !too_many || hears_most && self.is_missed(*node, alive, now_ms);
+        let (certain, held_back): (BTreeSet<NodeId>, _) = silent.into_iter().partition(is_certain);
+        dead.extend(certain);
+        Verdict { dead, held_back }
+    }
+
+    /// How late a heartbeat may be.
+    fn patience_ms(&self) -> u64 {
+        (2 * self.pauses.longest_ms()).max(self.timeout_ms / 8)
+    }
+
+    fn is_heard(&self, node: NodeId, now_ms: u64) -> bool {
+        self.silent_for_ms(node, now_ms).is_some_and(|silent| silent <= self.patience_ms())
     }
 
     /// Whether neither this leader nor most of the node's witnesses hear from it. Only witnesses count that this leader
     /// hears itself.
     fn is_missed(&self, node: NodeId, alive: &BTreeSet<NodeId>, now_ms: u64) -> bool {
-        let patience_ms = (2 * self.pauses.longest_ms()).max(self.timeout_ms / 8);
-        let is_heard = |node: NodeId| self.silent_for_ms(node, now_ms).is_some_and(|silent| silent <= patience_ms);
+        let is_heard = |node: NodeId| self.is_heard(node, now_ms);
         // Heartbeats that wait while the leader's process is not run are no silence.
         let waited_ms = now_ms.saturating_sub(self.late_tick_ms);
-        if is_heard(node) || waited_ms <= patience_ms {
+        if is_heard(node) || waited_ms <= self.patience_ms() {
             return false;
         }
         let witnesses: Vec<NodeId> = witnesses_of(node, alive).filter(|witness| is_heard(*witness)).collect();
@@ -259,6 +269,21 @@ mod tests {
         assert_eq!(detector.verdict(&alive, 250).dead, BTreeSet::new(), "node 2 has not registered yet");
         run(&mut detector, &[1, 2], &[3], 300, 400);
         assert_eq!(detector.verdict(&alive, 350).dead, nodes(3..=3));
+    }
+
+    /// P19 (failover). Guards against partitions that wait for an operator after a zone with two of five nodes was lost, and
+    /// against a leader on the smaller side of a cut that declares the larger side dead.
+    #[test]
+    fn a_lost_zone_is_dead_if_most_nodes_agree() {
+        let dead_after = |heard: &[u64], missed: &[u64]| {
+            let mut detector = FailureDetector::new(1_500, 0);
+            run(&mut detector, &[1, 2, 3, 4, 5], &[], 0, 5_000);
+            run(&mut detector, heard, missed, 5_000, 8_000);
+            detector.verdict(&nodes(1..=5), 8_000).dead
+        };
+        assert_eq!(dead_after(&[1, 2, 3], &[4, 5]), nodes(4..=5));
+        assert_eq!(dead_after(&[1, 2, 3], &[]), BTreeSet::new(), "only the leader misses them");
+        assert_eq!(dead_after(&[1, 2], &[3, 4, 5]), BTreeSet::new());
     }
 
     /// P19 (failover). Guards against a leader that is cut off from all nodes and declares the first third dead
