@@ -25,6 +25,7 @@
 #![warn(missing_docs)]
 
 mod address_cache;
+mod batch_pacer;
 mod client;
 mod coordination;
 mod error;

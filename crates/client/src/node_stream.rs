@@ -1,12 +1,14 @@
 //! One node's stream: all waiting requests leave as one batch, and answers arrive in any order.
 //!
 //! There is no task per request. A caller adds its request to the outbox, registers it as pending, and wakes the
-//! stream. The connection takes the outbox whenever it can send. One task per connection distributes the answers. The
-//! connection is established with the first request, and again with the first request after it broke.
+//! stream. The connection takes the outbox whenever it can send, or a moment later if the node is busy ([`BatchPacer`]).
+//! One task per connection distributes the answers. The connection is established with the first request, and again with the
+//! first request after it broke.
 //!
 //! Invariant: when a connection ends, requests that are still in the outbox were never sent. All other pending requests
 //! may or may not have arrived.
 
+use crate::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply};
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 use types::access::Sender;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Epoch, ErrorCode, PartitionId};
@@ -87,6 +89,7 @@ struct State {
     is_connected: bool,
     outbox: Vec<v1::Request>,
     pending: PendingRequests,
+    pacer: BatchPacer,
     /// Wakes the connection when the outbox is no longer empty.
     sender: Option<Waker>,
 }
@@ -174,6 +177,7 @@ impl Shared {
             let mut state = self.lock();
             state.is_connected = false;
             state.sender = None;
+            state.pacer = BatchPacer::default();
             let unsent: Vec<PendingRequest> = std::mem::take(&mut state.outbox)
                 .iter()
                 .filter_map(|request| state.pending.take(request.number))
@@ -221,15 +225,21 @@ impl Shared {
         if !batch.responses.iter().any(is_of_another_cluster) {
             self.context.heard_of(batch.epoch);
         }
-        {
-            let mut state = self.lock();
+        let sender = {
+            let (now, mut state) = (Instant::now(), self.lock());
             for response in batch.responses {
+                state.pacer.answered(&response, now);
                 // A request that was given up is no longer pending.
                 answered.extend(state.pending.take(response.number).map(|request| (request, response)));
             }
-        }
+            if state.outbox.is_empty() { None } else { state.sender.take() }
+        };
         for (request, response) in answered.drain(..) {
             let _abandoned = request.reply.send(Ok(response));
+        }
+        // Last, so that the callers' next requests join those that were held back.
+        if let Some(sender) = sender {
+            sender.wake();
         }
     }
 }
@@ -239,7 +249,12 @@ async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::co
     let channel = shared.context.connector.connect(&endpoint(&shared.address)?).await;
     let channel = channel.map_err(|error| root_cause(&error))?;
     let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let outbound = Outbound { shared: shared.clone(), connection };
+    let outbound = Outbound {
+        shared: shared.clone(),
+        connection,
+        timer: Box::pin(tokio::time::sleep(WAIT_MAX)),
+        is_waiting: false,
+    };
     let sender = shared.context.sender.get().cloned().unwrap_or_default();
     let mut responses =
         client.stream(signed(&sender, outbound)).await.map_err(|status| status_text(&status))?.into_inner();
@@ -258,20 +273,35 @@ async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::co
 struct Outbound {
     shared: Arc<Shared>,
     connection: u64,
+    /// Limits how long requests are held back. Moving a timer is cheaper than making a new one.
+    timer: Pin<Box<Sleep>>,
+    is_waiting: bool,
 }
 
 impl Stream for Outbound {
     type Item = v1::RequestBatch;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::RequestBatch>> {
-        let mut state = self.shared.lock();
-        if state.connection != self.connection || !state.is_connected {
+        let Outbound { shared, connection, timer, is_waiting } = self.get_mut();
+        let mut state = shared.lock();
+        if state.connection != *connection || !state.is_connected {
             return Poll::Ready(None);
         }
         if state.outbox.is_empty() {
             state.sender = Some(context.waker().clone());
             return Poll::Pending;
         }
+        if state.pacer.holds_back(&state.outbox, state.pending.len().saturating_sub(state.outbox.len())) {
+            if !std::mem::replace(is_waiting, true) {
+                timer.as_mut().reset(Instant::now() + WAIT_MAX);
+            }
+            if timer.as_mut().poll(context).is_pending() {
+                state.sender = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            state.pacer.waited_in_vain();
+        }
+        *is_waiting = false;
         let mut bytes = 0;
         let fits = state.outbox.iter().take_while(|request| {
             let before = bytes;
@@ -285,7 +315,8 @@ impl Stream for Outbound {
         } else {
             state.outbox.drain(..count).collect()
         };
-        let cluster = self.shared.context.cluster.get().cloned().unwrap_or_default();
+        state.pacer.sent(&requests, Instant::now());
+        let cluster = shared.context.cluster.get().cloned().unwrap_or_default();
         Poll::Ready(Some(v1::RequestBatch { cluster, requests }))
     }
 }
