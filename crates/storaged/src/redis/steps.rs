@@ -62,7 +62,7 @@ impl Gateway {
     }
 
     /// Most commands have a single step, and most of those need no transaction.
-    async fn carry_out_one(&self, step: TransactionOperation) -> Results {
+    pub(super) async fn carry_out_one(&self, step: TransactionOperation) -> Results {
         let (operation, length) = match step {
             TransactionOperation::Inspect { key, value: true } => (Operation::Get(v1::Get { key }), 0),
             TransactionOperation::Edit { key, condition, edit: Edit::Delete } => {
@@ -86,7 +86,7 @@ impl Gateway {
                 let condition = (condition != Condition::None).then(|| condition.into());
                 (Operation::Put(v1::Put { key, value, condition, request, fence: None, ttl_ms, lease: 0 }), length)
             }
-            step => return self.transact_always(vec![step]).await,
+            step => return Box::pin(self.transact_always(vec![step])).await,
         };
         let is_delete = matches!(operation, Operation::Delete(_));
         let (outcome, memory) = self.call(operation).await?;
