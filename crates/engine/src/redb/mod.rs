@@ -103,6 +103,9 @@ impl RedbEngine {
             write::create_tables(&database).map_err(|error| redb_error("write", &path, error))?;
             directory.complete()?;
         }
+        // From here on, pages are read at random. Reading ahead would push more useful ones out of the page cache.
+        #[cfg(target_os = "linux")]
+        let _only_advice = rustix::fs::fadvise(&pages, 0, None, rustix::fs::Advice::Random);
         let keyspaces = read_headers(&database).map_err(|error| redb_error("read", &path, error))?;
         Ok(RedbEngine {
             database,
