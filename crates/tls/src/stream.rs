@@ -4,8 +4,8 @@ use crate::open_connections::Place;
 use crate::peer::Peer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 /// A connection, encrypted or not. It fails as soon as its other side is not trusted any more.
@@ -59,7 +59,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<IO> {
     ) -> Poll<io::Result<()>> {
         let polled = match &mut self.io {
             Io::Plain(io) => Pin::new(io).poll_read(context, buffer),
-            Io::Encrypted(io) => Pin::new(io).poll_read(context, buffer),
+            Io::Encrypted(io) => poll_decrypted(io, context, buffer),
         };
         // Whoever serves a connection reads from it all the time, and sometimes has to wait. So this is enough.
         if polled.is_pending() && self.place.is_refused(context) {
@@ -68,6 +68,23 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<IO> {
         }
         polled
     }
+}
+
+/// Reads one record. Most reads find nothing, and asking the socket first is cheaper than asking through rustls.
+fn poll_decrypted<IO: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut TlsStream<BufReader<IO>>,
+    context: &mut Context<'_>,
+    buffer: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let (socket, session) = stream.get_mut();
+    if session.wants_read() {
+        ready!(Pin::new(socket).poll_fill_buf(context))?;
+    }
+    let bytes = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
+    let length = bytes.len().min(buffer.remaining());
+    buffer.put_slice(&bytes[..length]);
+    Pin::new(stream).consume(length);
+    Poll::Ready(Ok(()))
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<IO> {
