@@ -4,12 +4,14 @@
 //! - [`builds`]: the two versions
 //! - [`stores`]: starting Ringleader, etcd and Redis
 //! - [`measurement`]: one round with one store
+//! - [`interleaving`]: one round with all stores at once
 //! - [`statistics`]: medians, ratios, and which differences are more than noise
 //! - [`report`]: the tables and the JSON
 //! - `bin/compare-load`: the clients of etcd and Redis
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program's output")]
 
 mod builds;
+mod interleaving;
 mod measurement;
 mod report;
 mod statistics;
@@ -46,6 +48,9 @@ struct Arguments {
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
+    /// Switch between the two clusters many times per second. Measures only throughput, but with much less noise.
+    #[arg(long, conflicts_with = "with")]
+    interleave: bool,
     /// Where to look for `etcd` and `redis-server` before the directories in PATH.
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     programs: Vec<PathBuf>,
@@ -70,10 +75,17 @@ fn main() -> Result<()> {
     let mut rounds: Vec<Vec<Vec<Sample>>> = vec![Vec::new(); stores.len()];
     for round in 0..arguments.rounds as usize {
         eprintln!("round {} of {}", round + 1, arguments.rounds);
-        for at in order(stores.len(), round) {
-            let samples = measurement::measure(&stores[at], &directory, arguments.seconds)?;
+        let mut record = |at: usize, samples: Vec<Sample>| {
             eprintln!("  {:<6}{}", stores[at].name, measurement::rates(&samples));
             rounds[at].push(samples);
+        };
+        if arguments.interleave {
+            let all = interleaving::measure(&stores, &directory, arguments.seconds)?;
+            all.into_iter().enumerate().for_each(|(at, samples)| record(at, samples));
+        } else {
+            for at in order(stores.len(), round) {
+                record(at, measurement::measure(&stores[at], &directory, arguments.seconds)?);
+            }
         }
     }
     let report = Report::new(&stores, &rounds);

@@ -4,7 +4,7 @@ use crate::stores::{Cluster, Store};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 const KEYS: &str = "10000";
 const VALUE_BYTES: &str = "256";
@@ -53,7 +53,7 @@ pub(crate) fn measure(store: &Store, directory: &Path, seconds: u64) -> Result<V
     let mut samples = Vec::new();
     for (workload, clients) in LOADS {
         let load = format!("{workload}, {clients} {}", if clients == 1 { "client" } else { "clients" });
-        let results = bench(&cluster, workload, clients, seconds)
+        let results = bench_results(&bench_command(&cluster, workload, clients, seconds)?.output()?)
             .with_context(|| format!("{}: {load}; the logs end with\n{}", store.name, cluster.ends_of_logs()))?;
         let mut add = |figure, value: &Value| {
             let value = value.as_f64().with_context(|| format!("{load}: the benchmark reports no {figure:?}"))?;
@@ -80,14 +80,20 @@ pub(crate) fn rates(samples: &[Sample]) -> String {
     rates.map(|sample| format!("{}: {:.0}/s", sample.load, sample.value)).collect::<Vec<_>>().join("; ")
 }
 
-/// Returns the JSON of the benchmark.
-fn bench(cluster: &Cluster, workload: &str, clients: u32, seconds: u64) -> Result<Value> {
+pub(crate) fn bench_command(cluster: &Cluster, workload: &str, clients: u32, seconds: u64) -> Result<Command> {
     let (program, arguments) = cluster.bench.split_first().context("there is a program")?;
-    let output = Command::new(program)
-        .args(arguments)
-        .args([workload, "--keys", KEYS, "--value-bytes", VALUE_BYTES])
-        .args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()])
-        .output()?;
+    let mut command = Command::new(program);
+    command.args(arguments).args([workload, "--keys", KEYS, "--value-bytes", VALUE_BYTES]).args([
+        "--clients",
+        &clients.to_string(),
+        "--seconds",
+        &seconds.to_string(),
+    ]);
+    Ok(command)
+}
+
+/// The JSON that a benchmark has printed, if all its requests succeeded.
+pub(crate) fn bench_results(output: &Output) -> Result<Value> {
     let results: Value =
         serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
     if results["errors"].as_object().is_none_or(|errors| !errors.is_empty()) {
