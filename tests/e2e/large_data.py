@@ -39,7 +39,7 @@ def memory_limit(limit_bytes):
 class Cluster:
     def __init__(self, dhtctl, directory, enter_limit):
         self.dhtctl, self.file = dhtctl, Path(directory) / "cluster.json"
-        command = [dhtctl, "playground", "--engine", "redb", "--data-dir", directory]
+        command = [dhtctl, "playground", "--restart", "--engine", "redb", "--data-dir", directory]
         self.playground = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, preexec_fn=enter_limit)
         # The examples are printed last.
         if not any("setr" in line for line in self.playground.stdout):
