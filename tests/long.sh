@@ -19,7 +19,7 @@ for suite in "${suites[@]}"; do
         model) # every order of events, in all worlds that end within an hour
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network
-            run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network ;;
+            run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network -- --include-ignored ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;
         fuzz) # damaged input for every decoder, one minute each; needs a C++ compiler
@@ -27,7 +27,7 @@ for suite in "${suites[@]}"; do
         bugs) # every bug of the catalogue
             run cargo run -p catalogue ;;
         e2e) # ten minutes of transfers, and more data
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e ;;
+            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
         security) # the commands of docs/security.md on three network namespaces; needs root

@@ -107,7 +107,7 @@ impl Programs {
                 let program = self.tests.get(&(package.clone(), target.clone()));
                 let (executable, directory) = program.with_context(|| format!("{package} has no tests {target}"))?;
                 let mut command = Command::new(executable);
-                command.current_dir(directory).arg(filter);
+                command.current_dir(directory).arg(filter).arg("--include-ignored");
                 command
             }
         };

@@ -9,6 +9,7 @@ const TIME_MAX: Duration = Duration::from_secs(600);
 
 /// Guards against any order of events in which the replication code breaks a promise.
 #[test]
+#[ignore = "slow"]
 fn no_small_world_violates_a_property() {
     for world in World::all().filter(|world| !world.is_large()) {
         let explored = world.explore(THREADS, TIME_MAX);

@@ -196,6 +196,7 @@ async fn a_group_of_one_continues_after_a_restart() {
 /// P20 (node registration). Guards against accepting a copy of a data directory, one of another cluster, and one that
 /// has seen more than the group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn wrong_data_directories_are_refused_with_an_explanation() {
     let cluster = Cluster::started(1);
     let mut node = Node::new(1).await;

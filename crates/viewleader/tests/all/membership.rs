@@ -76,6 +76,7 @@ async fn still_works(cluster: &Cluster, node: &mut Node, place: usize) {
 
 /// Guards against new members that never vote: the group has to survive the death of its founder and of another leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_group_grows_to_five_members_and_survives_the_loss_of_two() {
     let mut cluster = grown_to(3).await;
     let mut node = Node::new(1).await;
@@ -320,6 +321,7 @@ async fn a_directory_of_another_cluster_is_not_admitted() {
 
 /// Guards against a change of the members that stays half done, or is done twice, because the leader died meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_next_leader_finishes_an_interrupted_change() {
     let mut cluster = Cluster::started(3);
     let mut node = Node::new(1).await;
@@ -360,6 +362,7 @@ async fn crash_leader(cluster: &mut Cluster) {
 /// Guards against a new member that can't catch up because old log entries are purged, and against forgetting used
 /// member IDs with them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_member_catches_up_from_a_snapshot() {
     let mut cluster = grown_to(1).await;
     voting(&cluster, &[1]).await;

@@ -106,6 +106,7 @@ async fn a_member_that_hears_no_leader_does_not_depose_it() {
 /// Guards against two different views with the same epoch, and against losing an acknowledged change when leaders are
 /// isolated, killed, or deposed without noticing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn faults_never_split_the_view_or_lose_a_change() {
     let (mut cluster, addresses, links) = connected(Duration::ZERO).await;
     let mut node = Node::new(1).await;

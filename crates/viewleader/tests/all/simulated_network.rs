@@ -9,7 +9,7 @@
 //! - acknowledged weights, leases and fencing tokens are never lost or issued twice,
 //! - the group works again after the last fault.
 //!
-//! `SIMULATED_SEEDS=1000 cargo test -p viewleader --test all simulated_network` runs more seeds.
+//! `SIMULATED_SEEDS=1000 cargo test -p viewleader --test all simulated_network -- --include-ignored` runs more seeds.
 
 use crate::support::client_history::{self, AGAIN_AFTER, CALL_MAX, Seen};
 use crate::support::register;
@@ -361,6 +361,7 @@ fn seeds() -> std::ops::Range<u64> {
 /// Guards against two different views with the same epoch, and against changes, leases and fencing tokens that are lost
 /// or issued twice, while members are isolated, cut off in one direction, or killed.
 #[test]
+#[ignore = "slow"]
 fn faults_never_split_the_view_or_lose_what_was_acknowledged() {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

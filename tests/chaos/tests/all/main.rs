@@ -54,6 +54,7 @@ fn assert_nothing_is_left(directory: &Path) {
 
 /// Guards against failing a healthy cluster, and against leaving files or processes behind.
 #[test]
+#[ignore = "slow"]
 fn a_short_run_succeeds_and_leaves_nothing_behind() {
     let directory = temporary_directory();
     let output =
@@ -70,6 +71,7 @@ fn a_short_run_succeeds_and_leaves_nothing_behind() {
 
 /// Guards against a good verdict without any fault.
 #[test]
+#[ignore = "slow"]
 fn a_cut_that_cuts_nothing_fails_the_run() {
     let directory = temporary_directory();
     let output = dht_chaos(directory.path(), "run --seconds 9 --faults empty-cut --seed 1 --floor 0").output().unwrap();
@@ -86,6 +88,7 @@ fn a_cut_that_cuts_nothing_fails_the_run() {
 /// Guards against a table that omits a combination of fault and workload, and against viewleaders that continue with a
 /// damaged log or a full disk.
 #[test]
+#[ignore = "slow"]
 fn a_matrix_tests_every_workload_with_every_fault() {
     const FAULTS: [&str; 2] = ["leader-flip", "leader-disk-full"];
     let directory = temporary_directory();

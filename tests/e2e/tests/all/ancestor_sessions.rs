@@ -43,18 +43,21 @@ fn a_viewleader_with_locks() -> Result<()> {
 
 /// Guards against a write that happens on some servers and not on others, and against a dead server that stops the rest.
 #[test]
+#[ignore = "slow"]
 fn a_distributed_commit() -> Result<()> {
     run("distributed_commit.sh")
 }
 
 /// Guards against requests of old HTTP clients that are refused, and against keys that a view change loses.
 #[test]
+#[ignore = "slow"]
 fn a_sharded_http_store() -> Result<()> {
     run("sharded_http_store.sh")
 }
 
 /// Guards against keys that are lost while servers leave and join, without a pause between the steps.
 #[test]
+#[ignore = "slow"]
 fn a_main_server_with_ten_servers() -> Result<()> {
     run("main_server.sh")
 }

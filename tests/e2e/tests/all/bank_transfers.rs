@@ -148,6 +148,7 @@ async fn auditor(client: Client, bank: Arc<Bank>) -> Result<()> {
 
 /// Guards against a transfer that is visible only partly, takes effect twice, or takes effect although it was refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn transfers_never_change_the_total() -> Result<()> {
     let playground = Playground::start(&["--restart"], SMALL_SEGMENTS)?;
     let result = transfer(&playground).await;

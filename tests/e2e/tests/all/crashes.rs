@@ -14,6 +14,7 @@ const SMALL_SEGMENTS: &[(&str, &str)] = &[("DHT_SEGMENT_SIZE", "512KiB")];
 
 /// Guards against losing anything in a crash: log entries, promises, views, votes or request IDs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn twenty_crashes_lose_nothing() -> Result<()> {
     let playground = Playground::start(&["--restart"], SMALL_SEGMENTS)?;
     let result = kill_twenty_times(&playground).await;
@@ -86,6 +87,7 @@ async fn kill_all_viewleaders(playground: &Playground) -> Result<()> {
 
 /// Guards against programs that can't start while all viewleaders are down, although every storage node knows the view.
 #[test]
+#[ignore = "slow"]
 fn new_programs_start_while_all_viewleaders_are_down() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     start_without_viewleaders(&playground).with_context(|| playground.log_tails())

@@ -120,6 +120,7 @@ async fn ask_without_encryption(address: &str) -> Result<String> {
 
 /// Guards against a rotation that cuts off clients or servers, and against an old authority that goes on counting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_authority_is_replaced_under_load() -> Result<()> {
     let playground = Playground::start(&["--secure"], &[])?;
     let result = rotate(&playground).await;
@@ -164,6 +165,7 @@ fn client_leaders(playground: &Playground) -> Result<Leaders> {
 /// Guards against a cluster that can't be encrypted without stopping its clients, and against servers that go on accepting plain
 /// text afterwards, or after their next start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_running_cluster_is_encrypted_under_load() -> Result<()> {
     let playground = Playground::start(&["--restart"], &[])?;
     let result = encrypt(&playground).await;

@@ -11,6 +11,7 @@ use types::Duty;
 /// Guards against lost writes while replicas on different engines fill each other, and after a node on the new engine was
 /// killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_cluster_changes_its_engine_node_by_node_under_load() -> Result<()> {
     let playground = Playground::start(&["--engine", "sled"], node_changes::ENVIRONMENT)?;
     let result = change_engine(&playground).await;

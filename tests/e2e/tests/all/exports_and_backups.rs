@@ -94,6 +94,7 @@ fn without_versions(items: Vec<ScanItem>) -> Vec<(Bytes, Bytes, Option<u64>)> {
 /// Guards against a backup with half of a transfer, or with an effect but not its cause; and against a restored cluster that
 /// lacks something or issues fencing tokens once more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_backup_shows_one_instant() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let playground = Playground::start(&["--leaders", "1"], FEW_PARTITIONS)?;

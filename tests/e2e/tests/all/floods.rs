@@ -30,6 +30,7 @@ const UNFINISHED: usize = 100;
 
 /// Guards against clients that make a node run out of memory, or stop it from serving others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn floods_neither_fill_the_memory_nor_stop_others() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_PARTITIONS", "4")])?;
     let result = flood(&playground).await;
@@ -66,6 +67,7 @@ async fn flood(playground: &Playground) -> Result<()> {
 
 /// Guards against watches over HTTP that nobody reads: they take memory, and keep others from watching.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn unread_watches_make_room_for_others() -> Result<()> {
     const WATCHES_MAX: usize = 32;
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_PARTITIONS", "4")])?;

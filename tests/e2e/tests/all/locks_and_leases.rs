@@ -147,6 +147,7 @@ async fn let_holders_sleep(playground: &Playground) -> Result<()> {
 
 /// Guards against fences that are lost when a partition moves to a new node, or when all nodes restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn fences_move_with_their_partitions() -> Result<()> {
     let playground = Playground::start(&["--restart", "--leaders", "1"], &[("DHT_SEGMENT_SIZE", "512KiB")])?;
     let result = move_fences(&playground).await;
@@ -299,6 +300,7 @@ fn stand_in_line(playground: &Playground) -> Result<()> {
 
 /// Guards against a command that continues without its lock, leaves processes behind, or changes the exit code.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_command_ends_with_its_lock() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     let result = hold_while_running(&playground).await;

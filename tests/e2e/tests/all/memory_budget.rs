@@ -22,6 +22,7 @@ const VALUE_BYTES: usize = 8 << 10;
 /// Guards against a node whose memory grows with what is written, and against one that keeps its budget by forgetting an
 /// acknowledged write or a watcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_busy_node_keeps_its_memory_budget() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--memory", BUDGET], &[])?;
     let result = write_much(&playground).await;

@@ -81,6 +81,7 @@ pub(crate) async fn partitions_of(leaders: &Leaders, node: NodeId) -> Result<u32
 /// Guards against data loss and standstill when nodes die while data moves: the receiver, the sender and the leading
 /// viewleader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nodes_join_and_leave_while_others_crash() -> Result<()> {
     let playground = Playground::start(&["--restart"], ENVIRONMENT)?;
     let result = grow_and_shrink(&playground).await;
@@ -147,6 +148,7 @@ async fn grow_and_shrink(playground: &Playground) -> Result<()> {
 /// Guards against a cluster that does not replace a lost node, and against one that moves data because of a short
 /// absence.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lost_node_is_replaced() -> Result<()> {
     let playground = Playground::start(&[], ENVIRONMENT)?;
     let result = lose_one(&playground).await;

@@ -46,6 +46,7 @@ impl Operator {
 /// Guards against a drain that loses data or ends too early, a dry run that changes something, and a command that
 /// starts although it can't succeed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_joins_and_another_is_drained() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], FEW_PARTITIONS)?;
     let result = come_and_go(&playground).await;
