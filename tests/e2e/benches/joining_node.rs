@@ -128,7 +128,11 @@ async fn join(playground: &Playground, leaders: &Leaders, name: &str) -> Result<
     let began = Instant::now();
     loop {
         let moves = leaders.moves(None).await?;
-        if moves.underway.is_empty() && moves.planned.is_empty() {
+        // Nothing is planned for a node while it counts as dead, either.
+        if moves.underway.is_empty()
+            && moves.planned.is_empty()
+            && leaders.status().await?.nodes.iter().all(|node| node.info.alive)
+        {
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
