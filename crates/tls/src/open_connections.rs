@@ -89,10 +89,13 @@ impl Place {
         &self.entry.peer
     }
 
-    /// Whether the connection has to end. If not, the task is woken when it has to.
-    pub(crate) fn is_refused(&self, context: &Context<'_>) -> bool {
-        // Registered before the check, so that it is not missed.
+    /// Wakes the task when the connection has to end. Check [`Place::is_refused`] afterwards, so that nothing is missed.
+    pub(crate) fn wake_if_refused(&self, context: &Context<'_>) {
         self.entry.connection.register(context.waker());
+    }
+
+    /// Whether the connection has to end.
+    pub(crate) fn is_refused(&self) -> bool {
         self.entry.is_refused.load(Ordering::Acquire)
     }
 }

@@ -39,6 +39,12 @@ impl<IO> Stream<IO> {
         self.place.peer()
     }
 
+    /// Writes are checked, too: a client can keep an HTTP server from reading, and still receive an endless answer.
+    fn check_trust(&self) -> io::Result<()> {
+        let why = "the certificate of the other side is not valid any more, or the cluster now demands encryption";
+        if self.place.is_refused() { Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)) } else { Ok(()) }
+    }
+
     /// The connection below. Reading from it or writing to it would break the encryption.
     pub fn io_mut(&mut self) -> &mut IO
     where
@@ -57,14 +63,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<IO> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_trust()?;
         let polled = match &mut self.io {
             Io::Plain(io) => Pin::new(io).poll_read(context, buffer),
             Io::Encrypted(io) => poll_decrypted(io, context, buffer),
         };
-        // Whoever serves a connection reads from it all the time, and sometimes has to wait. So this is enough.
-        if polled.is_pending() && self.place.is_refused(context) {
-            let why = "the certificate of the other side is not valid any more, or the cluster now demands encryption";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
+        if polled.is_pending() {
+            self.place.wake_if_refused(context);
+            self.check_trust()?;
         }
         polled
     }
@@ -89,6 +95,7 @@ fn poll_decrypted<IO: AsyncRead + AsyncWrite + Unpin>(
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<IO> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_trust()?;
         match &mut self.io {
             Io::Plain(io) => Pin::new(io).poll_write(context, bytes),
             Io::Encrypted(io) => Pin::new(io).poll_write(context, bytes),
@@ -100,6 +107,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<IO> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_trust()?;
         match &mut self.io {
             Io::Plain(io) => Pin::new(io).poll_write_vectored(context, pieces),
             Io::Encrypted(io) => Pin::new(io).poll_write_vectored(context, pieces),

@@ -120,12 +120,15 @@ async fn open_connections_end_with_the_trust() {
     let revoked = credentials(&authority, &node(2), LONG);
     let other = credentials(&authority, &node(3), LONG);
     let (accepted, _kept) = connect(&server, &revoked, Expected::Server).await.unwrap();
+    let (mut only_written, _listener) = connect(&server, &revoked, Expected::Server).await.unwrap();
     let (mut others, mut kept) = connect(&server, &other, Expected::Server).await.unwrap();
     let reading = tokio::spawn(end_of(accepted));
     tokio::task::yield_now().await;
     let trust = Trust { revoked: [("node/2".to_owned(), now_s())].into(), ..trust(&[&authority]) };
     install(&server, trust, &authority, &node(1), LONG);
     assert_eq!(reading.await.unwrap(), io::ErrorKind::ConnectionAborted);
+    assert!(only_written.write(b"secret").await.is_err(), "the server need not read to notice");
+    assert!(only_written.write_vectored(&[io::IoSlice::new(b"secret")]).await.is_err());
     assert!(connect(&server, &revoked, Expected::Server).await.is_err(), "on a new connection, too");
     kept.write_all(b"c").await.unwrap();
     kept.flush().await.unwrap();
