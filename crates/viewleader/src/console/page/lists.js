@@ -13,7 +13,7 @@ export function showViewleaders({ viewleaders, from }) {
     const link = row.querySelector("a"), there = member.role !== "unreachable";
     row.className = there ? "" : "missing";
     link.title = member.address;
-    if (member.http && there && member.name !== from) link.href = `http://${member.http}/`; else link.removeAttribute("href");
+    if (member.http && there && member.name !== from) link.href = `${location.protocol}//${member.http}/`; else link.removeAttribute("href");
     return { name: member.name || member.address, role: there ? member.role : "missing", term: there ? member.term : "–",
       applied: there ? number(member.applied) : "–" };
   });
