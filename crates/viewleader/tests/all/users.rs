@@ -107,6 +107,7 @@ async fn leases_and_locks_belong_to_their_users() {
     // Lists show what their reader may use.
     let all_leases = || Request::ListLeases(v1::ListLeases { lease: 0 });
     let all_locks = || Request::ListLocks(v1::ListLocks::default());
+    assert!(is_denied(&ask(member, &Sender::Unnamed, all_locks()).await));
     for (user, leases, locks) in [(&ann, 0, 0), (&bob, 1, 1), (&root, 1, 0)] {
         let Reply::Leases(list) = ask(member, user, all_leases()).await else { panic!("no list") };
         let Reply::Locks(held) = ask(member, user, all_locks()).await else { panic!("no list") };
@@ -119,6 +120,30 @@ async fn leases_and_locks_belong_to_their_users() {
     assert!(kept.gone.is_empty());
     let ended = ask(member, &root, Request::Revoke(v1::RevokeLease { lease })).await;
     assert!(matches!(ended, Reply::Revoked(v1::LeaseRevoked { was_alive: true })), "{ended:?}");
+}
+
+/// Guards against a user who guesses the next lease ID, and ends that lease while it is being granted to someone else. If
+/// such a request never reaches the log, it can't win that race.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_for_future_leases_are_not_committed() {
+    let cluster = Cluster::started(1);
+    let member = &cluster.members[cluster.leader().await];
+    add(member, &Sender::Unnamed, "root", &["operate"], 1).await;
+    add(member, &as_user(1), "ann", &["lock:ann/"], 2).await;
+    let applied = async || {
+        let status = member.client().status(signed(&as_user(1), v1::StatusRequest {})).await.unwrap();
+        status.into_inner().members[0].last_applied
+    };
+    let before = applied().await;
+    for lease in 1..=10 {
+        let renewal = Request::Keep(v1::KeepLeases { leases: vec![lease] });
+        ask(member, &Sender::Unnamed, renewal.clone()).await;
+        for request in [Request::Revoke(v1::RevokeLease { lease }), acquire("ann/x", lease), renewal] {
+            ask(member, &as_user(2), request).await;
+        }
+    }
+    // The status may have lagged behind by the entries that added the users.
+    assert!(applied().await <= before + 2);
 }
 
 /// Guards against a follower that passes on the orders of anybody, against storage nodes that don't hear of a change, against

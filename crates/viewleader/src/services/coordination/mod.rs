@@ -122,6 +122,11 @@ impl CoordinationService {
                             continue;
                         }
                     };
+                    // Strangers get one answer at a time, so they can't use up the open requests of users.
+                    if visitor.is_unknown() {
+                        stream.answer(number, request).await;
+                        continue;
+                    }
                     let cancel = CancellationToken::new();
                     cancels.insert(number, cancel.clone());
                     let (stream, counted) = (stream.clone(), self.open.clone());
@@ -190,31 +195,55 @@ impl ClientStream {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
             return self.send(number, refused(&refusal)).await;
         }
+        if let Err(reply) = self.check_lease(&request).await {
+            return self.send(number, reply).await;
+        }
         let last = match request {
             ClientRequest::Change(coordination::Request::Acquire { name, claim, wait }) => {
                 self.acquire(number, name, claim, wait).await
             }
             ClientRequest::Change(coordination::Request::RetireTokens(through)) => self.retire_tokens(through).await,
             ClientRequest::Change(request) => self.change(request).await,
-            // An empty renewal only checks the connection.
-            ClientRequest::KeepAlive(leases) if leases.is_empty() => Reply::Kept(v1::LeasesKept { gone: Vec::new() }),
-            ClientRequest::KeepAlive(leases) => {
-                // For their client, the leases of others are as good as gone.
-                let (own, foreign) = permissions::own_leases(&self.visitor, leases, self.group.lock_table());
-                match self.requests.keep_alive(own).await {
-                    Ok(gone) => {
-                        let gone = gone.into_iter().chain(foreign).map(|lease| lease.0).collect();
-                        Reply::Kept(v1::LeasesKept { gone })
-                    }
-                    Err(why) => Reply::Error(why),
-                }
-            }
+            ClientRequest::KeepAlive(leases) => self.keep_alive(leases).await.unwrap_or_else(|reply| reply),
             ClientRequest::ListLeases(lease) => self.list_leases(number, lease).await,
             ClientRequest::ListLocks(name) => self.list_locks(number, name).await,
             ClientRequest::Observe(name) => self.observe(number, &name).await,
             ClientRequest::Forget(_) => return,
         };
         self.send(number, last).await;
+    }
+
+    /// As [`permissions::own_leases`], but sure that a missing lease is not just unknown to an outdated leader.
+    async fn own_leases(&self, leases: Vec<LeaseId>) -> Result<(Vec<LeaseId>, Vec<LeaseId>), Reply> {
+        let (own, others) = permissions::own_leases(&self.visitor, leases, self.group.lock_table());
+        if others.is_empty() || self.visitor.is_unknown() {
+            return Ok((own, others));
+        }
+        self.catch_up().await?;
+        Ok(permissions::own_leases(&self.visitor, [own, others].concat(), self.group.lock_table()))
+    }
+
+    /// Answers a request for a lease that does not exist, without committing it.
+    async fn check_lease(&self, request: &ClientRequest) -> Result<(), Reply> {
+        use coordination::Request::{Abandon, Acquire, Revoke};
+        let (lease, outcome) = match request {
+            ClientRequest::Change(Revoke(lease)) => (*lease, Ok(Done::Revoked(false))),
+            ClientRequest::Change(Abandon { lease, .. }) => (*lease, Ok(Done::Abandoned)),
+            ClientRequest::Change(Acquire { claim, .. }) => (claim.lease, Err(Refusal::NoLease(claim.lease))),
+            _ => return Ok(()),
+        };
+        let (own, _) = self.own_leases(vec![lease]).await?;
+        if own.is_empty() { Err(outcome.as_ref().map_or_else(refused, messages::done)) } else { Ok(()) }
+    }
+
+    async fn keep_alive(&self, leases: Vec<LeaseId>) -> Result<Reply, Reply> {
+        // For their client, the leases of others are as good as gone.
+        let (own, mut gone) = self.own_leases(leases).await?;
+        // An empty renewal only checks the connection.
+        if !own.is_empty() {
+            gone.extend(self.requests.keep_alive(own).await.map_err(Reply::Error)?);
+        }
+        Ok(Reply::Kept(v1::LeasesKept { gone: gone.into_iter().map(|lease| lease.0).collect() }))
     }
 
     async fn change(&self, request: coordination::Request) -> Reply {

@@ -55,20 +55,24 @@ pub(super) fn permitted(
             visitor.check(&Action::Operate)?;
         }
         // The answers to these leave out what the client may not use.
-        ClientRequest::KeepAlive(_) | ClientRequest::ListLeases(None) | ClientRequest::ListLocks(None) => {}
-        ClientRequest::Forget(_) => {}
+        ClientRequest::ListLeases(None) | ClientRequest::ListLocks(None) => visitor.check(&Action::Look)?,
+        ClientRequest::KeepAlive(_) | ClientRequest::Forget(_) => {}
     }
     Ok(request)
 }
 
-/// Separates the leases that the visitor may use from all others.
+/// Separates the leases that the visitor may use from all others. A lease that does not exist is among the others:
+/// its ID may be granted to another user before the visitor's request is committed.
 pub(super) fn own_leases(visitor: &Visitor, leases: Vec<LeaseId>, table: &LockTable) -> (Vec<LeaseId>, Vec<LeaseId>) {
     let mut visitor = visitor.clone();
     if visitor.is_unlimited() {
         return (leases, Vec::new());
     }
     let table = table.read();
-    leases.into_iter().partition(|lease| visitor.may_see(&Action::UseLease { owner: table.leases().owner(*lease) }))
+    leases.into_iter().partition(|lease| {
+        table.leases().get(*lease).is_some()
+            && visitor.may_see(&Action::UseLease { owner: table.leases().owner(*lease) })
+    })
 }
 
 /// Leaves out locks that the visitor may not use.
