@@ -262,8 +262,8 @@ mod tests {
         state
     }
 
-    /// Guards against somebody who was locked out, and gets a new certificate from a viewleader that did not know it when the
-    /// connection began. Whoever has proved its identity again gets one that counts.
+    /// Guards against a revoked user who renews her certificate over a connection that is older than the revocation. A user
+    /// who proves her identity again gets a valid certificate.
     #[test]
     fn a_revoked_certificate_is_not_renewed() {
         let (mut state, until_s) = (encrypted_cluster(), now_s() + 1000);
