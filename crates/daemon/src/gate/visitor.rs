@@ -86,30 +86,10 @@ impl Gate {
         visitor
     }
 
-    /// Checks whether the visitor may make the call with this path.
-    pub(super) fn admit(&self, path: &str, visitor: &mut Visitor) -> Result<(), Status> {
-        let denied = |denied: Denied| Status::permission_denied(denied.to_string());
-        match (self.needs)(path) {
-            None => Err(Status::unimplemented(format!("there is no call {path}"))),
-            Some(Needs::Permissions) => Ok(()),
-            Some(Needs::User) => visitor.check_user().map_err(denied),
-            Some(Needs::Operate) => visitor.check(&Action::Operate).map_err(denied),
-            Some(machines @ (Needs::Node | Needs::NewNode | Needs::Viewleader | Needs::NewViewleader)) => {
-                let is_allowed = visitor.token.is_none()
-                    && match &visitor.connection {
-                        Caller::Unsecured => true,
-                        Caller::Node(_) => matches!(machines, Needs::Node | Needs::NewNode),
-                        Caller::Viewleader(_) => matches!(machines, Needs::Viewleader | Needs::NewViewleader),
-                        Caller::Host(_) => matches!(machines, Needs::NewNode | Needs::NewViewleader),
-                        Caller::User(_) | Caller::Stranger => false,
-                    };
-                let who = match machines {
-                    Needs::Node | Needs::NewNode => "storage nodes",
-                    _ => "viewleaders",
-                };
-                if is_allowed { Ok(()) } else { Err(denied(visitor.denied(Denied::NotAMachine(who)))) }
-            }
-        }
+    /// Checks whether the visitor may make the call with this path, and returns what the call needs.
+    pub(super) fn admit(&self, path: &str, visitor: &mut Visitor) -> Result<Needs, Status> {
+        let needs = (self.needs)(path).ok_or_else(|| Status::unimplemented(format!("there is no call {path}")))?;
+        visitor.check_call(needs).map(|()| needs)
     }
 }
 
@@ -121,6 +101,31 @@ impl Visitor {
     pub fn of<T>(request: &Request<T>) -> Result<Visitor, Status> {
         let visitor = request.extensions().get::<Visitor>().cloned();
         visitor.ok_or_else(|| Status::internal("a call has passed no gate; please report this as a bug"))
+    }
+
+    /// Checks whether the visitor has what a call needs.
+    pub(super) fn check_call(&mut self, needs: Needs) -> Result<(), Status> {
+        let denied = |denied: Denied| Status::permission_denied(denied.to_string());
+        match needs {
+            Needs::Permissions => Ok(()),
+            Needs::User => self.check_user().map_err(denied),
+            Needs::Operate => self.check(&Action::Operate).map_err(denied),
+            machines @ (Needs::Node | Needs::NewNode | Needs::Viewleader | Needs::NewViewleader) => {
+                let is_allowed = self.token.is_none()
+                    && match &self.connection {
+                        Caller::Unsecured => true,
+                        Caller::Node(_) => matches!(machines, Needs::Node | Needs::NewNode),
+                        Caller::Viewleader(_) => matches!(machines, Needs::Viewleader | Needs::NewViewleader),
+                        Caller::Host(_) => matches!(machines, Needs::NewNode | Needs::NewViewleader),
+                        Caller::User(_) | Caller::Stranger => false,
+                    };
+                let who = match machines {
+                    Needs::Node | Needs::NewNode => "storage nodes",
+                    _ => "viewleaders",
+                };
+                if is_allowed { Ok(()) } else { Err(denied(self.denied(Denied::NotAMachine(who)))) }
+            }
+        }
     }
 
     /// Checks whether the visitor may do this. While the cluster has no users, that costs a comparison.
