@@ -3,8 +3,11 @@
 //! A server keeps the beginning of a message until its last byte is there. A client could begin many long messages and
 //! finish none. So all unfinished messages of the process share a fixed amount of memory, of which one connection gets a
 //! part. Messages that arrive in one piece, as most do, are never affected.
+//!
+//! On their way in, messages also pass the checks in `message_limits`.
 
 use crate::connections::ConnectionHandle;
+use crate::message_limits::{MessageLimits, Piece};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use std::future::Future;
@@ -47,8 +50,9 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for BoundedRe
     fn call(&mut self, request: http::Request<Body>) -> S::Future {
         // Tests serve connections of other kinds, too.
         let connection = request.extensions().get::<ConnectionHandle>().cloned();
+        let limits = MessageLimits::of(&request);
         self.0.call(match connection {
-            Some(connection) => request.map(|body| Body::new(ArrivingMessages::new(body, connection))),
+            Some(connection) => request.map(|body| Body::new(ArrivingMessages::new(body, connection, limits))),
             None => request,
         })
     }
@@ -58,6 +62,7 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for BoundedRe
 struct ArrivingMessages {
     body: Body,
     connection: ConnectionHandle,
+    limits: Option<MessageLimits>,
     message: Unfinished,
     /// Of the unfinished message, if there is one.
     counted_bytes: usize,
@@ -74,7 +79,7 @@ struct Unfinished {
 
 impl Unfinished {
     /// More bytes have arrived, perhaps the end of this message and others after it.
-    fn take(&mut self, mut data: &[u8]) {
+    fn take(&mut self, mut data: &[u8], mut check: impl FnMut(Piece<'_>) -> Result<(), Status>) -> Result<(), Status> {
         while !data.is_empty() {
             let missing = self.header.len() - self.header_bytes;
             let (header, rest) = data.split_at(missing.min(data.len()));
@@ -82,29 +87,32 @@ impl Unfinished {
             self.header_bytes += header.len();
             let [_, length @ ..] = self.header;
             if self.header_bytes < self.header.len() {
-                return;
+                break;
             }
-            let missing = (u32::from_be_bytes(length) as usize).saturating_sub(self.content_bytes);
+            let message_bytes = u32::from_be_bytes(length) as usize;
+            let missing = message_bytes.saturating_sub(self.content_bytes);
+            check(Piece { bytes: &rest[..missing.min(rest.len())], message_bytes, is_last: rest.len() >= missing })?;
             if rest.len() < missing {
                 self.content_bytes += rest.len();
-                return;
+                break;
             }
             data = &rest[missing..];
             *self = Unfinished::default();
         }
+        Ok(())
     }
 }
 
 impl ArrivingMessages {
-    fn new(body: Body, connection: ConnectionHandle) -> ArrivingMessages {
+    fn new(body: Body, connection: ConnectionHandle, limits: Option<MessageLimits>) -> ArrivingMessages {
         connection.used();
-        ArrivingMessages { body, connection, message: Unfinished::default(), counted_bytes: 0, too_late: None }
+        ArrivingMessages { body, connection, limits, message: Unfinished::default(), counted_bytes: 0, too_late: None }
     }
 
     fn take(&mut self, data: &[u8]) -> Result<(), Status> {
         self.connection.used();
         let before = self.counted_bytes;
-        self.message.take(data);
+        self.message.take(data, |piece| self.limits.as_mut().map_or(Ok(()), |limits| limits.check(piece)))?;
         self.count(self.message.content_bytes);
         if self.counted_bytes == 0 {
             self.too_late = None;
@@ -179,7 +187,7 @@ mod tests {
             let mut unfinished = Unfinished::default();
             let mut highest = 0;
             for piece in all.chunks(piece_bytes) {
-                unfinished.take(piece);
+                unfinished.take(piece, |_| Ok(())).unwrap();
                 highest = highest.max(unfinished.content_bytes);
             }
             assert_eq!((unfinished.header_bytes, unfinished.content_bytes), (0, 0), "pieces of {piece_bytes}");

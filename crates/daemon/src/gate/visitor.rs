@@ -206,6 +206,11 @@ impl Visitor {
         matches!(self.identity, Identity::Unknown(_))
     }
 
+    /// Whether the visitor is neither a user nor a machine of the cluster. Without encryption, any visitor may be a machine.
+    pub(crate) fn is_stranger(&self) -> bool {
+        self.is_unknown() && matches!(self.connection, Caller::Stranger | Caller::User(_))
+    }
+
     /// Protects the connection from floods of strangers, unless the visitor is a stranger too.
     pub fn vouch_for(&self, connection: &ConnectionHandle) {
         if !self.is_unknown() {

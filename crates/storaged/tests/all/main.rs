@@ -6,6 +6,7 @@ mod cluster;
 mod fencing;
 mod http;
 mod known_view;
+mod message_limits;
 mod peer_certificates;
 mod permissions;
 mod redis;

@@ -5,11 +5,13 @@ use daemon::identity_directory::IdentityDirectory;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, PrivateKey, now_s};
 use tonic::transport::Channel;
-use types::access::Sender;
-use types::{ClusterId, NodeId, Trust};
+use types::access::{Sender, Token, UserChange};
+use types::{ClusterId, NodeId, Operation, Trust};
 use wire::Connector;
 use wire::connection::endpoint;
 use wire::sender::signed;
+use wire::v1::coordination_client::CoordinationClient;
+use wire::v1::coordination_request::Request;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::leaders_client::LeadersClient;
@@ -122,4 +124,45 @@ async fn certificates_go_only_to_their_holders() {
     };
     assert!(gets_certificate(Identity::User("admin".into()), Sender::Unnamed).await);
     assert!(!gets_certificate(Identity::Node(NodeId(1)), Sender::User("admin".into())).await);
+}
+
+fn add_operator(name: &str, secret: u8) -> v1::OperateRequest {
+    let (permissions, token) = ("operate".parse().unwrap(), Some(Token::from_random([secret; 24]).hash()));
+    (&Operation::ChangeUser(UserChange::Add { name: name.into(), permissions, token })).into()
+}
+
+/// Starts an encrypted viewleader whose only user is the operator root, and connects with a certificate for `identity`.
+async fn closed_cluster(identity: Identity) -> (Cluster, Channel) {
+    let authority = Authority::create(ClusterId(7), now_s()).unwrap();
+    let mut cluster = Cluster::new(1);
+    let member = &mut cluster.members[0];
+    member.config.environment.credentials = credentials(&authority, &Identity::Viewleader(1));
+    member.config.environment.host_identity.directory = Some(cluster.directory.path().join("identity"));
+    member.start();
+    let member = &cluster.members[cluster.leader().await];
+    assert_eq!(member.client().operate(add_operator("root", 1)).await.unwrap().into_inner().error, None);
+    let channel = connect(&member.config.advertise, &credentials(&authority, &identity)).await;
+    (cluster, channel)
+}
+
+/// Guards against a stranger who fills a server's memory with requests, or with their refusals.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strangers_may_send_only_a_little() {
+    let (_cluster, channel) = closed_cluster(Identity::User("removed".into())).await;
+    let all_answered = async |request: Request, count: usize| {
+        let requests = vec![v1::CoordinationRequest { number: 1, request: Some(request) }; count];
+        let mut client = CoordinationClient::new(channel.clone());
+        let mut replies = client.coordinate(tokio_stream::iter(requests)).await.unwrap().into_inner();
+        let mut answered = 0;
+        while let Ok(Some(_)) = soon("a reply", replies.message()).await {
+            answered += 1;
+        }
+        answered == count
+    };
+    let long_name = Request::Observe(v1::ObserveLock { name: "x".repeat(1000) });
+    let long_list = Request::Keep(v1::KeepLeases { leases: vec![1; 100] });
+    for request in [long_name, long_list] {
+        assert!(all_answered(request.clone(), 2).await);
+        assert!(!all_answered(request, 10).await);
+    }
 }

@@ -1,0 +1,78 @@
+//! Refuses clients' gRPC messages that would take too much memory, before they are decoded.
+//!
+//! Strangers may send just enough to join the cluster, or to get the ordinary answer that denies a request.
+
+use crate::element_counter::{ElementCounter, request_type};
+use crate::gate::Visitor;
+use prost_types::DescriptorProto;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+use types::limits::PARTITIONS_MAX;
+
+/// List elements in a message, at any depth. A batch of the client library has at most 210,000.
+const ELEMENTS_MAX: usize = 1 << 18;
+/// Requests in a batch, or subscriptions of a watch, which needs one for each partition.
+const OUTERMOST_MAX: usize = PARTITIONS_MAX as usize;
+/// An element takes at least two bytes, so messages up to this length are always within the limits.
+const UNCOUNTED_BYTES_MAX: usize = 2 * OUTERMOST_MAX;
+/// For all messages of a stranger's call together.
+const STRANGER_BYTES_MAX: usize = 4 << 10;
+const STRANGER_ELEMENTS_MAX: usize = 64;
+
+/// The limits of one call.
+pub(crate) struct MessageLimits {
+    request_type: &'static DescriptorProto,
+    counter: ElementCounter,
+    stranger: Option<Stranger>,
+}
+
+/// A stranger, and what it has sent in this call.
+struct Stranger {
+    visitor: Visitor,
+    bytes: usize,
+    elements: usize,
+}
+
+/// A part of a message's content.
+#[derive(Clone, Copy)]
+pub(crate) struct Piece<'a> {
+    pub(crate) bytes: &'a [u8],
+    /// The length of the whole message.
+    pub(crate) message_bytes: usize,
+    pub(crate) is_last: bool,
+}
+
+impl MessageLimits {
+    /// `None` for calls between servers, health checks and reflection.
+    pub(crate) fn of(request: &http::Request<Body>) -> Option<MessageLimits> {
+        let request_type = request_type(request.uri().path())?;
+        let stranger = request.extensions().get::<Visitor>().filter(|visitor| visitor.is_stranger());
+        let stranger = stranger.map(|visitor| Stranger { visitor: visitor.clone(), bytes: 0, elements: 0 });
+        Some(MessageLimits { request_type, counter: ElementCounter::default(), stranger })
+    }
+
+    pub(crate) fn check(&mut self, piece: Piece<'_>) -> Result<(), Status> {
+        if piece.message_bytes <= UNCOUNTED_BYTES_MAX && self.stranger.is_none() {
+            return Ok(());
+        }
+        let before = self.counter.all;
+        self.counter.take(self.request_type, piece.bytes)?;
+        if let Some(Stranger { visitor, bytes, elements }) = &mut self.stranger {
+            *bytes += piece.bytes.len();
+            *elements += self.counter.all - before;
+            if piece.message_bytes.max(*bytes) > STRANGER_BYTES_MAX || *elements > STRANGER_ELEMENTS_MAX {
+                // This passes if the server has heard of the user since the call began.
+                visitor.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
+            }
+        }
+        if self.counter.all > ELEMENTS_MAX || self.counter.outermost > OUTERMOST_MAX {
+            metrics::counter!("messages_refused_total").increment(1);
+            return Err(Status::out_of_range("the lists in the message have too many elements; split the message"));
+        }
+        if piece.is_last {
+            self.counter = ElementCounter::default();
+        }
+        Ok(())
+    }
+}

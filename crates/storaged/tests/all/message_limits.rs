@@ -1,0 +1,29 @@
+//! gRPC messages that would take too much memory.
+
+use crate::support::cluster::TestCluster;
+use tonic::Code;
+use wire::v1;
+use wire::v1::request::Operation;
+
+/// Guards against a message of empty elements, which takes a hundred times its size once it is decoded.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_lists_are_refused_before_decoding() {
+    let cluster = TestCluster::start(1, 4).await;
+    let mut asker = cluster.asker(1);
+    asker.put("looks like a list", &"\x12\0".repeat(300_000)).await;
+    let collect = |count| Operation::Collect(v1::Collect { keys: vec![Default::default(); count] });
+    assert_eq!(asker.call(collect(300_000)).await.unwrap_err().code(), Code::OutOfRange);
+
+    let mut count_answers = async |batches: Vec<Vec<v1::Request>>| {
+        let batches = batches.into_iter().map(|requests| v1::RequestBatch { requests, ..Default::default() });
+        let mut answers = asker.kv.stream(tokio_stream::iter(batches)).await.unwrap().into_inner();
+        let mut count = 0;
+        while let Ok(Some(batch)) = answers.message().await {
+            count += batch.responses.len();
+        }
+        count
+    };
+    assert_eq!(count_answers(vec![vec![v1::Request::default(); 70_000]]).await, 0);
+    let large = v1::Request { operation: Some(collect(150_000)), ..Default::default() };
+    assert_eq!(count_answers(vec![vec![large]; 2]).await, 2, "the limit is for each message");
+}
