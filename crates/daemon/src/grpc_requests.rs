@@ -21,6 +21,8 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 
+/// The longest request for the services that answer strangers: health checks, reflection and `Identity`.
+pub const PUBLIC_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// For the unfinished messages of all connections.
 const BYTES_MAX: usize = 128 << 20;
 /// One connection gets this part of what is free.

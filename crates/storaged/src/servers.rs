@@ -16,7 +16,7 @@ use daemon::admin::{Admin, Check, Readiness};
 use daemon::browser_guard::HostNames;
 use daemon::connections;
 use daemon::gate::{Gate, Guarded};
-use daemon::grpc_requests::BoundedRequests;
+use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -104,8 +104,8 @@ impl Servers {
         }
         tasks.spawn(async move {
             connection::server()
-                .add_service(BoundedRequests(health_service))
-                .add_service(BoundedRequests(reflection))
+                .add_service(BoundedRequests(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
+                .add_service(BoundedRequests(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
                 .add_service(kv)
                 .add_service(Guarded(gate.clone(), BoundedRequests(peer_server)))
                 .add_service(Guarded(gate.clone(), BoundedRequests(leaders)))

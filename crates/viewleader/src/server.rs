@@ -11,7 +11,7 @@ use crate::{Config, Error, console, join_group, leader_task};
 use daemon::admin::{Admin, Check};
 use daemon::browser_guard::HostNames;
 use daemon::gate::{AuditLog, Gate, Guarded};
-use daemon::grpc_requests::BoundedRequests;
+use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use daemon::identity_directory::IdentityDirectory;
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
@@ -265,7 +265,7 @@ fn serve_grpc<C: Connection>(
     let gate = service.gate().clone();
     let examiner = service.examiner().service();
     let coordination = CoordinationServer::new(CoordinationService::new(service.clone()));
-    let certificates = IdentityServer::new(service.clone());
+    let certificates = IdentityServer::new(service.clone()).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX);
     let console = ConsoleServer::new(service.clone()).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let leaders = LeadersServer::new(service).max_encoding_message_size(MESSAGE_BYTES_MAX);
     tokio::spawn(async move {
@@ -285,8 +285,8 @@ fn serve_grpc<C: Connection>(
             .add_service(Guarded(gate.clone(), BoundedRequests(certificates)))
             .add_service(Guarded(gate.clone(), BoundedRequests(raft)))
             .add_service(Guarded(gate, BoundedRequests(examiner)))
-            .add_service(BoundedRequests(health_service))
-            .add_service(BoundedRequests(reflection))
+            .add_service(BoundedRequests(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
+            .add_service(BoundedRequests(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
             .serve_with_incoming_shutdown(incoming, stopping.cancelled_owned())
             .await?;
         Ok(())

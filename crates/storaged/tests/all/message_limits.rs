@@ -2,6 +2,12 @@
 
 use crate::support::cluster::TestCluster;
 use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use types::NodeId;
 use wire::v1;
 use wire::v1::request::Operation;
 
@@ -26,4 +32,20 @@ async fn long_lists_are_refused_before_decoding() {
     assert_eq!(count_answers(vec![vec![v1::Request::default(); 70_000]]).await, 0);
     let large = v1::Request { operation: Some(collect(150_000)), ..Default::default() };
     assert_eq!(count_answers(vec![vec![large]; 2]).await, 2, "the limit is for each message");
+}
+
+/// Guards against a stranger who fills the memory with long requests, which reflection repeats in its answers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn public_services_take_only_short_messages() {
+    let cluster = TestCluster::start(1, 4).await;
+    let address = cluster.leaders.view().nodes[&NodeId(1)].address.clone();
+    let channel = wire::connection::endpoint(&address).unwrap().connect_lazy();
+    for (bytes, is_answered) in [(100, true), (5_000, false)] {
+        let message_request = Some(MessageRequest::ListServices(String::new()));
+        let requests = tokio_stream::iter([ServerReflectionRequest { host: "x".repeat(bytes), message_request }]);
+        let answers = ServerReflectionClient::new(channel.clone()).server_reflection_info(requests).await.unwrap();
+        assert_eq!(matches!(answers.into_inner().message().await, Ok(Some(_))), is_answered);
+    }
+    let health = HealthClient::new(channel).check(HealthCheckRequest { service: "x".repeat(5_000) }).await;
+    assert_eq!(health.unwrap_err().code(), Code::OutOfRange);
 }

@@ -4,6 +4,12 @@ use crate::support::{Cluster, Member, Node, await_audit_line, soon};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::StreamExt;
+use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use types::access::token::TOKEN_BYTES;
 use types::access::{Permissions, Sender, Token, UserChange};
 use types::{ErrorCode, Operation};
@@ -12,6 +18,7 @@ use wire::v1;
 use wire::v1::coordination_client::CoordinationClient;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
+use wire::v1::identity_client::IdentityClient;
 use wire::v1::leader_message::Message as ToNode;
 
 fn token(byte: u8) -> Token {
@@ -103,6 +110,9 @@ async fn leases_and_locks_belong_to_their_users() {
         assert!(is_denied(&reply), "ann may {what}: {reply:?}");
     }
     assert!(is_denied(&ask(member, &Sender::Unnamed, grant()).await));
+    let long_renewal = Request::Keep(v1::KeepLeases { leases: vec![lease; 100] });
+    assert!(is_denied(&ask(member, &Sender::Unnamed, long_renewal.clone()).await), "a stranger gets long answers");
+    assert!(matches!(ask(member, &bob, long_renewal).await, Reply::Kept(_)));
 
     // Lists show what their reader may use.
     let all_leases = || Request::ListLeases(v1::ListLeases { lease: 0 });
@@ -176,10 +186,10 @@ async fn only_operators_give_orders_and_each_is_logged() {
             let refused = operate(member, &sender, &Operation::PauseMoves).await.unwrap_err();
             assert!(refused.contains(why), "{sender:?}: {refused}");
             let status = member.client().list_users(signed(&sender, v1::ListUsersRequest {})).await.unwrap_err();
-            assert_eq!(status.code(), tonic::Code::PermissionDenied);
+            assert_eq!(status.code(), Code::PermissionDenied);
             let if_done = Some((&Operation::ChangeUser(UserChange::Remove { name: "bob".into() })).into());
             let status = member.client().moves(signed(&sender, v1::MovesRequest { if_done })).await.unwrap_err();
-            assert_eq!(status.code(), tonic::Code::PermissionDenied, "a dry run tells whether a user exists");
+            assert_eq!(status.code(), Code::PermissionDenied, "a dry run tells whether a user exists");
         }
         operate(member, &as_user(1), &Operation::PauseMoves).await.unwrap();
         let list = member.client().list_users(signed(&as_user(1), v1::ListUsersRequest {})).await.unwrap();
@@ -230,4 +240,22 @@ async fn the_console_ends_with_its_permission() {
     let mut events = Vec::new();
     let ended = tokio::time::timeout(std::time::Duration::from_secs(10), page.read_to_end(&mut events)).await;
     ended.expect("the events go on").unwrap();
+}
+
+/// Guards against a stranger who fills the memory with long requests, which reflection repeats in its answers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn public_services_take_only_short_messages() {
+    let cluster = Cluster::started(1);
+    let member = &cluster.members[cluster.leader().await];
+    let channel = wire::connection::endpoint(&member.config.advertise).unwrap().connect_lazy();
+    for (bytes, is_answered) in [(100, true), (5_000, false)] {
+        let message_request = Some(MessageRequest::ListServices(String::new()));
+        let requests = tokio_stream::iter([ServerReflectionRequest { host: "x".repeat(bytes), message_request }]);
+        let answers = ServerReflectionClient::new(channel.clone()).server_reflection_info(requests).await.unwrap();
+        assert_eq!(matches!(answers.into_inner().message().await, Ok(Some(_))), is_answered);
+    }
+    let enrol = v1::EnrolRequest { secret: vec![0; 5_000].into(), ..Default::default() };
+    assert_eq!(IdentityClient::new(channel.clone()).enrol(enrol).await.unwrap_err().code(), Code::OutOfRange);
+    let health = HealthClient::new(channel).check(HealthCheckRequest { service: "x".repeat(5_000) }).await;
+    assert_eq!(health.unwrap_err().code(), Code::OutOfRange);
 }

@@ -10,6 +10,9 @@ use types::LeaseId;
 use types::access::{Action, Denied};
 use viewcore::coordination::Request;
 
+/// The answer to a stranger's renewal repeats all its leases as gone, and waits in memory until the stranger reads it.
+const STRANGER_LEASES_MAX: usize = 16;
+
 /// Checks a request, and notes whose the lease is that it creates.
 pub(super) fn permitted(
     visitor: &mut Visitor,
@@ -56,6 +59,7 @@ pub(super) fn permitted(
         }
         // The answers to these leave out what the client may not use.
         ClientRequest::ListLeases(None) | ClientRequest::ListLocks(None) => visitor.check(&Action::Look)?,
+        ClientRequest::KeepAlive(leases) if leases.len() > STRANGER_LEASES_MAX => visitor.check(&Action::Look)?,
         ClientRequest::KeepAlive(_) | ClientRequest::Forget(_) => {}
     }
     Ok(request)
