@@ -22,7 +22,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Commands of one client that run at the same time.
 const RUNNING_MAX: usize = 64;
@@ -61,6 +61,8 @@ struct Client {
     input: BytesMut,
     /// For a large command of which a part has arrived.
     input_memory: Option<Held>,
+    /// When the command of which a part has arrived must be complete.
+    input_deadline: Option<Instant>,
     /// An understood command that waits for earlier ones.
     next: Option<(Running, BoxFuture<'static, Ended>)>,
     ending: FuturesOrdered<BoxFuture<'static, Ended>>,
@@ -85,6 +87,7 @@ pub(super) async fn serve(connection: Connection, session: Session) -> io::Resul
         parser: RequestParser::default(),
         input: BytesMut::new(),
         input_memory: None,
+        input_deadline: None,
         next: None,
         ending: FuturesOrdered::new(),
         running: VecDeque::new(),
@@ -175,6 +178,7 @@ impl Client {
     }
 
     fn understand(&mut self, words: Vec<Bytes>) {
+        self.input_deadline = None;
         let before = self.session.protocol;
         let (keys, is_alone, ending) = match self.session.begin(words) {
             Begun::Done(reply) => return self.reply(reply),
@@ -248,7 +252,7 @@ impl Client {
     async fn read(&mut self) -> io::Result<bool> {
         let begun = self.parser.bytes_begun();
         if begun == 0 && self.input.is_empty() {
-            self.input_memory = None;
+            (self.input_memory, self.input_deadline) = (None, None);
             self.input.reserve(INPUT_BYTES);
             return tokio::select! {
                 biased;
@@ -256,7 +260,17 @@ impl Client {
                 () = self.session.subscriptions.ready() => Ok(true),
             };
         }
+        // Only users get memory for large commands.
+        if begun.max(self.input.len()) > INPUT_BYTES
+            && self.input_memory.is_none()
+            && let Err(denied) = self.session.check_user()
+        {
+            self.session.is_closing = true;
+            self.reply(denied);
+            return Ok(true);
+        }
         // A command must arrive completely, because its memory is taken from others.
+        let deadline = *self.input_deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
         let reading = async {
             if begun > INPUT_BYTES && self.input_memory.is_none() {
                 self.input_memory = Some(UPLOADS.reserve(begun).await);
@@ -267,7 +281,7 @@ impl Client {
             self.input.reserve(INPUT_BYTES.max(begun.saturating_sub(self.input.len())));
             self.connection.read_buf(&mut self.input).await
         };
-        let read = timeout(PATIENCE, reading).await;
+        let read = timeout_at(deadline, reading).await;
         Ok(read.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the rest of a command does not come"))?? > 0)
     }
 }

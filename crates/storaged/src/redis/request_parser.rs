@@ -97,7 +97,7 @@ impl RequestParser {
 
     /// How many bytes a request takes of which only a part has arrived, as far as that is known. 0 between requests.
     pub(super) fn bytes_begun(&self) -> usize {
-        self.bytes + self.length.unwrap_or(0)
+        self.bytes + self.length.unwrap_or(0) + size_of_val(self.arguments.as_slice())
     }
 }
 

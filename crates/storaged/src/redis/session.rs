@@ -118,6 +118,12 @@ impl Session {
         })
     }
 
+    /// # Errors
+    /// The reply if the client has to authenticate first.
+    pub(super) fn check_user(&self) -> Result<(), Reply> {
+        self.gateway.check_user()
+    }
+
     /// In RESP2, a subscriber can't tell ordinary replies from messages.
     fn only_listens(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0
@@ -132,6 +138,13 @@ impl Session {
                 return Err("EXECABORT Transaction discarded because EXEC takes no arguments".into());
             }
             return Err(Refusal(format!("ERR wrong number of arguments for '{}' command", command.name).into()));
+        }
+        // The user `anyone` may have been added since the client connected.
+        if self.gateway.visitor().is_unknown()
+            && !command.is_for_strangers()
+            && let Err(Reply::Error(denied)) = self.check_user()
+        {
+            return Err(Refusal(denied));
         }
         if self.only_listens() && !command.is_for_subscribers() {
             let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";

@@ -197,6 +197,12 @@ impl Command {
         matches!(self.task, Task::Connection(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset))
     }
 
+    /// Whether a client may send it before `AUTH`.
+    pub(super) fn is_for_strangers(&self) -> bool {
+        use Word::{Auth, Hello, Ping, Quit, Reset};
+        matches!(self.task, Task::Connection(Auth | Hello | Ping | Quit | Reset))
+    }
+
     /// Whether a request with so many words is possible.
     pub(super) fn takes(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());

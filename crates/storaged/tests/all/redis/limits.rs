@@ -1,8 +1,10 @@
 //! Bad input, and commands that are too large.
 
 use super::connect_as_ann;
+use crate::permissions::token;
 use crate::support::redis::{Redis, cluster};
 use std::time::Duration;
+use tokio::time::timeout;
 use types::limits::VALUE_BYTES_MAX;
 
 /// The keys `k0`, `k1` and so on, each followed by `suffix`.
@@ -41,7 +43,7 @@ async fn bad_input_is_refused() {
             greedy.send(commands.as_bytes()).await;
         }
     };
-    assert!(tokio::time::timeout(Duration::from_secs(1), sending).await.is_err(), "a million commands were taken");
+    assert!(timeout(Duration::from_secs(1), sending).await.is_err(), "a million commands were taken");
     assert_eq!(redis.ask("GET nothing").await, "nil", "others are served");
 }
 
@@ -98,4 +100,47 @@ async fn a_delete_that_fails_halfway_says_so() {
     assert_eq!(redis.ask("SET k0 x").await, "OK");
     let reply = redis.ask(&delete).await;
     assert!(reply.starts_with("(UNKNOWN some keys were deleted"), "{reply}");
+}
+
+/// Guards against strangers who queue transactions, or reserve the memory that users need for large writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn strangers_get_no_memory_before_auth() {
+    let (cluster, addresses) = cluster(1, 4).await;
+    connect_as_ann(&cluster, &addresses[0], "read write").await;
+    let large_set = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n";
+    for beginning in [large_set.to_owned(), format!("*9999\r\n{}", "$0\r\n\r\n".repeat(1_000))] {
+        let mut redis = Redis::connect(&addresses[0]).await;
+        redis.send(beginning.as_bytes()).await;
+        let reply = timeout(Duration::from_secs(10), redis.reply()).await.expect("the node waits for the rest");
+        assert!(reply.starts_with("(NOAUTH"), "{reply}");
+        assert_eq!(redis.reply().await, "", "the connection has ended");
+    }
+    let mut redis = Redis::connect(&addresses[0]).await;
+    for command in ["MULTI", "COMMAND", "ECHO x"] {
+        assert!(redis.ask(command).await.starts_with("(NOAUTH"), "{command}");
+    }
+    redis.expect(&[("PING", "PONG"), ("RESET", "RESET")]).await;
+    redis.send(format!("AUTH {}\r\n{large_set}{}\r\n", token(2).reveal(), "x".repeat(100_000)).as_bytes()).await;
+    assert_eq!([redis.reply().await, redis.reply().await], ["OK", "OK"]);
+}
+
+/// Guards against a client that keeps its memory by sending a byte now and then, and against a deadline that ends a
+/// pipeline of many commands.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn each_command_has_one_deadline() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let (mut slow, mut busy) = (Redis::connect(&addresses[0]).await, Redis::connect(&addresses[0]).await);
+    busy.send(b"PI").await;
+    slow.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n").await;
+    for _ in 0..12 {
+        let ended = timeout(Duration::from_secs(2), slow.reply()).await;
+        busy.send(b"NG\r\nPI").await;
+        assert_eq!(busy.reply().await, "PONG");
+        if ended.is_ok() {
+            return;
+        }
+        slow.send(b"x").await;
+    }
+    panic!("the node still waits for the rest of the command");
 }
