@@ -1,6 +1,6 @@
 //! Join tokens, certificates, and the cluster's authority.
 
-use super::{LeadersService, no_leader, outcome, propose, unexpected};
+use super::{LeadersService, no_leader, outcome, propose, run_to_end, unexpected};
 use crate::certificates::{Holder, Issuance, Proof, sign, to_wire};
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
@@ -8,6 +8,7 @@ use futures::{Stream, StreamExt, stream};
 use std::pin::Pin;
 use std::time::Duration;
 use tls::{Authority, CLOCKS_DIFFER_MAX, Identity, JoinToken, fingerprint, now_s};
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 use types::{Caller, ErrorCode};
 use viewcore::{AuthorityKeys, Command, Done, SecurityOrder};
@@ -23,6 +24,9 @@ const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
 const HOST_NAME_LENGTH: usize = 16;
 /// Who moves a running cluster to TLS gets a certificate with this name.
 const FIRST_USER: &str = "admin";
+
+/// Bounds the tasks that strangers can leave behind by asking to join and disconnecting.
+static ENROLLING: Semaphore = Semaphore::const_new(256);
 
 pub(super) type CredentialsStream = Pin<Box<dyn Stream<Item = Result<v1::Credentials, Status>> + Send>>;
 
@@ -164,19 +168,25 @@ impl v1::identity_server::Identity for LeadersService {
     async fn enrol(&self, request: Request<v1::EnrolRequest>) -> Result<Response<v1::EnrolReply>, Status> {
         let visitor = Visitor::of(&request)?;
         let what = format!("admit host/{}", host_name(&request.get_ref().public_key));
-        let reply = self.at_leading_member(
-            request,
-            |request| self.admit_host(request),
-            |leader, request| async move { IdentityClient::new(leader).enrol(request).await },
-        );
-        let refused = |error| v1::EnrolReply { error: Some(error), credentials: None };
-        let reply = reply.await.unwrap_or_else(refused);
-        match &reply.error {
-            None => visitor.log_command(&what, Ok(())),
-            // Strangers can ask, so failures must not fill the log of commands.
-            Some(error) => visitor.log_denial(&format!("{what}: {}", error.message)),
-        }
-        Ok(Response::new(reply))
+        let turn = ENROLLING.acquire().await;
+        let service = self.clone();
+        run_to_end(async move {
+            let _turn = turn;
+            let reply = service.at_leading_member(
+                request,
+                |request| service.admit_host(request),
+                |leader, request| async move { IdentityClient::new(leader).enrol(request).await },
+            );
+            let refused = |error| v1::EnrolReply { error: Some(error), credentials: None };
+            let reply = reply.await.unwrap_or_else(refused);
+            match &reply.error {
+                None => visitor.log_command(&what, Ok(())),
+                // Strangers can ask, so failures must not fill the log of commands.
+                Some(error) => visitor.log_denial(&format!("{what}: {}", error.message)),
+            }
+            reply
+        })
+        .await
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -204,18 +214,22 @@ impl v1::identity_server::Identity for LeadersService {
 
     async fn secure(&self, request: Request<v1::SecureRequest>) -> Result<Response<v1::SecureReply>, Status> {
         let (visitor, what) = (Visitor::of(&request)?, describe(request.get_ref()));
-        let reply = self.at_leading_member(
-            request,
-            |request| async {
-                // Only the leader hears from the storage nodes.
-                self.leadership().await.ok_or_else(no_leader)?;
-                self.carry_out(request).await
-            },
-            |leader, request| async move { IdentityClient::new(leader).secure(request).await },
-        );
-        let refused = |error| v1::SecureReply { error: Some(error), ..Default::default() };
-        let reply = reply.await.unwrap_or_else(refused);
-        visitor.log_command(&what, outcome(reply.error.as_ref()));
-        Ok(Response::new(reply))
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.at_leading_member(
+                request,
+                |request| async {
+                    // Only the leader hears from the storage nodes.
+                    service.leadership().await.ok_or_else(no_leader)?;
+                    service.carry_out(request).await
+                },
+                |leader, request| async move { IdentityClient::new(leader).secure(request).await },
+            );
+            let refused = |error| v1::SecureReply { error: Some(error), ..Default::default() };
+            let reply = reply.await.unwrap_or_else(refused);
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
     }
 }

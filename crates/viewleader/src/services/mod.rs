@@ -199,6 +199,14 @@ fn unexpected(done: &Done) -> v1::Error {
     error(ErrorCode::Internal, format!("unexpected outcome {done:?}; please report this as a bug"))
 }
 
+/// Runs a command in a task of its own, so that a client can't keep it out of the audit log by disconnecting.
+async fn run_to_end<T: Send + 'static>(
+    command: impl Future<Output = T> + Send + 'static,
+) -> Result<Response<T>, Status> {
+    let reply = tokio::spawn(command).await;
+    reply.map(Response::new).map_err(|error| Status::unavailable(format!("the command was interrupted: {error}")))
+}
+
 /// For the audit log.
 fn outcome(error: Option<&v1::Error>) -> Result<(), &str> {
     error.map_or(Ok(()), |error| Err(error.message.as_str()))
@@ -247,9 +255,13 @@ impl Leaders for LeadersService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
         let visitor = Visitor::of(&request)?;
         let what = format!("add viewleader at {}", request.get_ref().address);
-        let reply = self.add_member(request).await;
-        visitor.log_command(&what, outcome(reply.error.as_ref()));
-        Ok(Response::new(reply))
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.add_member(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
     }
 
     async fn remove_member(
@@ -258,9 +270,13 @@ impl Leaders for LeadersService {
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
         let visitor = Visitor::of(&request)?;
         let what = format!("remove viewleader {}", request.get_ref().member);
-        let reply = self.answer_remove_member(request).await;
-        visitor.log_command(&what, outcome(reply.error.as_ref()));
-        Ok(Response::new(reply))
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.answer_remove_member(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
@@ -270,9 +286,13 @@ impl Leaders for LeadersService {
     async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
         let visitor = Visitor::of(&request)?;
         let what = operations::describe(request.get_ref());
-        let reply = self.answer_operate(request).await;
-        visitor.log_command(&what, outcome(reply.error.as_ref()));
-        Ok(Response::new(reply))
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.answer_operate(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
     }
 
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {

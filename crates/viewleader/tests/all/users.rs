@@ -20,6 +20,7 @@ use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::leader_message::Message as ToNode;
+use wire::v1::leaders_client::LeadersClient;
 
 fn token(byte: u8) -> Token {
     Token::from_random([byte; TOKEN_BYTES])
@@ -258,4 +259,30 @@ async fn public_services_take_only_short_messages() {
     assert_eq!(IdentityClient::new(channel.clone()).enrol(enrol).await.unwrap_err().code(), Code::OutOfRange);
     let health = HealthClient::new(channel).check(HealthCheckRequest { service: "x".repeat(5_000) }).await;
     assert_eq!(health.unwrap_err().code(), Code::OutOfRange);
+}
+
+/// Guards against an operator who keeps a command out of the audit log by disconnecting before the answer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn abandoned_commands_are_logged() {
+    let mut cluster = Cluster::started(3);
+    let leader = cluster.leader().await;
+    let address = &cluster.members[leader].config.advertise;
+    let channel = wire::connection::endpoint(address).unwrap().connect().await.unwrap();
+    // Without a majority, each command waits for two seconds.
+    cluster.members[(leader + 1) % 3].kill().await;
+    cluster.members[(leader + 2) % 3].kill().await;
+    let (leaders, identity) = (|| LeadersClient::new(channel.clone()), || IdentityClient::new(channel.clone()));
+    let join = v1::JoinRequest { directory: 9, address: "127.0.0.1:9".into() };
+    let revoke = v1::SecureRequest { order: Some(v1::secure_request::Order::Revoke("node/9".into())) };
+    let commands = futures::future::join5(
+        async { leaders().operate(v1::OperateRequest::from(&Operation::PauseMoves)).await },
+        async { leaders().join(join).await },
+        async { leaders().remove_member(v1::RemoveMemberRequest { member: 9 }).await },
+        async { identity().secure(revoke).await },
+        async { identity().enrol(v1::EnrolRequest::default()).await },
+    );
+    let _abandoned = tokio::time::timeout(std::time::Duration::from_secs(1), Box::pin(commands)).await;
+    for words in ["PauseMoves", "add viewleader", "remove viewleader", "revoke the certificates", "admit host"] {
+        await_audit_line(&cluster.data_dir(leader), words).await;
+    }
 }
