@@ -25,6 +25,8 @@ pub struct Visitor {
     /// Tells when the users have changed, so that `identity` has to be looked up again.
     users: watch::Receiver<Arc<Users>>,
     connection: Caller,
+    /// The connection has a storage node's certificate. This stays true when the node acts for a user.
+    is_through_node: bool,
     token: Option<Token>,
     from: Option<IpAddr>,
     identity: Identity,
@@ -76,6 +78,7 @@ impl Gate {
     fn begin(&self, connection: Caller, from: Option<IpAddr>) -> Visitor {
         let mut visitor = Visitor {
             users: self.users.clone(),
+            is_through_node: matches!(connection, Caller::Node(_)),
             connection,
             token: None,
             from,
@@ -147,6 +150,20 @@ impl Visitor {
             (Caller::Unsecured, None) => Ok(()),
             _ => self.check(&Action::Look),
         }
+    }
+
+    /// Guards the commands that change who belongs to the cluster. A storage node could use them to keep its access after its
+    /// certificate is revoked.
+    ///
+    /// # Errors
+    /// If the call comes from a storage node, even on behalf of an operator.
+    pub fn refuse_storage_node(&self, command: &str) -> Result<(), Status> {
+        if !self.is_through_node {
+            return Ok(());
+        }
+        let why = format!("a storage node may not {command}; connect to a viewleader as an operator");
+        self.log_denial(&why);
+        Err(Status::permission_denied(why))
     }
 
     /// Who the connection belongs to. A user's token counts more than that.

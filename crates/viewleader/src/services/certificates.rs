@@ -214,6 +214,7 @@ impl v1::identity_server::Identity for LeadersService {
 
     async fn secure(&self, request: Request<v1::SecureRequest>) -> Result<Response<v1::SecureReply>, Status> {
         let (visitor, what) = (Visitor::of(&request)?, describe(request.get_ref()));
+        visitor.refuse_storage_node("manage certificates or join tokens")?;
         let service = self.clone();
         run_to_end(async move {
             let reply = service.at_leading_member(

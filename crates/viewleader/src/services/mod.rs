@@ -269,6 +269,7 @@ impl Leaders for LeadersService {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
         let visitor = Visitor::of(&request)?;
+        visitor.refuse_storage_node("remove viewleaders")?;
         let what = format!("remove viewleader {}", request.get_ref().member);
         let service = self.clone();
         run_to_end(async move {
@@ -285,6 +286,9 @@ impl Leaders for LeadersService {
 
     async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
         let visitor = Visitor::of(&request)?;
+        if operations::changes_user(request.get_ref()) {
+            visitor.refuse_storage_node("change users")?;
+        }
         let what = operations::describe(request.get_ref());
         let service = self.clone();
         run_to_end(async move {

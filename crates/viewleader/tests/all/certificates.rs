@@ -166,3 +166,24 @@ async fn strangers_may_send_only_a_little() {
         assert!(!all_answered(request, 10).await);
     }
 }
+
+/// Guards against a storage node that adds an operator or creates a join token, and so outlasts its own revocation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn storage_nodes_cannot_grant_access() {
+    let (cluster, channel) = closed_cluster(Identity::Node(NodeId(1))).await;
+    let (mut leaders, mut identity) = (LeadersClient::new(channel.clone()), IdentityClient::new(channel));
+    for sender in [Sender::Unnamed, Sender::User("root".into()), Sender::Token(Token::from_random([1; 24]))] {
+        let order = Some(Order::CreateToken(v1::CreateToken { ttl_ms: 1000, uses: 1 }));
+        for status in [
+            leaders.operate(signed(&sender, add_operator("eve", 2))).await.unwrap_err(),
+            leaders.remove_member(signed(&sender, v1::RemoveMemberRequest { member: 9 })).await.unwrap_err(),
+            identity.secure(signed(&sender, v1::SecureRequest { order })).await.unwrap_err(),
+        ] {
+            assert_eq!(status.code(), tonic::Code::PermissionDenied, "{sender:?}");
+        }
+        // Nodes pass on other orders, for view changes over HTTP.
+        let pause = signed(&sender, v1::OperateRequest::from(&Operation::PauseMoves));
+        assert_eq!(leaders.operate(pause).await.unwrap().into_inner().error, None);
+    }
+    await_audit_line(&cluster.data_dir(0), "a storage node may not change users").await;
+}
