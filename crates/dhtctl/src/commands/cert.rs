@@ -89,6 +89,12 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
         CertAction::Revoke(RevokeFlags { identity, cluster }) => {
             globals.leaders(&cluster)?.revoke(&identity).await.map_err(to_failure)?;
             output::text(&format!("{identity} is locked out"))?;
+            if matches!(identity, Identity::Node(_) | Identity::Host(_)) {
+                output::note(
+                    "Newly started clients still trust its certificate. If the machine was compromised, also replace the \
+                     authority (dhtctl cert rotate) and all tokens (dhtctl user token); see docs/security.md",
+                );
+            }
             Ok(Exit::Done)
         }
         CertAction::Finish(flags) => {

@@ -263,6 +263,8 @@ async fn join_and_revoke(playground: &Playground) -> Result<()> {
         for identity in [host, tls::Identity::Node(node)] {
             insist(|| leaders.revoke(&identity)).await?;
         }
+        let revoked = run(playground, &format!("cert revoke node/{}", node.0))?;
+        ensure!(String::from_utf8_lossy(&revoked.stderr).contains("cert rotate"), "{revoked:?}");
         tokio::time::timeout(Duration::from_secs(30), async {
             while client.view().nodes.get(&node).is_some_and(|node| node.alive) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
