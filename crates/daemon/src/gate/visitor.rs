@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::{Request, Status};
 use types::Caller;
-use types::access::{Action, Denied, Identity, Needs, Sender, Token, Users};
+use types::access::{ANYONE, Action, Denied, Identity, Needs, Sender, Token, Users};
 
 /// What all visitors of a server have in common. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -208,6 +208,8 @@ impl Visitor {
         match (&self.token, &self.connection) {
             (Some(token), _) => Sender::Token(token.clone()),
             (None, Caller::User(name)) => Sender::User(name.clone()),
+            // Without a name, the call would have the permissions of the server that passes it on.
+            (None, Caller::Stranger) => Sender::User(ANYONE.to_owned()),
             (None, _) => Sender::Unnamed,
         }
     }
@@ -408,5 +410,25 @@ mod tests {
         for connection in [Caller::Node(NodeId(1)), Caller::Unsecured] {
             assert_eq!(read(connection, Sender::Unnamed), Ok(()));
         }
+    }
+
+    /// Guards against a call without a token that gets the permissions of the server that passes it on.
+    #[test]
+    fn a_call_for_anyone_keeps_its_permissions() {
+        let (users, gate) = with_ann();
+        let anyone = UserChange::Add { name: ANYONE.into(), permissions: "read:public/".parse().unwrap(), token: None };
+        users.send_modify(|users| {
+            Arc::make_mut(users).change(&anyone).unwrap();
+        });
+        let passed_on = |client| {
+            let sender = visitor(&gate, client, &[]).unwrap().sender();
+            let (metadata, mut extensions, ()) = wire::sender::signed(&sender, ()).into_parts();
+            extensions.insert(Caller::Viewleader(1));
+            gate.visitor(&extensions, &metadata.into_headers()).unwrap()
+        };
+        let mut public = passed_on(Caller::Stranger);
+        assert_eq!(public.check(&Action::Read(b"public/x")), Ok(()));
+        assert!(public.check(&Action::Operate).is_err());
+        assert!(gate.admit("join", &mut passed_on(Caller::Host("3f".into()))).is_ok());
     }
 }
