@@ -2,8 +2,9 @@
 
 use super::connect_as_ann;
 use crate::permissions::token;
-use crate::support::redis::{Redis, cluster};
+use crate::support::redis::{Redis, cluster, configured_cluster};
 use std::time::Duration;
+use storaged::Config;
 use tokio::time::timeout;
 use types::limits::VALUE_BYTES_MAX;
 
@@ -143,4 +144,19 @@ async fn each_command_has_one_deadline() {
         slow.send(b"x").await;
     }
     panic!("the node still waits for the rest of the command");
+}
+
+/// Guards against a full disk that clients can't tell from other errors, or that stops reads and deletes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_answers_oom() {
+    // A disk counts as full when it has less free space than the reserve.
+    let disk = rustix::fs::statvfs(std::env::temp_dir()).unwrap();
+    let disk_reserve_bytes = Some(3 * disk.f_bavail * disk.f_frsize);
+    let (_cluster, addresses) = configured_cluster(1, 4, move |config| Config { disk_reserve_bytes, ..config }).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    for command in ["SET a 1", "INCR a", "MSET a 1 b 2"] {
+        let reply = redis.insist(command).await;
+        assert!(reply.starts_with("(OOM "), "{command}: {reply}");
+    }
+    assert_eq!([redis.insist("GET a").await, redis.insist("DEL a").await], ["nil", "0"]);
 }

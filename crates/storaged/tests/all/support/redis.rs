@@ -21,12 +21,20 @@ pub(crate) async fn cluster(count: usize, partitions: u32) -> (TestCluster, Vec<
 
 /// As [`cluster`], with or without `--redis-flushall`.
 pub(crate) async fn cluster_with(count: usize, partitions: u32, redis_flushall: bool) -> (TestCluster, Vec<String>) {
+    configured_cluster(count, partitions, move |config| Config { redis_flushall, ..config }).await
+}
+
+/// As [`cluster`], with other settings.
+pub(crate) async fn configured_cluster(
+    count: usize,
+    partitions: u32,
+    change: impl Fn(Config) -> Config + Send + Sync + 'static,
+) -> (TestCluster, Vec<String>) {
     let ports: Vec<_> = (0..count).map(|_| reserve_port()).collect();
     let addresses: Vec<String> = ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
     let configure = move |node: usize, config: Config| Config {
         redis: Some(ports[node].local_addr().unwrap().to_string()),
-        redis_flushall,
-        ..config
+        ..change(config)
     };
     let cluster = TestCluster::start_with(FakeLeaders::new(count, partitions), count, configure).await;
     for address in &addresses {
