@@ -39,10 +39,12 @@ impl Connector {
         Connector { expected: Expected::Viewleader, ..self.clone() }
     }
 
+    /// The future is boxed, because otherwise each calling crate would compile all of HTTP/2 again.
+    ///
     /// # Errors
     /// If the connection can't be opened.
-    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
-        endpoint.connect_with_connector(self.clone()).await
+    pub fn connect<'a>(&self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Channel, Error>> {
+        Box::pin(endpoint.connect_with_connector(self.clone()))
     }
 
     /// A channel that connects when it is first used, and again after a failure.
