@@ -97,7 +97,9 @@ impl Scans {
         }
         if query.with_lifetimes && query.kind == RecordKind::User {
             for item in &mut page.items {
-                item.lifetime = key_expiry::committed_lifetime(&local.data, state, &item.name, item.seq)?;
+                // The request is in no queue any more, so the end of the term would not answer it.
+                item.lifetime = key_expiry::committed_lifetime(&local.data, state, &item.name, item.seq)
+                    .inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
             }
         }
         Ok(Some(page))

@@ -3,14 +3,14 @@
 use super::cluster::{Cluster, Memory};
 use crate::{
     Answer, Body, Effect, Event, Message, PersistIndex, PromiseCount, Proposal, Recovered, Replica, RoleSummary,
-    Settings, Token,
+    Settings, State, StateDamaged, Token,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use types::{
-    Batch, Condition, Configuration, Entry, EntryId, Epoch, ErrorCode, Mutation, MutationKind, NodeId, PartitionId,
-    RecordKey, RequestId, Seq, Stamp, Term,
+    Batch, Condition, Configuration, Entry, EntryId, Epoch, ErrorCode, Generation, Mutation, MutationKind, NodeId,
+    PageQuery, PartitionId, Record, RecordKey, RecordKind, RequestId, Seq, Stamp, Term,
 };
 
 /// A replica with a state that is always empty.
@@ -522,4 +522,41 @@ fn entries_for_a_learner_are_kept() {
     node.step(Event::Flush);
     node.checkpoint(Seq(51));
     assert_eq!(node.replica.meta().trim, EntryId::ZERO, "the log was trimmed although the learner needs it");
+}
+
+/// P3 (damage). Guards against a scan that finds damage while it reads lifetimes, and is never answered.
+#[test]
+fn a_scan_that_finds_damage_is_answered() {
+    struct Damaged;
+    impl State for Damaged {
+        fn get(&self, _: Generation, _: &RecordKey) -> Result<Option<Record>, StateDamaged> {
+            Err(StateDamaged)
+        }
+
+        fn list(&self, _: Generation, _: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {
+            Err(StateDamaged)
+        }
+    }
+    let (mut node, token) = (SingleReplica::serving(None), Token(1));
+    let query = PageQuery {
+        kind: RecordKind::User,
+        prefix: Bytes::new(),
+        after: Bytes::new(),
+        records_max: 10,
+        bytes_max: 1000,
+        names_only: false,
+        with_lifetimes: true,
+    };
+    node.step(Event::ReadPage { token, query });
+    node.step(Event::Flush);
+    node.receive(2, 2, Body::Confirmed { nonce: 1, promises: PromiseCount::default() });
+    let records = vec![("k".into(), Record { seq: Seq(1), value: "v".into() })];
+    let mut effects = Vec::new();
+    node.replica.step(Event::Scanned { token, applied: Seq(1), records, ended: true }, &Damaged, &mut effects);
+    assert_eq!(answers(effects), [Answer::Error(ErrorCode::Damaged)]);
+}
+
+pub(crate) fn answers(effects: Vec<Effect>) -> Vec<Answer> {
+    let answer = |effect| if let Effect::Reply { answer, .. } = effect { Some(answer) } else { None };
+    effects.into_iter().filter_map(answer).collect()
 }
