@@ -148,13 +148,8 @@ impl<'a> RetriedRequest<'a> {
         let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(10));
         let attempt_deadline = self.deadline.min(now + attempt_timeout);
         let remaining_ms = self.deadline.duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
-        let request = v1::Request {
-            number: 0,
-            timeout_ms: remaining_ms,
-            forwarded: false,
-            sender: None,
-            operation: Some(self.operation.to_wire()),
-        };
+        let request =
+            v1::Request { timeout_ms: remaining_ms, operation: Some(self.operation.to_wire()), ..Default::default() };
         // A new view can't be installed while `routes` is borrowed. It will therefore find this request, and fail it if
         // the partition has moved.
         let routes = self.views.routes();

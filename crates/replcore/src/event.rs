@@ -83,6 +83,8 @@ pub enum Event {
         /// The client's key.
         key: Bytes,
     },
+    /// A follower has forwarded a read, with the result of [`vouched_term`](crate::vouched_term).
+    VouchedRead { token: Token, key: Bytes, term: Term },
     /// A client wants a page of the partition's records.
     ReadPage {
         /// The request to answer.
@@ -188,6 +190,7 @@ impl Event {
             Event::Mutate { token, .. }
             | Event::Transact { token, .. }
             | Event::Read { token, .. }
+            | Event::VouchedRead { token, .. }
             | Event::ReadKeys { token, .. }
             | Event::ReadPage { token, .. } => Some(*token),
             _ => None,

@@ -79,6 +79,7 @@ mod stable_hash;
 mod state;
 mod takeover;
 mod transaction_message;
+mod vouching;
 mod wal_record;
 
 #[cfg(test)]
@@ -97,4 +98,5 @@ pub use replica::{Replica, RoleSummary};
 pub use settings::Settings;
 pub use state::{State, StateDamaged};
 pub use transaction_message::{Age, PartResult, TransactionBody, TransactionMessage};
+pub use vouching::vouched_term;
 pub use wal_record::{MalformedRecord, Membership, PersistRecord, ReplicaMeta};

@@ -1,7 +1,7 @@
 //! A client's request on its way to a shard, and perhaps back.
 
 use crate::clock::Moment;
-use types::PartitionId;
+use types::{PartitionId, Term};
 use wire::requests::ClientOperation;
 
 /// A client's request, checked, for a partition of this shard.
@@ -12,4 +12,6 @@ pub(crate) struct ClientRequest {
     pub(crate) partition: PartitionId,
     pub(crate) operation: ClientOperation,
     pub(crate) deadline: Moment,
+    /// See [`replcore::vouched_term`].
+    pub(crate) vouched_term: Option<Term>,
 }

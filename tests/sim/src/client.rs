@@ -269,8 +269,10 @@ impl Client {
             },
         };
         let primary = self.view.as_ref().and_then(|view| view.configuration(partition)?.primary());
+        // Followers forward gets.
+        let elsewhere_permille = if matches!(body, RequestBody::Get(_)) { 250 } else { 60 };
         let node = match primary.and_then(|id: NodeId| ctx.machine_of.get(&id).copied()) {
-            Some(node) if !ctx.random.chance(60) => node,
+            Some(node) if !ctx.random.chance(elsewhere_permille) => node,
             _ => ctx.random.index(ctx.plan.nodes),
         };
         let timeout = ctx.between(20 * MS, 500 * MS);

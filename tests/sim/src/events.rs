@@ -220,9 +220,19 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum RequestBody {
     Get(Bytes),
+    /// A follower has forwarded it, and vouches for this term.
+    VouchedGet(Bytes, Term),
     Page(PageQuery),
-    Mutate { id: RequestId, stamp: Stamp, mutation: Mutation },
-    Transact { id: RequestId, stamp: Stamp, transaction: Transaction },
+    Mutate {
+        id: RequestId,
+        stamp: Stamp,
+        mutation: Mutation,
+    },
+    Transact {
+        id: RequestId,
+        stamp: Stamp,
+        transaction: Transaction,
+    },
     Collect(Vec<Bytes>),
 }
 

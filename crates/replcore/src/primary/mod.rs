@@ -139,6 +139,7 @@ impl Primary {
             Event::Transact { token, proposal } => self.on_transact(local, state, token, *proposal)?,
             Event::FromPartition { message } => self.on_transaction_message(local, state, message)?,
             Event::Read { token, key } => self.on_read(local, token, ReadKind::Key(key)),
+            Event::VouchedRead { token, key, term } => self.on_vouched_read(local, state, token, key, term)?,
             Event::ReadKeys { token, keys } => self.on_read(local, token, ReadKind::Keys(keys)),
             Event::ReadPage { token, query } => self.on_read(local, token, ReadKind::Page(query)),
             Event::Scanned { token, applied, records, ended } => {

@@ -9,7 +9,7 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Record, RecordKey, RecordKind, Seq};
+use types::{ErrorCode, NodeId, Record, RecordKey, RecordKind, Seq, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
@@ -27,6 +27,25 @@ impl Primary {
             return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
         }
         self.reads.push(WaitingRead::new(token, kind));
+    }
+
+    /// P17 (confirmed reads): a read needs no round if a follower vouches for this term. One that has to wait for a lock
+    /// takes the usual way.
+    pub(super) fn on_vouched_read(
+        &mut self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        token: Token,
+        key: Bytes,
+        vouched: Term,
+    ) -> Result<(), StateDamaged> {
+        let read = WaitingRead::new(token, ReadKind::Key(key));
+        let is_answered =
+            vouched == self.term && matches!(self.answer_read(local, state, &read)?, ReadStatus::Answered);
+        if !is_answered {
+            self.on_read(local, token, read.kind);
+        }
+        Ok(())
     }
 
     // ------------------------------------------------------------------------------------------ rounds

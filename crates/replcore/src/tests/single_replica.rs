@@ -114,7 +114,7 @@ impl SingleReplica {
     }
 
     /// Node 1, the serving primary of nodes 1 to 3 in term 2.
-    pub(super) fn serving(learner: Option<u64>) -> SingleReplica {
+    pub(crate) fn serving(learner: Option<u64>) -> SingleReplica {
         let mut node = SingleReplica::new(1);
         node.view(2, 2, &[1, 2, 3], learner, &[]);
         node.sync();

@@ -16,7 +16,7 @@ use metrics::{Counter, counter};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, NodeId, PartitionId, View};
+use types::{ErrorCode, NodeId, PartitionId, Term, View};
 use wire::requests::ClientOperation;
 use wire::sender::{from_sender, to_sender};
 use wire::transactions::step_bytes;
@@ -234,6 +234,7 @@ enum Route {
     Refused(Option<PartitionId>, ErrorCode, Option<String>),
 }
 
+/// P17 (confirmed reads): `view` must have been taken after the request arrived, because this node vouches for its terms.
 fn route(
     node: &AcceptedNode,
     view: &View,
@@ -245,7 +246,7 @@ fn route(
     if too_many {
         return Route::Refused(None, ErrorCode::Overloaded, None);
     }
-    let v1::Request { number, timeout_ms, forwarded, sender, operation } = request;
+    let v1::Request { number, timeout_ms, forwarded, sender, vouched_term, operation } = request;
     let operation = match ClientOperation::from_wire(operation) {
         Ok(operation) => operation,
         Err(malformed) => return Route::Refused(None, ErrorCode::Invalid, Some(malformed.to_string())),
@@ -274,14 +275,16 @@ fn route(
     let timeout_ms = if timeout_ms == 0 { TIMEOUT_DEFAULT_MS } else { timeout_ms.min(TIMEOUT_MAX_MS) };
     if configuration.primary() == Some(node.identity.node) {
         let deadline = now.after_ms(u64::from(timeout_ms));
-        return Route::Here(ClientRequest { number, partition, operation, deadline });
+        let vouched_term = (forwarded && vouched_term != 0).then_some(Term(vouched_term));
+        return Route::Here(ClientRequest { number, partition, operation, deadline, vouched_term });
     }
     match view.primary(partition) {
         Some(primary) if !forwarded => {
             let timeout_ms = timeout_ms.saturating_sub(FORWARDING_MS).max(1);
             let sender = to_sender(visitor.sender());
             let operation = Some(operation.to_wire());
-            let request = v1::Request { number, timeout_ms, forwarded: true, sender, operation };
+            let vouched_term = replcore::vouched_term(node.identity.node, configuration).unwrap_or_default().0;
+            let request = v1::Request { number, timeout_ms, forwarded: true, sender, vouched_term, operation };
             Route::Elsewhere(Box::new(request), partition, primary.address.clone())
         }
         _ => Route::Refused(Some(partition), ErrorCode::NotPrimary, None),

@@ -63,7 +63,7 @@ impl PendingRequest {
             None => return Err(self),
         };
         let PendingRequest { outbox, number, partition, deadline, .. } = self;
-        outbox.give_back(ClientRequest { number, partition, operation, deadline });
+        outbox.give_back(ClientRequest { number, partition, operation, deadline, vouched_term: None });
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ impl Shard {
         if !self.is_token_confirmed(&request) {
             return self.await_token(outbox.clone(), request);
         }
-        let ClientRequest { number, partition, operation, deadline } = request;
+        let ClientRequest { number, partition, operation, deadline, vouched_term } = request;
         let slot = self.slot_of(partition);
         let calendar_ms = self.context.clock.calendar_ms();
         if let Some(code) = self.refusal(slot, &operation, calendar_ms) {
@@ -40,7 +40,10 @@ impl Shard {
             no_room: Cell::new(false),
         });
         let event = match operation {
-            ClientOperation::Get(key) => Event::Read { token, key },
+            ClientOperation::Get(key) => match vouched_term {
+                Some(term) => Event::VouchedRead { token, key, term },
+                None => Event::Read { token, key },
+            },
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
             ClientOperation::Transact(mut transaction, id, stamp) => {

@@ -217,7 +217,7 @@ impl Bench {
 
 fn get(partition: u32, key: &str) -> ClientRequest {
     let operation = ClientOperation::Get(Bytes::copy_from_slice(key.as_bytes()));
-    ClientRequest { number: 0, partition: PartitionId(partition), operation, deadline: FAR }
+    ClientRequest { number: 0, partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
 }
 
 fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientRequest {
@@ -229,7 +229,7 @@ fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientReq
         RequestId { client: 1, counter: number },
         Stamp(Environment::default().wall_clock_ms()),
     );
-    ClientRequest { number, partition: PartitionId(partition), operation, deadline: FAR }
+    ClientRequest { number, partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
 }
 
 fn code(outcome: &Outcome) -> Option<ErrorCode> {
@@ -444,7 +444,7 @@ async fn a_transaction_spans_partitions_of_one_shard() {
     let transaction = Transaction { then: vec![put(&home), put(&other)], ..Transaction::default() };
     let id = RequestId { client: 1, counter: 1 };
     let operation = ClientOperation::Transact(Box::new(transaction), id, Stamp(Environment::default().wall_clock_ms()));
-    let request = ClientRequest { number: 1, partition: PartitionId(0), operation, deadline: FAR };
+    let request = ClientRequest { number: 1, partition: PartitionId(0), operation, deadline: FAR, vouched_term: None };
     let Outcome::Transacted(done) = bench.ask(request).await else { panic!("it is done") };
     assert!(done.succeeded && done.results.len() == 2);
     for (partition, key) in [(0, &home), (2, &other)] {

@@ -96,6 +96,7 @@ impl ViewInstaller {
         tracing::info!(epoch = %view.epoch, nodes = view.nodes.len(), has_map = view.has_map(), "a new view");
         metrics::gauge!("storaged_epoch").set(view.epoch.0 as f64);
         self.snapshot_reader.set_bytes_per_second_max(view.fill_bytes_per_second);
+        // P17 (confirmed reads): the router must stop vouching for old terms before any replica promises a new one.
         self.durable.send_replace(view.clone());
         self.shards.broadcast(|| ShardInput::View(view.clone())).await;
     }

@@ -7,7 +7,10 @@ use crate::node::EmptyState;
 use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, DURABLE, PROMISE, RECOVERS};
 use bytes::Bytes;
-use replcore::{Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token};
+use replcore::{
+    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, check_message,
+    vouched_term,
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use types::{
@@ -35,6 +38,10 @@ pub enum Action {
     Retry(NodeId, u8),
     /// A client's read arrives.
     Read(NodeId),
+    /// A client's read arrives at a follower, which forwards it to this primary and vouches for this term.
+    Forward(NodeId, Term),
+    /// The oldest forwarded read arrives.
+    ReadForwarded,
     /// The viewleaders make this replica the primary.
     Lead(NodeId),
     /// The viewleaders make node 4 a learner.
@@ -58,7 +65,7 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
     for (hash, envelope) in &state.network {
         // Copies of a message are one choice. In an ordered stream, only the oldest message can arrive.
         let first = stream.replace(envelope.link()) != Some(envelope.link());
-        if previous.replace(*hash) != Some(*hash) && (first || !budget.ordered) {
+        if previous.replace(*hash) != Some(*hash) && (first || !budget.ordered) && !awaits_view(state, envelope) {
             actions.push(Action::Deliver(envelope.clone()));
             if budget.duplicates > 0 {
                 actions.push(Action::Duplicate(envelope.clone()));
@@ -81,6 +88,13 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
         if budget.crashes > 0 {
             actions.extend((0..=node.pending.len()).map(|kept| Action::Crash(id, kept)));
         }
+        if budget.reads > 0
+            && budget.vouching
+            && let Some(configuration) = node.view.as_ref().and_then(|view| view.configuration(PARTITION))
+            && let Some((primary, term)) = configuration.primary().zip(vouched_term(id, configuration))
+        {
+            actions.push(Action::Forward(primary, term));
+        }
         if matches!(replica.role(), RoleSummary::Serving(_)) {
             if budget.writes > 0 {
                 actions.push(Action::Write(id));
@@ -89,10 +103,13 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
                 let begun = state.history.begun;
                 actions.extend((0..begun).map(|write| Action::Retry(id, write)));
             }
-            if budget.reads > 0 {
+            if budget.reads > 0 && !budget.vouching {
                 actions.push(Action::Read(id));
             }
         }
+    }
+    if !state.forwarded.is_empty() {
+        actions.push(Action::ReadForwarded);
     }
     let configuration = state.configuration();
     if budget.takeovers > 0 {
@@ -111,6 +128,14 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
     }
     actions.extend(state.reports.iter().map(|(id, start, term)| Action::Activate(*id, *start, *term)));
     actions.extend(state.answers.iter().map(|(id, start, term, yes)| Action::Hear(*id, *start, *term, *yes)));
+}
+
+/// P6 (addressed messages): whether the message must wait for a view. Only vouching depends on that, so other worlds try
+/// the early arrival, too.
+fn awaits_view(state: &WorldState, envelope: &Envelope) -> bool {
+    let Some(view) = state.node(envelope.to).view.as_ref().filter(|_| state.budget.vouching) else { return false };
+    let configuration = view.configuration(PARTITION).map(AsRef::as_ref);
+    check_message(envelope.from, &envelope.message, view.epoch, configuration) == Verdict::TooEarly
 }
 
 /// Carries out an action.
@@ -150,11 +175,16 @@ pub(crate) fn take(state: &mut WorldState, action: Action) {
             step(state, id, [Event::Mutate { token, proposal: proposal(write) }]);
         }
         Action::Read(id) => {
-            let token = Token(10_000 + u64::from(state.budget.reads));
-            state.budget.reads -= 1;
-            let history = Arc::make_mut(&mut state.history);
-            history.reads.push((token, history.floor()));
+            let token = begin_read(state);
             step(state, id, [Event::Read { token, key: KEY }]);
+        }
+        Action::Forward(primary, term) => {
+            let token = begin_read(state);
+            state.forwarded.push((primary, token, term));
+        }
+        Action::ReadForwarded => {
+            let (id, token, term) = state.forwarded.remove(0);
+            step(state, id, [Event::VouchedRead { token, key: KEY, term }]);
         }
         Action::Lead(next) => {
             state.budget.takeovers -= 1;
@@ -206,6 +236,14 @@ pub(crate) fn settle(state: &mut WorldState) {
         }
         state.budget = budget;
     }
+}
+
+fn begin_read(state: &mut WorldState) -> Token {
+    let token = Token(10_000 + u64::from(state.budget.reads));
+    state.budget.reads -= 1;
+    let history = Arc::make_mut(&mut state.history);
+    history.reads.push((token, history.floor()));
+    token
 }
 
 fn sync(state: &mut WorldState, id: NodeId) {

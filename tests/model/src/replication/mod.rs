@@ -30,6 +30,8 @@ pub struct ReplicationWorld {
     /// Writes that the client sends again.
     pub retries: u8,
     pub reads: u8,
+    /// Reads arrive at followers, which vouch for them. Messages wait for their views, as in a real node.
+    pub vouching: bool,
     /// Processes that die and lose some or all of what was not synced.
     pub crashes: u8,
     /// Failovers.
@@ -53,6 +55,7 @@ pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     writes: 0,
     retries: 0,
     reads: 0,
+    vouching: false,
     crashes: 0,
     takeovers: 0,
     duplicates: 0,
@@ -84,6 +87,16 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         description: "a write, a read, a failover; ordered messages",
         writes: 1,
         reads: 1,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "vouched-read",
+        description: "a write, a read that a follower forwards, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        vouching: true,
         takeovers: 1,
         ordered: true,
         ..NOTHING
@@ -195,6 +208,7 @@ impl ReplicationWorld {
             viewleaders: Arc::new(Viewleaders::new(viewleaders)),
             reports: Vec::new(),
             answers: Vec::new(),
+            forwarded: Vec::new(),
             budget: (*self).into(),
             history: Arc::new(History::default()),
         };
@@ -205,10 +219,20 @@ impl ReplicationWorld {
 
 impl From<ReplicationWorld> for Budget {
     fn from(world: ReplicationWorld) -> Budget {
-        let ReplicationWorld { writes, retries, reads, crashes, takeovers, duplicates, member_change, ordered, .. } =
-            world;
+        let ReplicationWorld {
+            writes,
+            retries,
+            reads,
+            vouching,
+            crashes,
+            takeovers,
+            duplicates,
+            member_change,
+            ordered,
+            ..
+        } = world;
         let prune = !world.expect_violation;
-        Budget { writes, retries, reads, crashes, takeovers, duplicates, member_change, ordered, prune }
+        Budget { writes, retries, reads, vouching, crashes, takeovers, duplicates, member_change, ordered, prune }
     }
 }
 

@@ -4,7 +4,7 @@ use super::history::History;
 use crate::fingerprint::hash_of;
 use crate::node::Node;
 use crate::viewleaders::Viewleaders;
-use replcore::{Body, Message, RoleSummary};
+use replcore::{Body, Message, RoleSummary, Token};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -42,6 +42,7 @@ pub struct Budget {
     pub writes: u8,
     pub retries: u8,
     pub reads: u8,
+    pub vouching: bool,
     pub crashes: u8,
     pub takeovers: u8,
     pub duplicates: u8,
@@ -63,6 +64,8 @@ pub struct WorldState {
     pub reports: Vec<(NodeId, Incarnation, Term)>,
     /// The answers of the viewleaders.
     pub answers: Vec<(NodeId, Incarnation, Term, bool)>,
+    /// Reads on their way to a primary, each with the term that its sender vouches for.
+    pub forwarded: Vec<(NodeId, Token, Term)>,
     pub budget: Budget,
     pub history: Arc<History>,
 }
@@ -141,7 +144,7 @@ impl Hash for WorldState {
             hash.hash(hasher);
         }
         (self.network.len(), self.viewleaders.fingerprint(), &self.reports, &self.answers, self.budget).hash(hasher);
-        self.history.hash(hasher);
+        (&self.forwarded, &self.history).hash(hasher);
     }
 }
 

@@ -204,10 +204,15 @@ impl Node {
         if process.accepted_at.is_none() {
             return self.answer(ctx, &request, Answer::Error(ErrorCode::Unavailable));
         }
+        if let Some((node, body)) = vouched_get(ctx, self.machine, &request) {
+            let forwarded = WorldEvent::Request { node, request: Request { body, ..request } };
+            return ctx.send(Endpoint::Node(self.machine), Endpoint::Node(node), forwarded);
+        }
         process.tokens += 1;
         let (token, partition) = (Token(process.tokens), request.partition);
         let event = match &request.body {
             RequestBody::Get(key) => Event::Read { token, key: key.clone() },
+            RequestBody::VouchedGet(key, term) => Event::VouchedRead { token, key: key.clone(), term: *term },
             RequestBody::Page(query) => Event::ReadPage { token, query: query.clone() },
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
@@ -232,4 +237,12 @@ impl Node {
         let what = WorldEvent::Answered { client, number, attempt, answer };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Clients, what);
     }
+}
+
+/// P17 (confirmed reads): if this machine can vouch for a get, the machine of the primary and what to send there.
+fn vouched_get(ctx: &Context, machine: usize, request: &Request) -> Option<(usize, RequestBody)> {
+    let (RequestBody::Get(key), disk) = (&request.body, &ctx.disks[machine]) else { return None };
+    let configuration = disk.view.as_ref()?.configuration(request.partition)?;
+    let term = replcore::vouched_term(disk.id?, configuration)?;
+    Some((*ctx.machine_of.get(&configuration.primary()?)?, RequestBody::VouchedGet(key.clone(), term)))
 }
