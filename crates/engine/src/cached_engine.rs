@@ -8,10 +8,12 @@
 //! - A write first takes its records out of the cache, and puts their new values in after the engine has them.
 //! - A read adds what it has found only if no write to the same stripe ran at the same time.
 
+use crate::read_speed::ReadSpeed;
 use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 use types::{EntryId, Record, RecordKey, RecordKind};
 
 /// Partitions are spread over this many locks.
@@ -25,6 +27,8 @@ const RECORD_OVERHEAD_BYTES: usize = 192;
 pub struct CachedEngine<E> {
     inner: E,
     stripes: [Mutex<Stripe>; STRIPES],
+    /// Of the reads that miss the cache.
+    read_speed: ReadSpeed,
 }
 
 type Name = (Keyspace, RecordKey);
@@ -100,7 +104,7 @@ impl<E: Engine> CachedEngine<E> {
     /// The cache takes about `cache_bytes` of memory at most.
     pub fn new(inner: E, cache_bytes: usize) -> CachedEngine<E> {
         let stripe = |_| Mutex::new(Stripe { recent_bytes_max: cache_bytes / STRIPES / 2, ..Stripe::default() });
-        CachedEngine { inner, stripes: std::array::from_fn(stripe) }
+        CachedEngine { inner, stripes: std::array::from_fn(stripe), read_speed: ReadSpeed::default() }
     }
 
     fn stripe(&self, keyspace: Keyspace) -> MutexGuard<'_, Stripe> {
@@ -120,7 +124,9 @@ impl<E: Engine> CachedEngine<E> {
             }
             stripe.writes_ended
         };
+        let began = Instant::now();
         let record = read()?;
+        self.read_speed.count(began.elapsed(), record.as_ref().map_or(0, |record| record.value.len()));
         let mut stripe = self.stripe(name.0);
         if stripe.writes_begun == writes_before {
             stripe.replace(name, record.as_ref());
@@ -150,6 +156,14 @@ fn lock(stripe: &Mutex<Stripe>) -> MutexGuard<'_, Stripe> {
 impl<E: Engine> Engine for CachedEngine<E> {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
         self.get_or(&(keyspace, key.clone()), || self.inner.get(keyspace, key))
+    }
+
+    fn reads_slowly(&self) -> bool {
+        self.read_speed.is_slow()
+    }
+
+    fn has_cached(&self, keyspace: Keyspace, key: &RecordKey) -> bool {
+        self.stripe(keyspace).get(&(keyspace, key.clone())).is_some()
     }
 
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {

@@ -52,6 +52,7 @@ struct FaultPlan {
     scheduled: Vec<ScheduledFault>,
     corrupt_keyspaces: Vec<Keyspace>,
     corrupt: bool,
+    reads_slowly: bool,
     /// How often hanging calls were ended.
     hangs_ended: u64,
 }
@@ -82,6 +83,11 @@ impl<E: Engine> FaultyEngine<E> {
     /// Damages a keyspace: reads and batches return [`EngineError::Corrupt`] until it is deleted.
     pub fn corrupt(&self, keyspace: Keyspace) {
         self.lock().corrupt_keyspaces.push(keyspace);
+    }
+
+    /// From now on, [`Engine::reads_slowly`] is true.
+    pub fn claim_slow_reads(&self) {
+        self.lock().reads_slowly = true;
     }
 
     /// Lets the calls that hang return.
@@ -154,6 +160,10 @@ fn whole_store() -> EngineError {
 impl<E: Engine> Engine for FaultyEngine<E> {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
         self.call(EngineCall::Get, &[keyspace], |engine| engine.get(keyspace, key))
+    }
+
+    fn reads_slowly(&self) -> bool {
+        self.lock().reads_slowly
     }
 
     fn applied(&self, keyspace: Keyspace) -> Result<EntryId, EngineError> {

@@ -34,6 +34,7 @@ mod keyspace_header;
 mod memory_engine;
 mod open;
 mod prefix_range;
+mod read_speed;
 mod redb;
 mod sled;
 mod store_directory;
@@ -117,6 +118,16 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// [`EngineError::Corrupt`] if the stored data can't be trusted.
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError>;
+
+    /// Whether recent calls of [`Engine::get`] had to wait for the disk. This is only a hint.
+    fn reads_slowly(&self) -> bool {
+        false
+    }
+
+    /// Whether [`Engine::get`] is known to find the answer in memory. This is only a hint.
+    fn has_cached(&self, _keyspace: Keyspace, _key: &RecordKey) -> bool {
+        false
+    }
 
     /// The last entry whose changes the keyspace contains. [`EntryId::ZERO`] if the keyspace doesn't exist.
     ///

@@ -26,7 +26,9 @@ use crate::state::{State, StateDamaged};
 use crate::takeover::Takeover;
 use crate::wal_record::{MalformedRecord, Membership, ReplicaMeta};
 use std::collections::BTreeSet;
-use types::{Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, RequestId, Seq, Stamp, Term};
+use types::{
+    Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, RecordKey, RequestId, Seq, Stamp, Term,
+};
 
 /// One partition's replica on one node, from one start of the node to its end.
 ///
@@ -412,6 +414,11 @@ impl Replica {
     /// The last entry that the state contains.
     pub fn applied(&self) -> EntryId {
         self.local.data.applied
+    }
+
+    /// Whether the record has changes that the state does not contain yet. Requests for it rarely read the state.
+    pub fn has_unapplied(&self, key: &RecordKey) -> bool {
+        self.local.data.overlay.newest(key).is_some()
     }
 
     /// Memory used by changes that the state does not contain yet.

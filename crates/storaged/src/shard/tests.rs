@@ -529,3 +529,24 @@ async fn a_key_expires_after_its_ttl() {
     assert!(matches!(bench.ask(get(1, "goes")).await, Outcome::NotFound(_)));
     assert!(matches!(bench.ask(get(1, "stays")).await, Outcome::Found(_)));
 }
+
+/// Guards against a shard that serves nothing while one read waits for the disk, and against a request that waits for ever.
+#[tokio::test]
+async fn a_read_from_the_disk_delays_no_other_request() {
+    let bench = Bench::serving().await;
+    assert!(matches!(bench.ask(put(1, 0, "recent", "value")).await, Outcome::Written(_)));
+    bench.engine.claim_slow_reads();
+    assert!(matches!(bench.ask(get(0, "on disk")).await, Outcome::NotFound(_)));
+
+    bench.engine.fail(Call::Get, 0, EngineFault::Hang);
+    // If the shard itself hangs, so does this task. Then only another thread can let the test fail.
+    let (engine, (_running, ended)) = (bench.engine.clone(), std::sync::mpsc::channel::<()>());
+    std::thread::spawn(move || {
+        let _either = ended.recv_timeout(Duration::from_secs(10));
+        engine.end_hanging();
+    });
+    bench.send(vec![get(0, "on disk"), get(0, "recent")]).await;
+    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Found(_))));
+    let overdue = tokio::time::timeout(Duration::from_secs(5), bench.answers()).await.unwrap();
+    assert!(matches!(overdue[0].result, Some(Outcome::NotFound(_))));
+}

@@ -17,7 +17,10 @@ const DOUBT_TICKS: u64 = 50;
 impl Shard {
     /// Whether a replica, a pending request or waiting changes need the ticker.
     pub(super) fn wants_ticks(&self) -> bool {
-        let any_request = !self.pending.is_empty() || !self.unconfirmed.is_empty() || self.held.is_some();
+        let any_request = !self.pending.is_empty()
+            || !self.unconfirmed.is_empty()
+            || !self.prefetches.is_empty()
+            || self.held.is_some();
         !self.ticking.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
     }
 
@@ -48,6 +51,7 @@ impl Shard {
         }
         self.end_waits_for_tokens();
         self.end_overdue_hold();
+        self.end_overdue_prefetches();
         for (partition, tokens) in self.pending.expired(self.now) {
             self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
         }

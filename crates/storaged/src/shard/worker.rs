@@ -19,6 +19,7 @@ use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
+use crate::shard::prefetch_queue::PrefetchQueue;
 use crate::shard::slow_requests::SlowRequests;
 use crate::shard::spare_questions::SpareQuestions;
 use crate::shard::waiting_writes::WaitingWrites;
@@ -95,6 +96,7 @@ pub(crate) struct Shard {
     pub(super) awaiting_grants: BTreeSet<usize>,
     pub(super) pending: PendingRequests,
     pub(super) unconfirmed: Vec<UnconfirmedWrite>,
+    pub(super) prefetches: PrefetchQueue,
     /// Writes wait for a backup.
     pub(super) held: Option<WaitingWrites>,
     pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
@@ -152,6 +154,7 @@ impl Shard {
             awaiting_grants: BTreeSet::new(),
             pending: PendingRequests::default(),
             unconfirmed: Vec::new(),
+            prefetches: PrefetchQueue::default(),
             held: None,
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
             feeds: WatchFeeds::default(),
@@ -269,7 +272,7 @@ impl Shard {
     }
 
     fn is_finished(&self) -> bool {
-        self.stops_at.is_some_and(|latest| self.pending.is_empty() || self.now >= latest)
+        self.stops_at.is_some_and(|latest| self.pending.is_empty() && self.prefetches.is_empty() || self.now >= latest)
     }
 
     fn on_input(&mut self, input: ShardInput) {
@@ -278,7 +281,7 @@ impl Shard {
             ShardInput::ClientRequests { outbox, requests } => {
                 self.metrics.requests(requests.len());
                 for request in requests {
-                    self.on_request(&outbox, request);
+                    self.on_new_request(&outbox, request);
                 }
             }
             ShardInput::PeerMessages { from, messages } => {
@@ -345,6 +348,7 @@ impl Shard {
                 }
                 self.step(self.slot_of(partition), *event);
             }
+            Completion::Prefetched(number) => self.on_prefetched(number),
             Completion::CatchUpWatchers => self.feeds.woken(),
         }
     }

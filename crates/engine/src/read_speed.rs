@@ -1,0 +1,54 @@
+//! Notices when an engine's reads come from the disk instead of from memory.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Up to this time, handing a read to another thread would cost more than waiting for it.
+const QUICK_US: u64 = 50;
+/// Long values take longer, even from memory.
+const BYTES_PER_US: usize = 256;
+/// A single read counts no more than this: its thread may just have been interrupted.
+const COUNTED_MAX_US: u64 = 1_000;
+/// Reads are slow while the excess is above half of this.
+const EXCESS_MAX_US: u64 = 20_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct ReadSpeed {
+    /// How much longer than quick ones the recent reads have taken together.
+    excess_us: AtomicU64,
+}
+
+impl ReadSpeed {
+    pub(crate) fn count(&self, took: Duration, value_bytes: usize) {
+        let took_us = (took.as_micros() as u64).saturating_sub((value_bytes / BYTES_PER_US) as u64);
+        let before = self.excess_us.load(Ordering::Relaxed);
+        let after = (before + took_us.min(COUNTED_MAX_US)).saturating_sub(QUICK_US).min(EXCESS_MAX_US);
+        if after != before {
+            // This may overwrite the count of another thread, which does no harm.
+            self.excess_us.store(after, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.excess_us.load(Ordering::Relaxed) > EXCESS_MAX_US / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a detour over other threads for data that is in memory.
+    #[test]
+    fn reads_are_slow_only_while_many_of_them_wait() {
+        let speed = ReadSpeed::default();
+        let is_slow_after = |reads, took_us, value_bytes| {
+            (0..reads).for_each(|_| speed.count(Duration::from_micros(took_us), value_bytes));
+            speed.is_slow()
+        };
+        assert!(!is_slow_after(3, 500_000, 100), "the process was paused");
+        assert!(!is_slow_after(1_000, 900, 1 << 20), "copying takes that long");
+        assert!(is_slow_after(100_000, 200, 100));
+        assert!(!is_slow_after(300, 5, 100));
+    }
+}
