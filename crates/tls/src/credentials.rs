@@ -3,7 +3,8 @@
 use crate::open_connections::OpenConnections;
 use crate::peer::Peer;
 use crate::refusal::explain;
-use crate::stream::{Stream, buffered};
+use crate::socket::Socket;
+use crate::stream::Stream;
 use crate::verifier::{Roots, Verifier};
 use crate::{Certificate, CredentialsFile, Error, Expected, Identity, PrivateKey, fingerprint};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use types::Trust;
 
@@ -213,7 +214,7 @@ impl Credentials {
             Protocol::Http1 | Protocol::Redis => http1,
             Protocol::Http2 => http2,
         };
-        let stream = TlsAcceptor::from(config.clone()).accept(buffered(io)).await?;
+        let stream = TlsAcceptor::from(config.clone()).accept(Socket::new(io)).await?;
         self.checked(TlsStream::Server(stream))
     }
 
@@ -229,7 +230,8 @@ impl Credentials {
         let current = self.current().ok_or_else(no_certificate)?;
         // Nobody looks at the name: see `Verifier`.
         let name = ServerName::try_from("ringleader").map_err(io::Error::other)?;
-        let stream = TlsConnector::from(current.client.clone()).connect(name, buffered(io)).await.map_err(explain)?;
+        let stream =
+            TlsConnector::from(current.client.clone()).connect(name, Socket::new(io)).await.map_err(explain)?;
         let stream = self.checked(TlsStream::Client(stream))?;
         if !expected.includes(stream.peer().identity()) {
             let found = stream.peer().identity().map(Identity::to_string).unwrap_or_default();
@@ -242,7 +244,7 @@ impl Credentials {
     }
 
     /// After a handshake: notes who the other side is.
-    fn checked<IO>(&self, stream: TlsStream<BufReader<IO>>) -> io::Result<Stream<IO>> {
+    fn checked<IO>(&self, stream: TlsStream<Socket<IO>>) -> io::Result<Stream<IO>> {
         let chain: Vec<CertificateDer<'static>> = match stream.get_ref().1.peer_certificates() {
             Some(chain) => chain.iter().map(|certificate| certificate.clone().into_owned()).collect(),
             None => Vec::new(),

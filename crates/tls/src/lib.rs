@@ -26,6 +26,7 @@ mod peer;
 mod pem;
 mod private_key;
 mod refusal;
+mod socket;
 mod stream;
 mod verifier;
 

@@ -2,10 +2,11 @@
 
 use crate::open_connections::Place;
 use crate::peer::Peer;
+use crate::socket::Socket;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 /// A connection, encrypted or not. It fails as soon as its other side is not trusted any more.
@@ -18,12 +19,7 @@ pub struct Stream<IO> {
 #[derive(Debug)]
 enum Io<IO> {
     Plain(IO),
-    Encrypted(Box<TlsStream<BufReader<IO>>>),
-}
-
-/// rustls reads 4 KiB at a time. With a buffer below it, a usual batch takes one system call.
-pub(crate) fn buffered<IO: AsyncRead>(io: IO) -> BufReader<IO> {
-    BufReader::with_capacity(16 << 10, io)
+    Encrypted(Box<TlsStream<Socket<IO>>>),
 }
 
 impl<IO> Stream<IO> {
@@ -31,7 +27,7 @@ impl<IO> Stream<IO> {
         Stream { io: Io::Plain(io), place }
     }
 
-    pub(crate) fn encrypted(io: TlsStream<BufReader<IO>>, place: Place) -> Stream<IO> {
+    pub(crate) fn encrypted(io: TlsStream<Socket<IO>>, place: Place) -> Stream<IO> {
         Stream { io: Io::Encrypted(Box::new(io)), place }
     }
 
@@ -48,11 +44,11 @@ impl<IO> Stream<IO> {
     /// The connection below. Reading from it or writing to it would break the encryption.
     pub fn io_mut(&mut self) -> &mut IO
     where
-        IO: AsyncRead,
+        IO: AsyncRead + Unpin,
     {
         match &mut self.io {
             Io::Plain(io) => io,
-            Io::Encrypted(io) => io.get_mut().0.get_mut(),
+            Io::Encrypted(io) => io.get_mut().0.io_mut(),
         }
     }
 }
@@ -78,13 +74,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<IO> {
 
 /// Reads one record. Most reads find nothing, and asking the socket first is cheaper than asking through rustls.
 fn poll_decrypted<IO: AsyncRead + AsyncWrite + Unpin>(
-    stream: &mut TlsStream<BufReader<IO>>,
+    stream: &mut TlsStream<Socket<IO>>,
     context: &mut Context<'_>,
     buffer: &mut ReadBuf<'_>,
 ) -> Poll<io::Result<()>> {
     let (socket, session) = stream.get_mut();
     if session.wants_read() {
-        ready!(Pin::new(socket).poll_fill_buf(context))?;
+        ready!(socket.poll_readable(context))?;
     }
     let bytes = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
     let length = bytes.len().min(buffer.remaining());
@@ -124,6 +120,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<IO> {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.io {
             Io::Plain(io) => Pin::new(io).poll_flush(context),
+            // HTTP/2 flushes far more often than it writes.
+            Io::Encrypted(io) if !io.get_ref().1.wants_write() => Pin::new(io.get_mut().0).poll_flush(context),
             Io::Encrypted(io) => Pin::new(io).poll_flush(context),
         }
     }
