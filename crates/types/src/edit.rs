@@ -5,6 +5,7 @@
 
 use crate::decimal::Decimal;
 use crate::expiry::Lifetime;
+use crate::limits::FIELD_OVERHEAD_BYTES;
 use bytes::Bytes;
 
 /// What an edit does to its key.
@@ -41,6 +42,37 @@ pub enum Edit {
     },
     /// Lets the key live forever.
     Persist,
+    /// Changes fields of a [hash](crate::hash). A key without a value counts as an empty hash. The key keeps its lifetime.
+    Hash(HashEdit),
+    /// Applies the inner edit, but is refused if the key holds a hash.
+    UnlessHash(Box<Edit>),
+}
+
+/// What an edit does to a hash.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum HashEdit {
+    /// Sets fields, given as names and values. Returns how many are new.
+    Set(Vec<(Bytes, Bytes)>),
+    /// Sets a field unless it exists.
+    SetIfAbsent(Bytes, Bytes),
+    /// Deletes fields, and the key with its last field. Returns how many existed.
+    Delete(Vec<Bytes>),
+    /// As [`Edit::Add`], for a field.
+    Add(Bytes, i64),
+    /// As [`Edit::AddDecimal`], for a field.
+    AddDecimal(Bytes, Decimal),
+}
+
+impl HashEdit {
+    fn bytes(&self) -> usize {
+        let field = |name: &Bytes| FIELD_OVERHEAD_BYTES + name.len();
+        match self {
+            HashEdit::Set(fields) => fields.iter().map(|(name, value)| field(name) + value.len()).sum(),
+            HashEdit::SetIfAbsent(name, value) => field(name) + value.len(),
+            HashEdit::Delete(names) => names.iter().map(field).sum(),
+            HashEdit::Add(name, _) | HashEdit::AddDecimal(name, _) => field(name),
+        }
+    }
 }
 
 /// The lifetime of a value that an edit sets.
@@ -86,6 +118,18 @@ pub enum EditError {
     /// The new value would be longer than a value may be.
     #[error("the new value would be longer than 1 MiB")]
     TooLong = 4,
+    /// The edit is for strings and the value is a hash, or the other way round.
+    #[error("the value has the wrong type: a hash instead of a string, or a string instead of a hash")]
+    WrongType = 5,
+    /// The hash would exceed a limit.
+    #[error("the hash would have more than 10,000 fields or 512 KiB")]
+    HashTooLarge = 6,
+    /// The value begins like a hash, but the rest is invalid.
+    #[error("the value is a malformed hash")]
+    MalformedHash = 7,
+    /// The new string would be mistaken for a hash.
+    #[error("a string cannot begin with the bytes that mark a hash")]
+    ReservedPrefix = 8,
 }
 
 impl EditError {
@@ -96,8 +140,12 @@ impl EditError {
 
     /// The error with this number, if there is one.
     pub fn from_number(number: u8) -> Option<EditError> {
-        use EditError::{NotADecimal, NotAnInteger, Overflow, TooLong};
-        [NotAnInteger, NotADecimal, Overflow, TooLong].into_iter().find(|error| error.number() == number)
+        use EditError::{
+            HashTooLarge, MalformedHash, NotADecimal, NotAnInteger, Overflow, ReservedPrefix, TooLong, WrongType,
+        };
+        [NotAnInteger, NotADecimal, Overflow, TooLong, WrongType, HashTooLarge, MalformedHash, ReservedPrefix]
+            .into_iter()
+            .find(|error| error.number() == number)
     }
 }
 
@@ -107,6 +155,8 @@ impl Edit {
         match self {
             Edit::Set { value: bytes, .. } | Edit::Append(bytes) | Edit::Overwrite { bytes, .. } => bytes.len(),
             Edit::Delete | Edit::Add(_) | Edit::AddDecimal(_) | Edit::Expire { .. } | Edit::Persist => 0,
+            Edit::Hash(edit) => edit.bytes(),
+            Edit::UnlessHash(edit) => edit.bytes(),
         }
     }
 
@@ -114,6 +164,7 @@ impl Edit {
     pub fn lifetime_mut(&mut self) -> Option<&mut Lifetime> {
         match self {
             Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. } | Edit::Expire { lifetime, .. } => Some(lifetime),
+            Edit::UnlessHash(edit) => edit.lifetime_mut(),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@
 //! - [`entry`] and [`record`]: what a partition's log and its state contain
 //! - [`request`], [`transaction`], [`transaction_outcome`] and [`page`]: what clients ask for, and the answers
 //! - [`edit`]: changes that depend on the current value; [`decimal`] adds fractions exactly
+//! - [`hash`]: values with named fields; [`excerpt`] reads some of them
 //! - [`expiry`]: values with a limited lifetime
 //! - [`operation`] and [`rebalance`]: what operators can change, and the moves of replicas that follow
 //! - [`caller`]: who sends a request; [`access`]: who may do what
@@ -29,7 +30,9 @@ pub mod encoding;
 pub mod ended_grants;
 pub mod entry;
 pub mod error;
+pub mod excerpt;
 pub mod expiry;
+pub mod hash;
 pub mod ids;
 pub mod limits;
 pub mod operation;
@@ -49,11 +52,12 @@ pub mod witnesses;
 
 pub use caller::Caller;
 pub use decimal::Decimal;
-pub use edit::{Edit, EditError, NewLifetime, OnlyIf};
+pub use edit::{Edit, EditError, HashEdit, NewLifetime, OnlyIf};
 pub use encoding::MalformedBatch;
 pub use ended_grants::EndedGrants;
 pub use entry::{Batch, Change, Entry, EntryId, Remembered};
 pub use error::ErrorCode;
+pub use excerpt::Excerpt;
 pub use expiry::{Expiry, Lifetime};
 pub use ids::{
     BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId, PartitionId,

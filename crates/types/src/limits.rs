@@ -8,6 +8,12 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const RECORD_NAME_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// Longest value, in bytes. A value may be empty.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
+/// Largest hash as it is stored, in bytes. It must fit into a transaction that renames it.
+pub const HASH_BYTES_MAX: usize = 512 << 10;
+/// Most fields in a hash. Every edit reads and writes all of them.
+pub const HASH_FIELDS_MAX: usize = 10_000;
+/// What a field counts toward [`TRANSACTION_BYTES_MAX`] besides its name and value. Empty fields take memory too.
+pub const FIELD_OVERHEAD_BYTES: usize = 32;
 /// Highest number of partitions in a cluster. The number is always a power of two.
 pub const PARTITIONS_MAX: u32 = 65_536;
 /// Number of partitions, unless chosen otherwise when the cluster is created.

@@ -13,6 +13,7 @@
 //! partitions write after the answer has been sent; the versions of those writes are therefore unknown to it.
 
 use crate::edit::Edit;
+use crate::excerpt::Excerpt;
 use crate::ids::{PartitionId, Term};
 use crate::limits::{
     KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_STEPS_MAX, VALUE_BYTES_MAX,
@@ -103,8 +104,8 @@ pub enum TransactionOperation {
     Inspect {
         /// The key to read.
         key: Bytes,
-        /// Whether to return the value. Its length and its lifetime are returned in any case.
-        value: bool,
+        /// How much of the value to return. Its length and its lifetime are returned in any case.
+        value: Excerpt,
     },
 }
 
@@ -141,6 +142,7 @@ impl TransactionOperation {
         match self {
             TransactionOperation::Put { value, .. } => value.len(),
             TransactionOperation::Edit { condition, edit, .. } => edit.bytes().max(condition.value_bytes()),
+            TransactionOperation::Inspect { value, .. } => value.bytes(),
             _ => 0,
         }
     }

@@ -30,7 +30,7 @@ pub enum OperationResult {
     Edited {
         /// The length of the new value.
         length: u64,
-        /// After an addition: the new value.
+        /// After an addition: the sum. After other edits of a hash: how many fields were added or deleted, in decimal.
         sum: Option<Bytes>,
     },
     /// An edit had nothing to do, or its own condition does not hold.
@@ -41,7 +41,7 @@ pub enum OperationResult {
     Inspected {
         /// The length of its value.
         length: u64,
-        /// Its value, if that was wanted.
+        /// As much of its value as was wanted.
         value: Option<Bytes>,
         /// Its lifetime, unless it lives forever.
         lifetime: Option<Lifetime>,

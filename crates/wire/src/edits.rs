@@ -1,10 +1,14 @@
-//! Converts edits, and the lifetimes that they give to values, to messages and back.
+//! Converts edits, excerpts and lifetimes to messages and back.
 
 use crate::convert::{Malformed, malformed, required};
 use crate::requests::{check_ttl, check_value};
 use crate::v1;
-use types::{Decimal, Edit, LeaseId, Lifetime, NewLifetime, OnlyIf};
+use bytes::Bytes;
+use types::{Decimal, Edit, Excerpt, HashEdit, LeaseId, Lifetime, NewLifetime, OnlyIf};
 use v1::edit_step::Edit as Wire;
+use v1::field_addition::Number;
+use v1::hash_edit::Edit as WireHash;
+use v1::inspect_step::Excerpt as WireExcerpt;
 use v1::lifetime::Lifetime as WireLifetime;
 
 pub(crate) fn edit_to_wire(edit: Edit) -> Wire {
@@ -33,6 +37,9 @@ pub(crate) fn edit_to_wire(edit: Edit) -> Wire {
             Wire::Expire(v1::ExpireEdit { lifetime: Some(lifetime.into()), only: only.into() })
         }
         Edit::Persist => Wire::Persist(true),
+        Edit::Hash(edit) => Wire::Hash(v1::HashEdit { edit: Some(hash_edit_to_wire(edit)) }),
+        // The step has a flag for this.
+        Edit::UnlessHash(edit) => edit_to_wire(*edit),
     }
 }
 
@@ -55,10 +62,8 @@ pub(crate) fn edit_from_wire(edit: Option<Wire>) -> Result<Edit, Malformed> {
             return Err(malformed("an edit is set to false; omit it or set it to true"));
         }
         Wire::Add(number) => Edit::Add(number),
-        Wire::AddDecimal(number) => {
-            let number = Decimal::parse(number.as_bytes());
-            Edit::AddDecimal(number.ok_or_else(|| malformed("an edit adds no decimal number with at most 38 digits"))?)
-        }
+        Wire::AddDecimal(number) => Edit::AddDecimal(decimal(&number)?),
+        Wire::Hash(v1::HashEdit { edit }) => Edit::Hash(hash_edit_from_wire(required(edit, "an edit of a hash")?)?),
         Wire::Append(bytes) => Edit::Append(bytes),
         Wire::Overwrite(v1::OverwriteEdit { offset, bytes }) => Edit::Overwrite { offset, bytes },
         Wire::Expire(v1::ExpireEdit { lifetime, only }) => {
@@ -76,8 +81,57 @@ pub(crate) fn edit_from_wire(edit: Option<Wire>) -> Result<Edit, Malformed> {
     match &edit {
         Edit::Set { value: bytes, .. } | Edit::Append(bytes) | Edit::Overwrite { bytes, .. } => check_value(bytes)?,
         Edit::Delete | Edit::Add(_) | Edit::AddDecimal(_) | Edit::Expire { .. } | Edit::Persist => {}
+        // The limit on the size of a transaction covers these.
+        Edit::Hash(_) | Edit::UnlessHash(_) => {}
     }
     Ok(edit)
+}
+
+fn decimal(number: &str) -> Result<Decimal, Malformed> {
+    Decimal::parse(number.as_bytes()).ok_or_else(|| malformed("an edit adds no decimal number with at most 38 digits"))
+}
+
+fn hash_edit_to_wire(edit: HashEdit) -> WireHash {
+    let field = |(name, value)| v1::Field { name, value };
+    let add = |name, number| WireHash::Add(v1::FieldAddition { name, number: Some(number) });
+    match edit {
+        HashEdit::Set(fields) => WireHash::Set(v1::Fields { fields: fields.into_iter().map(field).collect() }),
+        HashEdit::SetIfAbsent(name, value) => WireHash::SetIfAbsent(field((name, value))),
+        HashEdit::Delete(names) => WireHash::Delete(v1::FieldNames { names }),
+        HashEdit::Add(name, number) => add(name, Number::Integer(number)),
+        HashEdit::AddDecimal(name, number) => add(name, Number::Decimal(number.to_string())),
+    }
+}
+
+fn hash_edit_from_wire(edit: WireHash) -> Result<HashEdit, Malformed> {
+    Ok(match edit {
+        WireHash::Set(set) => HashEdit::Set(set.fields.into_iter().map(|field| (field.name, field.value)).collect()),
+        WireHash::SetIfAbsent(field) => HashEdit::SetIfAbsent(field.name, field.value),
+        WireHash::Delete(delete) => HashEdit::Delete(delete.names),
+        WireHash::Add(add) => match required(add.number, "the number to add")? {
+            Number::Integer(number) => HashEdit::Add(add.name, number),
+            Number::Decimal(number) => HashEdit::AddDecimal(add.name, decimal(&number)?),
+        },
+    })
+}
+
+pub(crate) fn inspect_to_wire(key: Bytes, excerpt: Excerpt) -> v1::InspectStep {
+    let (value, excerpt) = match excerpt {
+        Excerpt::Nothing => (false, None),
+        Excerpt::Header => (true, Some(WireExcerpt::Header(true))),
+        Excerpt::Fields(names) => (true, Some(WireExcerpt::Fields(v1::FieldNames { names }))),
+        Excerpt::Whole => (true, None),
+    };
+    v1::InspectStep { key, value, excerpt }
+}
+
+pub(crate) fn excerpt_from_wire(value: bool, excerpt: Option<WireExcerpt>) -> Excerpt {
+    match excerpt {
+        _ if !value => Excerpt::Nothing,
+        Some(WireExcerpt::Header(true)) => Excerpt::Header,
+        Some(WireExcerpt::Fields(fields)) => Excerpt::Fields(fields.names),
+        Some(WireExcerpt::Header(false)) | None => Excerpt::Whole,
+    }
 }
 
 impl From<Lifetime> for v1::Lifetime {
@@ -110,7 +164,6 @@ impl TryFrom<v1::Lifetime> for Lifetime {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use types::limits::VALUE_BYTES_MAX;
 
     /// Guards against an edit that another node carries out as something else.
@@ -134,15 +187,22 @@ mod tests {
             expire(Lifetime::Milliseconds(1), OnlyIf::Longer),
             expire(Lifetime::Milliseconds(1), OnlyIf::Shorter),
             Edit::Persist,
+            Edit::Hash(HashEdit::Set(vec![("f".into(), value.clone())])),
+            Edit::Hash(HashEdit::SetIfAbsent("f".into(), value.clone())),
+            Edit::Hash(HashEdit::Delete(vec!["f".into(), "".into()])),
+            Edit::Hash(HashEdit::Add("f".into(), -1)),
+            Edit::Hash(HashEdit::AddDecimal("f".into(), Decimal::parse(b"0.5").expect("a number"))),
         ];
         for edit in edits {
             assert_eq!(edit_from_wire(Some(edit_to_wire(edit.clone()))), Ok(edit));
         }
+        assert!(edit_from_wire(None).is_err(), "this is how an edit from a newer version arrives");
         let lifetime = |lifetime| Some(v1::Lifetime { lifetime: Some(lifetime) });
         let both = v1::SetEdit { value, lifetime: lifetime(WireLifetime::TtlMs(1)), keep_lifetime: true };
         for wrong in [
             Wire::Set(both),
             Wire::Delete(false),
+            Wire::Hash(v1::HashEdit { edit: None }),
             Wire::AddDecimal("nan".into()),
             Wire::Append(vec![0; VALUE_BYTES_MAX + 1].into()),
             Wire::Expire(v1::ExpireEdit { lifetime: None, only: 0 }),

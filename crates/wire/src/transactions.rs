@@ -1,11 +1,13 @@
 //! Converts transactions and their results to messages and back.
 
 use crate::convert::{Malformed, malformed, required};
-use crate::edits::{edit_from_wire, edit_to_wire};
+use crate::edits::{edit_from_wire, edit_to_wire, excerpt_from_wire, inspect_to_wire};
 use crate::requests::{check_key, check_value, condition_from_wire, fence_from_wire, fence_to_wire};
 use crate::v1;
 use bytes::Bytes;
-use types::{Condition, EditError, OperationResult, Record, Seq, Transaction, TransactionOperation, TransactionPart};
+use types::{
+    Condition, Edit, EditError, OperationResult, Record, Seq, Transaction, TransactionOperation, TransactionPart,
+};
 use v1::step_result::Result as WireResult;
 use v1::transaction_step::Step as WireStep;
 
@@ -50,9 +52,10 @@ impl From<TransactionOperation> for v1::TransactionStep {
             TransactionOperation::Edit { key, condition, edit } => WireStep::Edit(v1::EditStep {
                 key,
                 condition: (condition != Condition::None).then(|| condition.into()),
+                unless_hash: matches!(edit, Edit::UnlessHash(_)),
                 edit: Some(edit_to_wire(edit)),
             }),
-            TransactionOperation::Inspect { key, value } => WireStep::Inspect(v1::InspectStep { key, value }),
+            TransactionOperation::Inspect { key, value } => WireStep::Inspect(inspect_to_wire(key, value)),
         };
         v1::TransactionStep { step: Some(step) }
     }
@@ -66,12 +69,17 @@ impl TryFrom<v1::TransactionStep> for TransactionOperation {
             WireStep::Put(put) => TransactionOperation::Put { key: put.key, value: put.value },
             WireStep::Delete(key) => TransactionOperation::Delete { key },
             WireStep::Get(key) => TransactionOperation::Get { key },
-            WireStep::Edit(v1::EditStep { key, condition, edit }) => TransactionOperation::Edit {
+            WireStep::Edit(v1::EditStep { key, condition, edit, unless_hash }) => TransactionOperation::Edit {
                 key,
                 condition: condition_from_wire(condition)?,
-                edit: edit_from_wire(edit)?,
+                edit: match edit_from_wire(edit)? {
+                    edit if unless_hash => Edit::UnlessHash(Box::new(edit)),
+                    edit => edit,
+                },
             },
-            WireStep::Inspect(v1::InspectStep { key, value }) => TransactionOperation::Inspect { key, value },
+            WireStep::Inspect(v1::InspectStep { key, value, excerpt }) => {
+                TransactionOperation::Inspect { key, value: excerpt_from_wire(value, excerpt) }
+            }
         })
     }
 }
@@ -186,7 +194,7 @@ pub fn results_from_wire(results: Vec<v1::PlacedResult>) -> Result<Vec<(u32, Ope
 mod tests {
     use super::*;
     use types::limits::KEY_BYTES_MAX;
-    use types::{Edit, Fence, FencingToken, Lifetime};
+    use types::{Excerpt, Fence, FencingToken, Lifetime};
 
     /// Guards against parts of a transaction or of its result that are lost or changed in a message.
     #[test]
@@ -203,7 +211,15 @@ mod tests {
                 TransactionOperation::Put { key: key("a"), value: Bytes::new() },
                 TransactionOperation::Delete { key: key("b") },
                 TransactionOperation::Edit { key: key("c"), condition: Condition::Present, edit: Edit::Add(-3) },
-                TransactionOperation::Inspect { key: key("c"), value: true },
+                TransactionOperation::Inspect { key: key("c"), value: Excerpt::Whole },
+                TransactionOperation::Inspect { key: key("c"), value: Excerpt::Nothing },
+                TransactionOperation::Inspect { key: key("c"), value: Excerpt::Header },
+                TransactionOperation::Inspect { key: key("c"), value: Excerpt::Fields(vec![key("f")]) },
+                TransactionOperation::Edit {
+                    key: key("c"),
+                    condition: Condition::None,
+                    edit: Edit::UnlessHash(Box::new(Edit::Delete)),
+                },
             ],
             otherwise: vec![TransactionOperation::Get { key: key("a") }],
             fence: Some(Fence { name: key("lock"), token: FencingToken(7) }),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use replcore::KeyVersion;
 use std::collections::BTreeMap;
 use types::{
-    Condition, Edit, OperationResult, PartitionCount, PartitionId, Record, Transaction, TransactionOperation,
+    Condition, Edit, Excerpt, OperationResult, PartitionCount, PartitionId, Record, Transaction, TransactionOperation,
     TransactionOutcome,
 };
 
@@ -67,7 +67,7 @@ fn edits(random: &mut Random, key: &Bytes, value: &Bytes, steps: &mut Vec<Transa
     let append =
         |bytes| TransactionOperation::Edit { key: key.clone(), condition: Condition::None, edit: Edit::Append(bytes) };
     if random.chance(300) {
-        steps.extend([append("+".into()), TransactionOperation::Inspect { key: key.clone(), value: true }]);
+        steps.extend([append("+".into()), TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Whole }]);
     }
     steps.push(append([b"+", &value[..]].concat().into()));
 }

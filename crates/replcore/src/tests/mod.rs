@@ -1,6 +1,7 @@
 //! Tests that look inside a replica, or play its peers.
 
 mod cluster;
+mod hashes;
 mod hostile_messages;
 mod limits;
 pub(crate) mod single_replica;

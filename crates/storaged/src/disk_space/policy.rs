@@ -12,6 +12,7 @@ pub(crate) fn stores_values_in(operation: &ClientOperation, view: &View) -> Vec<
         ClientOperation::Transact(transaction, ..) => {
             let stores = |operation: &&TransactionOperation| match operation {
                 TransactionOperation::Put { .. } => true,
+                TransactionOperation::Edit { edit: Edit::UnlessHash(edit), .. } => **edit != Edit::Delete,
                 TransactionOperation::Edit { edit, .. } => *edit != Edit::Delete,
                 _ => false,
             };

@@ -13,6 +13,7 @@ use super::arguments::{Arguments, Refusal, SYNTAX};
 use super::commands::AllKeys;
 use super::gateway::Gateway;
 use super::glob;
+use super::plan::{edit, read_header, type_of};
 use super::reply::Reply;
 use crate::services::sizes;
 use bytes::Bytes;
@@ -94,12 +95,12 @@ async fn each_key(gateway: &Gateway, partition: u32, prefix: &[u8], mut take: im
 struct Wanted {
     pattern: Option<Bytes>,
     count: usize,
-    /// There are only strings.
-    no_kind: bool,
+    /// The name of a type, in any case.
+    kind: Option<Bytes>,
 }
 
 fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
-    let mut wanted = Wanted { pattern: None, count: PAGE_KEYS_MIN, no_kind: false };
+    let mut wanted = Wanted { pattern: None, count: PAGE_KEYS_MIN, kind: None };
     while let Some(option) = arguments.option() {
         match option.as_str() {
             "MATCH" => wanted.pattern = Some(arguments.pattern()?),
@@ -107,7 +108,7 @@ fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
                 Ok(count) if count > 0 => wanted.count = count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX),
                 _ => return Err(SYNTAX.into()),
             },
-            "TYPE" => wanted.no_kind = !arguments.word()?.eq_ignore_ascii_case(b"string"),
+            "TYPE" => wanted.kind = Some(arguments.word()?),
             _ => return Err(SYNTAX.into()),
         }
     }
@@ -116,15 +117,13 @@ fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
 
 /// `SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]`
 async fn scan(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
-    let cursor = arguments.word()?;
-    let cursor: Option<u64> = std::str::from_utf8(&cursor).ok().and_then(|cursor| cursor.parse().ok());
-    let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let cursor = arguments.cursor()?;
     let wanted = wanted(&mut arguments)?;
     let partitions = partition_count(gateway)?;
     let (mut partition, mut after) = ((cursor >> PLACE_BITS) as u32, cursor & ((1 << PLACE_BITS) - 1));
     let mut keys: Vec<Bytes> = Vec::new();
     let mut at_once = 1;
-    while !wanted.no_kind && partition < partitions.get() {
+    while partition < partitions.get() {
         let end = partitions.get().min(partition + at_once);
         let pages = (partition..end).map(|number| {
             let after = if number == partition { after } else { 0 };
@@ -184,7 +183,25 @@ async fn first_by_place(
         }
     })
     .await?;
-    Ok(Page { keys: first.into_values().flatten().collect(), resume })
+    let mut keys: Vec<Bytes> = first.into_values().flatten().collect();
+    if let Some(kind) = &wanted.kind {
+        keys = of_type(gateway, &keys, kind).await?;
+    }
+    Ok(Page { keys, resume })
+}
+
+/// The keys whose values have this type. All keys must be in the same partition.
+async fn of_type(gateway: &Gateway, keys: &[Bytes], kind: &[u8]) -> Result<Vec<Bytes>, Reply> {
+    let mut found = Vec::new();
+    for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
+        let (headers, _memory) = gateway.carry_out(keys.iter().cloned().map(read_header).collect()).await?;
+        for (key, header) in keys.iter().zip(&headers) {
+            if kind.eq_ignore_ascii_case(type_of(header).as_bytes()) {
+                found.push(key.clone());
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// `KEYS pattern`
@@ -254,7 +271,7 @@ async fn delete(gateway: &Gateway) -> Result<Reply, Reply> {
         let mut keys = Vec::new();
         each_key(gateway, partition, b"", |key| keys.push(Bytes::copy_from_slice(&key))).await?;
         for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
-            gateway.change(keys.iter().map(|key| super::plan::edit(key.clone(), Edit::Delete)).collect()).await?;
+            gateway.change(keys.iter().map(|key| edit(key.clone(), Edit::Delete)).collect()).await?;
         }
         Ok::<_, Reply>(())
     });

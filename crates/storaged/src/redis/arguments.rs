@@ -4,6 +4,7 @@ use super::reply::Reply;
 use bytes::Bytes;
 use std::borrow::Cow;
 use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use types::{Decimal, hash};
 
 /// Why a command is refused before it does anything: the text of an error reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +24,7 @@ impl From<Refusal> for Reply {
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(super) const RESERVED_PREFIX: &str = "ERR a string cannot begin with the bytes that mark a hash";
 
 /// The words of a request; the first is the command.
 pub(super) struct Arguments {
@@ -101,12 +103,29 @@ impl Arguments {
         Ok(keys)
     }
 
+    /// All the rest, unchecked.
+    pub(super) fn rest(self) -> Vec<Bytes> {
+        self.words.collect()
+    }
+
     /// # Errors
-    /// If it is too long, or there is none.
+    /// If an odd number of words is left.
+    pub(super) fn check_pairs(&self) -> Result<(), Refusal> {
+        if !self.len().is_multiple_of(2) {
+            return Err(Refusal(format!("ERR wrong number of arguments for '{}' command", self.command).into()));
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// If it is too long, would be mistaken for a hash, or there is none.
     pub(super) fn value(&mut self) -> Result<Bytes, Refusal> {
         let value = self.word()?;
         if value.len() > VALUE_BYTES_MAX {
             return Err("ERR string exceeds maximum allowed size (1 MiB)".into());
+        }
+        if hash::is_hash(&value) {
+            return Err(RESERVED_PREFIX.into());
         }
         Ok(value)
     }
@@ -117,6 +136,20 @@ impl Arguments {
         let word = self.word()?;
         let number = std::str::from_utf8(&word).ok().and_then(|word| word.parse().ok());
         number.ok_or(NOT_AN_INTEGER.into())
+    }
+
+    /// # Errors
+    /// If it is not a decimal number, or there is none.
+    pub(super) fn decimal(&mut self) -> Result<Decimal, Refusal> {
+        Decimal::parse(&self.word()?).ok_or("ERR value is not a valid float".into())
+    }
+
+    /// # Errors
+    /// If it is not the cursor of a scan, or there is none.
+    pub(super) fn cursor(&mut self) -> Result<u64, Refusal> {
+        let word = self.word()?;
+        let cursor = std::str::from_utf8(&word).ok().and_then(|word| word.parse().ok());
+        cursor.ok_or("ERR invalid cursor".into())
     }
 
     /// The error for a lifetime that makes no sense.

@@ -13,7 +13,7 @@ use replcore::KeyState;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_READ_BYTES_MAX};
-use types::{Condition, ErrorCode, OperationResult, TransactionOperation};
+use types::{Condition, ErrorCode, Excerpt, OperationResult, TransactionOperation};
 
 type Copies = BTreeMap<Bytes, KeyState>;
 
@@ -107,7 +107,7 @@ fn decide(plans: &[Plan], mut copies: Copies, now_ms: u64) -> Result<Vec<Decisio
 fn decide_one(plan: &Plan, copies: &Copies) -> Decision {
     let copy = |key: &Bytes| copies.get(key).cloned().unwrap_or_default();
     if let Some(rewrite) = &plan.rewrite {
-        let (steps, reply) = rewrite(plan.steps.iter().map(|step| copy(step.key()).inspect(true)).collect());
+        let (steps, reply) = rewrite(plan.steps.iter().map(|step| copy(step.key()).inspect(&Excerpt::Whole)).collect());
         Decision { steps, reply: Some(reply) }
     } else if plan.conditions.iter().all(|(key, condition)| copy(key).satisfies(condition)) {
         Decision { steps: plan.steps.clone(), reply: None }

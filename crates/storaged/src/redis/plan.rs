@@ -2,10 +2,11 @@
 //!
 //! So a command does the same alone and in a transaction.
 
+use super::arguments::RESERVED_PREFIX;
 use super::reply::Reply;
 use bytes::Bytes;
 use types::limits::TRANSACTION_KEYS_MAX;
-use types::{Condition, Edit, EditError, OperationResult, TransactionOperation};
+use types::{Condition, Edit, EditError, Excerpt, OperationResult, TransactionOperation, hash};
 
 pub(super) struct Plan {
     /// If one of these does not hold, the command does nothing and replies 0.
@@ -76,18 +77,63 @@ pub(super) fn edit(key: Bytes, edit: Edit) -> TransactionOperation {
 
 /// Reads the value.
 pub(super) fn read(key: Bytes) -> TransactionOperation {
-    TransactionOperation::Inspect { key, value: true }
+    TransactionOperation::Inspect { key, value: Excerpt::Whole }
 }
 
 /// Reads everything but the value.
 pub(super) fn inspect(key: Bytes) -> TransactionOperation {
-    TransactionOperation::Inspect { key, value: false }
+    TransactionOperation::Inspect { key, value: Excerpt::Nothing }
 }
 
-/// The value that a step has read.
-pub(super) fn value_of(result: OperationResult) -> Reply {
+/// As [`inspect`], and reads enough of the value to tell its type.
+pub(super) fn read_header(key: Bytes) -> TransactionOperation {
+    TransactionOperation::Inspect { key, value: Excerpt::Header }
+}
+
+/// Redis's name for the type of the value that a step has read.
+pub(super) fn type_of(result: &OperationResult) -> &'static str {
     match result {
-        OperationResult::Inspected { value, .. } => Reply::value(value),
+        OperationResult::Inspected { value: Some(value), .. } if hash::is_hash(value) => "hash",
+        OperationResult::Inspected { .. } => "string",
+        _ => "none",
+    }
+}
+
+/// The string that a step has read.
+///
+/// # Errors
+/// The reply if the value is a hash.
+pub(super) fn string_of(result: OperationResult) -> Result<Option<Bytes>, Reply> {
+    match result {
+        OperationResult::Inspected { value: Some(value), .. } if hash::is_hash(&value) => {
+            Err(refused(EditError::WrongType))
+        }
+        OperationResult::Inspected { value, .. } => Ok(value),
+        _ => Ok(None),
+    }
+}
+
+/// [`string_of`] as a reply.
+pub(super) fn value_of(result: OperationResult) -> Reply {
+    string_of(result).map_or_else(|error| error, Reply::value)
+}
+
+/// The sum or the count that an edit has returned; 0 if it had nothing to do.
+pub(super) fn integer_of(result: OperationResult) -> Reply {
+    match result {
+        OperationResult::Edited { sum: Some(sum), .. } => {
+            let sum = std::str::from_utf8(&sum).ok().and_then(|sum| sum.parse().ok());
+            sum.map_or_else(|| Reply::error("ERR a node gave a sum that is no number; this is a bug"), Reply::Integer)
+        }
+        OperationResult::Refused(error) => refused(error),
+        _ => Reply::Integer(0),
+    }
+}
+
+/// The sum that an edit has returned, as text.
+pub(super) fn decimal_of(result: OperationResult) -> Reply {
+    match result {
+        OperationResult::Edited { sum, .. } => Reply::value(sum),
         OperationResult::Refused(error) => refused(error),
         _ => Reply::Null,
     }
@@ -101,11 +147,11 @@ pub(super) fn has_changed(result: OperationResult) -> Reply {
     }
 }
 
-/// How long the value is.
-#[allow(clippy::needless_pass_by_value, reason = "as `Plan::of_one` calls it")]
+/// How long the string is.
 pub(super) fn length_of(result: OperationResult) -> Reply {
     match result {
         OperationResult::Refused(error) => refused(error),
+        OperationResult::Inspected { value: Some(value), .. } if hash::is_hash(&value) => refused(EditError::WrongType),
         OperationResult::Edited { length, .. } | OperationResult::Inspected { length, .. } => {
             Reply::Integer(i64::try_from(length).unwrap_or(i64::MAX))
         }
@@ -120,5 +166,9 @@ pub(super) fn refused(error: EditError) -> Reply {
         EditError::NotADecimal => "ERR value is not a valid float",
         EditError::Overflow => "ERR increment or decrement would overflow",
         EditError::TooLong => "ERR string exceeds maximum allowed size (1 MiB)",
+        EditError::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+        EditError::HashTooLarge => "ERR hash exceeds maximum allowed size (10000 fields, 512 KiB)",
+        EditError::MalformedHash => "ERR the key holds a malformed hash; delete or replace it",
+        EditError::ReservedPrefix => RESERVED_PREFIX,
     })
 }

@@ -10,7 +10,9 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use std::collections::BTreeMap;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{Condition, Edit, Lifetime, NewLifetime, OperationResult, PartitionId, Transaction, TransactionOperation};
+use types::{
+    Condition, Edit, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionId, Transaction, TransactionOperation,
+};
 use wire::v1;
 use wire::v1::request::Operation;
 use wire::v1::response::Result as Outcome;
@@ -45,14 +47,15 @@ impl Gateway {
         if parts.len() == 1 {
             return self.transact_always(steps).await;
         }
-        if steps.iter().any(|step| matches!(step, TransactionOperation::Inspect { value: true, .. })) {
+        if steps.iter().any(|step| matches!(step, TransactionOperation::Inspect { value: Excerpt::Whole, .. })) {
             return match self.read_together(&parts, &keys).await? {
                 Some(read) => Ok(read),
                 None => self.transact_always(steps).await,
             };
         }
         let inspections = parts.into_values().map(|keys| async {
-            let steps = keys.iter().map(|key| TransactionOperation::Inspect { key: key.clone(), value: false });
+            let steps =
+                keys.iter().map(|key| TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Nothing });
             let (results, _) = self.transact_always(steps.collect()).await?;
             Ok::<_, Reply>(keys.into_iter().zip(results).collect::<Vec<_>>())
         });
@@ -64,7 +67,10 @@ impl Gateway {
     /// Most commands have a single step, and most of those need no transaction.
     pub(super) async fn carry_out_one(&self, step: TransactionOperation) -> Results {
         let (operation, length) = match step {
-            TransactionOperation::Inspect { key, value: true } => (Operation::Get(v1::Get { key }), 0),
+            // A plain read is cheaper than a transaction, and the whole value can stand in for an excerpt.
+            TransactionOperation::Inspect { key, value: Excerpt::Whole | Excerpt::Fields(_) } => {
+                (Operation::Get(v1::Get { key }), 0)
+            }
             TransactionOperation::Edit { key, condition, edit: Edit::Delete } => {
                 let condition = (condition != Condition::None).then(|| condition.into());
                 (Operation::Delete(v1::Delete { key, condition, request: self.request_id(), fence: None }), 0)

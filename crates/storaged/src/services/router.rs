@@ -178,7 +178,7 @@ fn request_bytes(request: &v1::Request) -> usize {
 fn transaction_bytes(transact: &v1::Transact) -> usize {
     let steps = transact.then.iter().chain(&transact.otherwise).map(|step| match &step.step {
         Some(v1::transaction_step::Step::Put(put)) => put.key.len() + put.value.len(),
-        Some(v1::transaction_step::Step::Edit(_)) => step_bytes(step),
+        Some(v1::transaction_step::Step::Edit(_) | v1::transaction_step::Step::Inspect(_)) => step_bytes(step),
         _ => 0,
     });
     let compared = transact.conditions.iter().map(|one| {
@@ -216,7 +216,7 @@ fn branch_result_bytes(steps: &[v1::TransactionStep]) -> usize {
     // Edits return numbers at most.
     let returns_value = |step: &&v1::TransactionStep| match &step.step {
         Some(Get(_)) => true,
-        Some(Inspect(inspect)) => inspect.value,
+        Some(Inspect(inspect)) => inspect.value && inspect.excerpt != Some(v1::inspect_step::Excerpt::Header(true)),
         _ => false,
     };
     let writes = |step: &v1::TransactionStep| matches!(step.step, Some(Put(_) | Delete(_) | Edit(_)));

@@ -90,7 +90,7 @@ fn branch(
             }
             TransactionOperation::Delete { .. } => OperationResult::Deleted { existed: key.delete() },
             TransactionOperation::Edit { condition, edit, .. } => key.edit(condition, edit),
-            TransactionOperation::Inspect { value, .. } => key.inspect(*value),
+            TransactionOperation::Inspect { value, .. } => key.inspect(value),
         };
         if result.has_changed() && !written.contains(&operation.key()) {
             written.push(operation.key());

@@ -1,8 +1,12 @@
 //! A key in the middle of a transaction, and what edits do to it.
 
+use super::hash_edits::{self, EditedHash};
+use super::sums::{add_decimal, add_integer};
 use bytes::{Bytes, BytesMut};
 use types::limits::VALUE_BYTES_MAX;
-use types::{Condition, Decimal, Edit, EditError, Lifetime, NewLifetime, OnlyIf, OperationResult, Record, Seq};
+use types::{
+    Condition, Edit, EditError, Excerpt, HashEdit, Lifetime, NewLifetime, OnlyIf, OperationResult, Record, Seq, hash,
+};
 
 /// Whether a condition holds for a key with this record, in a transaction or in a write of one key.
 pub(crate) fn holds(condition: &Condition, current: Option<&Record>) -> bool {
@@ -41,10 +45,10 @@ impl KeyState {
     }
 
     /// The result of an `Inspect` operation.
-    pub fn inspect(&self, with_value: bool) -> OperationResult {
+    pub fn inspect(&self, excerpt: &Excerpt) -> OperationResult {
         self.record.as_ref().map_or(OperationResult::NotFound, |record| OperationResult::Inspected {
             length: record.value.len() as u64,
-            value: with_value.then(|| record.value.clone()),
+            value: excerpt.of(&record.value),
             lifetime: self.lifetime,
         })
     }
@@ -65,14 +69,15 @@ impl KeyState {
                 self.edited(None)
             }
             Edit::Delete => OperationResult::Deleted { existed: self.delete() },
-            Edit::Add(number) => self.add(|value| {
-                let current = value.map_or(Some(0), integer).ok_or(EditError::NotAnInteger)?;
-                current.checked_add(*number).map(|sum| sum.to_string()).ok_or(EditError::Overflow)
-            }),
-            Edit::AddDecimal(number) => self.add(|value| {
-                let current = Decimal::parse(value.map_or(b"0", |value| value)).ok_or(EditError::NotADecimal)?;
-                current.checked_add(*number).map(|sum| sum.to_string()).ok_or(EditError::Overflow)
-            }),
+            Edit::Hash(edit) => self.edit_hash(edit),
+            Edit::Add(_) | Edit::AddDecimal(_) | Edit::Append(_) | Edit::Overwrite { .. } | Edit::UnlessHash(_)
+                if self.value().is_some_and(hash::is_hash) =>
+            {
+                OperationResult::Refused(EditError::WrongType)
+            }
+            Edit::UnlessHash(edit) => self.edit(&Condition::None, edit),
+            Edit::Add(number) => self.write_sum(add_integer(self.value(), *number)),
+            Edit::AddDecimal(number) => self.write_sum(add_decimal(self.value(), *number)),
             Edit::Append(bytes) => self.overwrite(self.length(), bytes),
             Edit::Overwrite { offset, bytes } => self.overwrite(*offset as usize, bytes),
             Edit::Expire { lifetime, only } if self.record.is_some() && applies(*only, self.lifetime, *lifetime) => {
@@ -84,6 +89,10 @@ impl KeyState {
         }
     }
 
+    fn value(&self) -> Option<&[u8]> {
+        self.record.as_ref().map(|record| &record.value[..])
+    }
+
     fn length(&self) -> usize {
         self.record.as_ref().map_or(0, |record| record.value.len())
     }
@@ -92,10 +101,23 @@ impl KeyState {
         OperationResult::Edited { length: self.length() as u64, sum }
     }
 
-    fn add(&mut self, sum: impl FnOnce(Option<&Bytes>) -> Result<String, EditError>) -> OperationResult {
-        match sum(self.record.as_ref().map(|record| &record.value)) {
+    fn edit_hash(&mut self, edit: &HashEdit) -> OperationResult {
+        match hash_edits::apply(self.value(), edit) {
+            Ok(Some(EditedHash { value, number })) => {
+                match value {
+                    Some(value) => self.write(value),
+                    None => *self = KeyState::default(),
+                }
+                self.edited(Some(number))
+            }
+            Ok(None) => OperationResult::Skipped,
+            Err(error) => OperationResult::Refused(error),
+        }
+    }
+
+    fn write_sum(&mut self, sum: Result<Bytes, EditError>) -> OperationResult {
+        match sum {
             Ok(sum) => {
-                let sum = Bytes::from(sum);
                 self.write(sum.clone());
                 self.edited(Some(sum))
             }
@@ -108,6 +130,9 @@ impl KeyState {
         if end > VALUE_BYTES_MAX {
             return OperationResult::Refused(EditError::TooLong);
         }
+        if hash::is_hash_after_overwrite(self.value().unwrap_or_default(), offset, bytes) {
+            return OperationResult::Refused(EditError::ReservedPrefix);
+        }
         // Copies the value only once, however often the transaction edits it.
         let mut value = BytesMut::from(self.record.take().map(|record| record.value).unwrap_or_default());
         if value.len() < end {
@@ -117,12 +142,6 @@ impl KeyState {
         self.write(value.freeze());
         self.edited(None)
     }
-}
-
-/// Reads an integer only if it is written in the usual way: adding 0 never changes a value.
-fn integer(value: &Bytes) -> Option<i64> {
-    let number: i64 = std::str::from_utf8(value).ok()?.parse().ok()?;
-    (number.to_string().as_bytes() == value).then_some(number)
 }
 
 /// Whether the new lifetime replaces the current one.

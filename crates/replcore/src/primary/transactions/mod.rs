@@ -58,11 +58,13 @@
 mod coordinator;
 mod durable_records;
 mod evaluation;
+mod hash_edits;
 mod key_state;
 mod lock_table;
 mod participant;
 mod recent_deletes;
 mod routing;
+mod sums;
 mod table;
 
 pub use key_state::KeyState;

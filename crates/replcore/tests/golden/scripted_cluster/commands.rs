@@ -8,8 +8,8 @@ use replcore::{Event, Proposal, TransactionProposal};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::{
-    Condition, Configuration, Edit, EndedGrants, Epoch, Fence, FencingToken, Lifetime, Mutation, MutationKind, NodeId,
-    OnlyIf, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, Transaction, TransactionOperation,
+    Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, Lifetime, Mutation, MutationKind,
+    NodeId, OnlyIf, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, Transaction, TransactionOperation,
     TransactionPart,
 };
 
@@ -514,7 +514,7 @@ fn operation(text: &str) -> TransactionOperation {
         return edit(name, Edit::Expire { lifetime, only: OnlyIf::Always });
     }
     if let Some(name) = text.strip_suffix('?') {
-        return TransactionOperation::Inspect { key: key(name), value: true };
+        return TransactionOperation::Inspect { key: key(name), value: Excerpt::Whole };
     }
     match (text.split_once('/'), text.strip_suffix('@')) {
         (Some((name, value)), _) => TransactionOperation::Put { key: key(name), value: key(value) },

@@ -1,17 +1,20 @@
 //! Commands for single bits of a value. The first bit is the highest one of the first byte.
 
 use crate::redis::arguments::{Arguments, Refusal, SYNTAX};
-use crate::redis::plan::{Plan, edit, read};
+use crate::redis::plan::{Plan, edit, read, refused, string_of};
 use crate::redis::reply::Reply;
 use bytes::Bytes;
 use types::limits::VALUE_BYTES_MAX;
-use types::{Edit, OperationResult};
+use types::{Edit, EditError, OperationResult, hash};
 
-fn value(results: Vec<OperationResult>) -> Bytes {
-    match results.into_iter().next() {
-        Some(OperationResult::Inspected { value: Some(value), .. }) => value,
-        _ => Bytes::new(),
-    }
+/// The string that the only step has read, or the reply for a hash.
+fn value(mut results: Vec<OperationResult>) -> Result<Bytes, Reply> {
+    results.pop().map_or(Ok(None), string_of).map(Option::unwrap_or_default)
+}
+
+/// A command that computes its reply from a string.
+fn of_string(key: Bytes, reply: impl FnOnce(Bytes) -> Reply + Send + 'static) -> Plan {
+    Plan::new(vec![read(key)], |results| value(results).map_or_else(|error| error, reply))
 }
 
 /// The byte that contains a bit, and the bit within it.
@@ -24,9 +27,7 @@ fn place(arguments: &mut Arguments) -> Result<(usize, u8), Refusal> {
 pub(super) fn get(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let key = arguments.key()?;
     let (byte, bit) = place(&mut arguments)?;
-    Ok(Plan::new(vec![read(key)], move |results| {
-        Reply::Integer(value(results).get(byte).is_some_and(|byte| byte & bit != 0).into())
-    }))
+    Ok(of_string(key, move |value| Reply::Integer(value.get(byte).is_some_and(|byte| byte & bit != 0).into())))
 }
 
 /// Replies with the bit as it was.
@@ -39,7 +40,10 @@ pub(super) fn set(mut arguments: Arguments) -> Result<Plan, Refusal> {
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
     Ok(Plan::of_rewrite(vec![read(key.clone())], move |results| {
-        let value = value(results);
+        let value = match value(results) {
+            Ok(value) => value,
+            Err(error) => return (Vec::new(), error),
+        };
         let old = value.get(offset).copied();
         let byte = old.unwrap_or(0);
         let was_set = Reply::Integer((byte & bit != 0).into());
@@ -47,6 +51,9 @@ pub(super) fn set(mut arguments: Arguments) -> Result<Plan, Refusal> {
             return (Vec::new(), was_set);
         }
         let bytes = Bytes::from(vec![byte & !bit | new]);
+        if hash::is_hash_after_overwrite(&value, offset, &bytes) {
+            return (Vec::new(), refused(EditError::ReservedPrefix));
+        }
         // The limit on values is less than 2^32.
         let overwrite = Edit::Overwrite { offset: offset as u32, bytes };
         (vec![edit(key.clone(), overwrite)], was_set)
@@ -69,8 +76,7 @@ pub(super) fn count(mut arguments: Arguments) -> Result<Plan, Refusal> {
     if !arguments.is_empty() {
         return Err(SYNTAX.into());
     }
-    Ok(Plan::new(vec![read(key)], move |results| {
-        let value = value(results);
+    Ok(of_string(key, move |value| {
         let bits = match part {
             None => 0..value.len() * 8,
             Some((first, last, unit)) => {

@@ -1,7 +1,7 @@
 //! Commands for keys, whatever their values are.
 
 use crate::redis::arguments::{Arguments, Refusal, SYNTAX};
-use crate::redis::plan::{Plan, edit, has_changed, inspect, read};
+use crate::redis::plan::{Plan, edit, has_changed, inspect, read, read_header, type_of};
 use crate::redis::reply::Reply;
 use bytes::Bytes;
 use types::{Condition, Edit, NewLifetime, OperationResult, TransactionOperation};
@@ -32,10 +32,7 @@ pub(super) fn exist(mut arguments: Arguments) -> Result<Plan, Refusal> {
 }
 
 pub(super) fn kind(mut arguments: Arguments) -> Result<Plan, Refusal> {
-    Ok(Plan::of_one(inspect(arguments.key()?), |result| match result {
-        OperationResult::Inspected { .. } => Reply::Simple("string"),
-        _ => Reply::Simple("none"),
-    }))
+    Ok(Plan::of_one(read_header(arguments.key()?), |result| Reply::Simple(type_of(&result))))
 }
 
 /// Sets `key` to what a step has read, with the same lifetime. Returns `None` if that step has found nothing.

@@ -2,10 +2,12 @@
 
 use super::lifetimes::{self, MILLISECONDS, SECONDS, Unit};
 use crate::redis::arguments::{Arguments, Refusal, SYNTAX};
-use crate::redis::plan::{Plan, edit, has_changed, inspect, length_of, read, refused, value_of};
+use crate::redis::plan::{
+    Plan, decimal_of, edit, has_changed, integer_of, length_of, read, read_header, string_of, value_of,
+};
 use crate::redis::reply::Reply;
 use bytes::Bytes;
-use types::{Condition, Decimal, Edit, NewLifetime, OperationResult, TransactionOperation};
+use types::{Condition, Edit, NewLifetime, OperationResult, TransactionOperation};
 
 /// Sets a value that lives forever.
 fn set_forever(key: Bytes, value: Bytes) -> TransactionOperation {
@@ -51,19 +53,21 @@ pub(super) fn set(mut arguments: Arguments) -> Result<Plan, Refusal> {
         // It has expired already.
         Some(None) => Edit::Delete,
     };
-    let step = TransactionOperation::Edit { key: key.clone(), condition, edit: set };
     if returns_old {
-        return Ok(Plan::new(vec![read(key), step], first_value));
+        return Ok(get_and_edit(key, condition, set));
     }
+    let step = TransactionOperation::Edit { key, condition, edit: set };
     Ok(Plan::of_one(step, |result| match result {
         OperationResult::Skipped => Reply::Null,
         _ => Reply::OK,
     }))
 }
 
-/// What the first step has read; the others only write.
-fn first_value(results: Vec<OperationResult>) -> Reply {
-    results.into_iter().next().map_or(Reply::Null, value_of)
+/// Changes a string, and replies with its old value.
+fn get_and_edit(key: Bytes, condition: Condition, change: Edit) -> Plan {
+    let edit = Edit::UnlessHash(Box::new(change));
+    let steps = vec![read(key.clone()), TransactionOperation::Edit { key, condition, edit }];
+    Plan::new(steps, |results| results.into_iter().next().map_or(Reply::Null, value_of))
 }
 
 pub(super) fn set_if_absent(mut arguments: Arguments) -> Result<Plan, Refusal> {
@@ -90,12 +94,12 @@ pub(super) fn set_for_milliseconds(arguments: Arguments) -> Result<Plan, Refusal
 
 pub(super) fn get_and_set(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let (key, value) = (arguments.key()?, arguments.value()?);
-    Ok(Plan::new(vec![read(key.clone()), set_forever(key, value)], first_value))
+    Ok(get_and_edit(key, Condition::None, Edit::Set { value, lifetime: NewLifetime::Unlimited }))
 }
 
 pub(super) fn get_and_delete(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let key = arguments.key()?;
-    Ok(Plan::new(vec![read(key.clone()), edit(key, Edit::Delete)], first_value))
+    Ok(get_and_edit(key, Condition::None, Edit::Delete))
 }
 
 /// `GETEX key [EX n | PX n | EXAT t | PXAT t | PERSIST]`
@@ -113,21 +117,18 @@ pub(super) fn get_and_expire(mut arguments: Arguments) -> Result<Plan, Refusal> 
     if !arguments.is_empty() {
         return Err(SYNTAX.into());
     }
-    Ok(Plan::new(vec![read(key.clone()), edit(key, change)], first_value))
+    Ok(get_and_edit(key, Condition::None, change))
 }
 
 pub(super) fn length(mut arguments: Arguments) -> Result<Plan, Refusal> {
-    Ok(Plan::of_one(inspect(arguments.key()?), length_of))
+    Ok(Plan::of_one(read_header(arguments.key()?), length_of))
 }
 
 pub(super) fn get_range(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let (key, first, last) = (arguments.key()?, arguments.integer()?, arguments.integer()?);
-    Ok(Plan::of_one(read(key), move |result| {
-        let value = match result {
-            OperationResult::Inspected { value: Some(value), .. } => value,
-            _ => Bytes::new(),
-        };
-        Reply::Bytes(value.slice(range(value.len(), first, last)))
+    Ok(Plan::of_one(read(key), move |result| match string_of(result).map(Option::unwrap_or_default) {
+        Ok(value) => Reply::Bytes(value.slice(range(value.len(), first, last))),
+        Err(error) => error,
     }))
 }
 
@@ -149,7 +150,7 @@ pub(super) fn set_range(mut arguments: Arguments) -> Result<Plan, Refusal> {
         return Err("ERR offset is out of range".into());
     }
     if bytes.is_empty() {
-        return Ok(Plan::of_one(inspect(key), length_of));
+        return Ok(Plan::of_one(read_header(key), length_of));
     }
     // The primary refuses what is too long, wherever it begins.
     let offset = u32::try_from(offset).unwrap_or(u32::MAX);
@@ -161,14 +162,7 @@ pub(super) fn append(mut arguments: Arguments) -> Result<Plan, Refusal> {
 }
 
 fn add(key: Bytes, number: i64) -> Plan {
-    Plan::of_one(edit(key, Edit::Add(number)), |result| match result {
-        OperationResult::Edited { sum: Some(sum), .. } => {
-            let sum = std::str::from_utf8(&sum).ok().and_then(|sum| sum.parse().ok());
-            sum.map_or_else(|| Reply::error("ERR a node gave a sum that is no number; this is a bug"), Reply::Integer)
-        }
-        OperationResult::Refused(error) => refused(error),
-        _ => Reply::Null,
-    })
+    Plan::of_one(edit(key, Edit::Add(number)), integer_of)
 }
 
 pub(super) fn increment(mut arguments: Arguments) -> Result<Plan, Refusal> {
@@ -190,24 +184,18 @@ pub(super) fn decrement_by(mut arguments: Arguments) -> Result<Plan, Refusal> {
 
 pub(super) fn increment_by_float(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let key = arguments.key()?;
-    let number = Decimal::parse(&arguments.word()?).ok_or("ERR value is not a valid float")?;
-    Ok(Plan::of_one(edit(key, Edit::AddDecimal(number)), |result| match result {
-        OperationResult::Edited { sum, .. } => Reply::value(sum),
-        OperationResult::Refused(error) => refused(error),
-        _ => Reply::Null,
-    }))
+    Ok(Plan::of_one(edit(key, Edit::AddDecimal(arguments.decimal()?)), decimal_of))
 }
 
+/// A hash counts as a missing key, as in Redis.
 pub(super) fn get_many(mut arguments: Arguments) -> Result<Plan, Refusal> {
     let reads = arguments.keys()?.into_iter().map(read).collect();
-    Ok(Plan::new(reads, |results| Reply::List(results.into_iter().map(value_of).collect())).divisible())
+    let value = |result| string_of(result).map_or(Reply::Null, Reply::value);
+    Ok(Plan::new(reads, move |results| Reply::List(results.into_iter().map(value).collect())).divisible())
 }
 
 fn pairs(arguments: &mut Arguments) -> Result<Vec<(Bytes, Bytes)>, Refusal> {
-    if !arguments.len().is_multiple_of(2) {
-        let command = arguments.command;
-        return Err(Refusal(format!("ERR wrong number of arguments for '{command}' command").into()));
-    }
+    arguments.check_pairs()?;
     let mut pairs = Vec::with_capacity(arguments.len() / 2);
     while !arguments.is_empty() {
         pairs.push((arguments.key()?, arguments.value()?));
