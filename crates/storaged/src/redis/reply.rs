@@ -25,6 +25,12 @@ pub(super) enum Reply {
     List(Vec<Reply>),
     /// In the older version, a list of names and values.
     Map(Vec<(&'static str, Reply)>),
+    /// A list or a map of strings that are encoded already. Many short strings take much less memory this way.
+    Strings {
+        count: u32,
+        encoded: Bytes,
+        is_map: bool,
+    },
     /// A message that the client has subscribed to. In the older version, a list.
     Push(Vec<Reply>),
     /// Separate replies, one after the other.
@@ -47,10 +53,27 @@ impl Reply {
         value.map_or(Reply::Null, Reply::Bytes)
     }
 
+    pub(super) fn list_of<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Reply {
+        Reply::strings(strings, false)
+    }
+
+    pub(super) fn map_of<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply {
+        Reply::strings(pairs.flat_map(|(name, value)| [name, value]), true)
+    }
+
+    fn strings<'a>(strings: impl Iterator<Item = &'a [u8]>, is_map: bool) -> Reply {
+        let (mut count, mut encoded) = (0, BytesMut::new());
+        for string in strings {
+            put_string(&mut encoded, string);
+            count += 1;
+        }
+        Reply::Strings { count, encoded: encoded.freeze(), is_map }
+    }
+
     /// Its size, about.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Reply::Bytes(bytes) => bytes.len(),
+            Reply::Bytes(bytes) | Reply::Strings { encoded: bytes, .. } => bytes.len(),
             Reply::List(replies) | Reply::Push(replies) | Reply::Several(replies) => {
                 replies.iter().map(|reply| 16 + reply.bytes()).sum()
             }
@@ -68,10 +91,13 @@ impl Reply {
             }
             Reply::Error(text) => put_line(out, b'-', text.as_bytes()),
             Reply::Integer(number) => put_number(out, b':', *number),
-            Reply::Bytes(bytes) => {
-                put_number(out, b'$', bytes.len() as i64);
-                out.put_slice(bytes);
-                out.put_slice(b"\r\n");
+            Reply::Bytes(bytes) => put_string(out, bytes),
+            Reply::Strings { count, encoded, is_map } => {
+                match protocol {
+                    Protocol::Resp3 if *is_map => put_number(out, b'%', i64::from(count / 2)),
+                    _ => put_number(out, b'*', i64::from(*count)),
+                }
+                out.put_slice(encoded);
             }
             Reply::Null | Reply::NullList if protocol == Protocol::Resp3 => out.put_slice(b"_\r\n"),
             Reply::Null => out.put_slice(b"$-1\r\n"),
@@ -98,6 +124,12 @@ impl Reply {
             }
         }
     }
+}
+
+fn put_string(out: &mut BytesMut, string: &[u8]) {
+    put_number(out, b'$', string.len() as i64);
+    out.put_slice(string);
+    out.put_slice(b"\r\n");
 }
 
 fn put_line(out: &mut BytesMut, kind: u8, text: &[u8]) {

@@ -1,6 +1,7 @@
 //! All commands. To add one, write a function in the file of its family, and a line in [`COMMANDS`].
 
 mod bits;
+mod hashes;
 mod keys;
 mod lifetimes;
 pub(super) mod scripts;
@@ -127,7 +128,22 @@ pub(super) static COMMANDS: &[Command] = &[
     write("getex", -2, strings::get_and_expire),
     read("getrange", 4, strings::get_range),
     write("getset", 3, strings::get_and_set),
+    write("hdel", -3, hashes::delete),
     connection("hello", -1, Word::Hello),
+    read("hexists", 3, hashes::exists),
+    read("hget", 3, hashes::get),
+    read("hgetall", 2, hashes::get_all),
+    write("hincrby", 4, hashes::increment_by),
+    write("hincrbyfloat", 4, hashes::increment_by_float),
+    read("hkeys", 2, hashes::names),
+    read("hlen", 2, hashes::count),
+    read("hmget", -3, hashes::get_many),
+    write("hmset", -4, hashes::set_many),
+    read("hscan", -3, hashes::scan),
+    write("hset", -4, hashes::set),
+    write("hsetnx", 4, hashes::set_if_absent),
+    read("hstrlen", 3, hashes::length),
+    read("hvals", 2, hashes::values),
     write("incr", 2, strings::increment),
     write("incrby", 3, strings::increment_by),
     write("incrbyfloat", 3, strings::increment_by_float),

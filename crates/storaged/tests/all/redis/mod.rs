@@ -1,5 +1,6 @@
 //! The Redis port: what docs/redis.md promises.
 
+mod hashes;
 mod limits;
 mod notifications;
 mod transactions;
@@ -291,6 +292,12 @@ async fn clients_have_the_permissions_of_their_user() {
         ("GET secret".to_owned(), "(NOPERM"),
         ("INCRBY secret 0".to_owned(), "(NOPERM"),
         ("KEYS *".to_owned(), "(NOPERM"),
+        ("HSET app/h f 1".to_owned(), "1"),
+        ("HSET secret f 1".to_owned(), "(NOPERM"),
+        ("HDEL secret f".to_owned(), "(NOPERM"),
+        ("HINCRBY secret f 0".to_owned(), "(NOPERM"),
+        ("HGET secret f".to_owned(), "(NOPERM"),
+        ("HLEN secret".to_owned(), "(NOPERM"),
         ("SET secret 8".to_owned(), "OK"),
         ("RESET".to_owned(), "RESET"),
         ("DBSIZE".to_owned(), "(NOAUTH"),
