@@ -6,8 +6,8 @@ use bytes::Bytes;
 use replcore::KeyVersion;
 use std::collections::BTreeMap;
 use types::{
-    Condition, Edit, Excerpt, OperationResult, PartitionCount, PartitionId, Record, Transaction, TransactionOperation,
-    TransactionOutcome,
+    Condition, Edit, Excerpt, HashEdit, OperationResult, PartitionCount, PartitionId, Record, Transaction,
+    TransactionOperation, TransactionOutcome,
 };
 
 /// After so many attempts to read without locks, the client uses a transaction.
@@ -52,10 +52,11 @@ pub(crate) fn draw(random: &mut Random, plan: &Plan, seen: &BTreeMap<Bytes, Reco
             });
         }
         let value = value("");
-        match random.below(12) {
+        match random.below(13) {
             0 | 1 => transaction.then.push(TransactionOperation::Get { key }),
             2 => transaction.then.push(TransactionOperation::Delete { key }),
             3 | 4 => edits(random, &key, &value, &mut transaction.then),
+            5 => transaction.then.extend(typed_edits(random, &key, value)),
             _ => transaction.then.push(TransactionOperation::Put { key, value }),
         }
     }
@@ -70,6 +71,17 @@ fn edits(random: &mut Random, key: &Bytes, value: &Bytes, steps: &mut Vec<Transa
         steps.extend([append("+".into()), TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Whole }]);
     }
     steps.push(append([b"+", &value[..]].concat().into()));
+}
+
+/// Adds to a number or sets a field of a hash. Most values have another type, so the key is often deleted first.
+fn typed_edits(random: &mut Random, key: &Bytes, value: Bytes) -> Vec<TransactionOperation> {
+    let edit = match random.below(3) {
+        // From a wide range, so that sums are unique too.
+        0 => Edit::Add(1 + random.index(1 << 30) as i64),
+        field => Edit::Hash(HashEdit::Set(vec![(field.to_string().into(), value)])),
+    };
+    let edits = random.chance(400).then_some(Edit::Delete).into_iter().chain([edit]);
+    edits.map(|edit| TransactionOperation::Edit { key: key.clone(), condition: Condition::None, edit }).collect()
 }
 
 /// Whether the transaction changed anything.

@@ -5,6 +5,7 @@
 //! outcome. So a transaction with such a condition and an unknown outcome must have no effect if the condition is
 //! false.
 
+mod edits;
 mod search;
 mod unexplained;
 
@@ -230,16 +231,14 @@ impl Cell {
         self.bind(version)
     }
 
-    /// Edits the value. Only appending is known here.
+    /// Edits the value. Edits with conditions are not known here.
     fn edit(&mut self, condition: &Condition, edit: &Edit, result: Option<&OperationResult>, floor: u64) -> Option<()> {
-        let (Condition::None, Edit::Append(bytes)) = (condition, edit) else { return None };
-        let value = [self.value.as_deref().unwrap_or_default(), bytes].concat();
-        match result {
-            None => {}
-            Some(OperationResult::Edited { length, .. }) if *length == value.len() as u64 => {}
-            Some(_) => return None,
+        (*condition == Condition::None).then_some(())?;
+        let (value, expected) = edits::expected(self.value.as_ref(), edit)?;
+        result.is_none_or(|result| *result == expected).then_some(())?;
+        if expected.has_changed() {
+            *self = Cell { bound: value.is_none(), value, floor: self.floor.max(floor) };
         }
-        *self = Cell { value: Some(value.into()), bound: false, floor: self.floor.max(floor) };
         Some(())
     }
 
