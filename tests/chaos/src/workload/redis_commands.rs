@@ -1,6 +1,6 @@
-//! Clients of Redis increment counters in three ways: with `INCR`, with a conditional `SET`, and two counters together in a
-//! transaction that watches them. Every value read must include all acknowledged increments, and can only exceed them by
-//! increments with an unknown outcome.
+//! Clients of Redis increment counters in four ways: with `INCR`, with `HINCRBY`, with a conditional `SET`, and two counters
+//! together in a transaction that watches them. Every value read must include all acknowledged increments, and can only exceed
+//! them by increments with an unknown outcome.
 
 use super::timed_request::RequestOutcome;
 use super::{Workload, WorkloadClient, never_read_back, read_all};
@@ -18,6 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const COUNTERS: usize = 4;
+/// More counters, all in the same hash.
+const FIELDS: [&str; 2] = ["field-0", "field-1"];
 /// Longer than a node takes to answer anything.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -57,7 +59,14 @@ impl Workload for RedisWorkload {
             let number = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
             let value =
                 |found: Option<client::Found>| found.map_or(0, |found| number(&found.value).unwrap_or(i64::MIN));
-            let at_end = keys.into_iter().zip(found).map(|(key, found)| (key.into(), value(found))).collect();
+            let mut at_end: BTreeMap<Bytes, i64> =
+                keys.into_iter().zip(found).map(|(key, found)| (key.into(), value(found))).collect();
+            let hash = read_all(client, vec![self.hash_key()]).await?.pop().flatten();
+            let fields = hash.as_ref().and_then(|hash| types::hash::decode(&hash.value).ok()).unwrap_or_default();
+            for field in FIELDS {
+                let value = fields.get(field.as_bytes()).map_or(0, |value| number(value).unwrap_or(i64::MIN));
+                at_end.insert(field.into(), value);
+            }
             *self.at_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(at_end);
             Ok(())
         })
@@ -98,20 +107,16 @@ impl RedisWorkload {
         format!("{}redis-{which}", self.prefix)
     }
 
+    fn hash_key(&self) -> String {
+        format!("{}redis-hash", self.prefix)
+    }
+
     /// Reads and increments counters. Returns whether the connection still works.
     async fn work(&self, worker: &mut WorkloadClient, connection: &mut MultiplexedConnection) -> bool {
         let which = worker.random.below(COUNTERS);
         let keys = [self.key(which), self.key((which + 1) % COUNTERS)];
-        match worker.random.below(4) {
-            0 | 1 => {
-                let called_us = worker.load.now_us();
-                let sum = self.timed(worker, connection, &keys[..1], cmd("INCR").arg(&keys[0])).await;
-                // The sum in the reply is a read, too.
-                if let RequestOutcome::Done(Some(sum)) = sum {
-                    self.record(worker, &keys[0], called_us, Action::Read(sum), check::Outcome::Done);
-                }
-                !matches!(sum, RequestOutcome::<Option<i64>>::Unknown)
-            }
+        match worker.random.below(5) {
+            0 | 1 => self.increment(worker, connection, &keys[0], cmd("INCR").arg(&keys[0])).await,
             2 => {
                 let Some(value) = self.read(worker, connection, &keys[0]).await else { return false };
                 // Without a value there is nothing to compare with.
@@ -125,8 +130,28 @@ impl RedisWorkload {
                 let set = self.timed(worker, connection, &keys[..1], &set).await;
                 !matches!(set, RequestOutcome::<Option<String>>::Unknown)
             }
+            3 => {
+                let field = FIELDS[which % FIELDS.len()];
+                self.increment(worker, connection, field, cmd("HINCRBY").arg(self.hash_key()).arg(field).arg(1)).await
+            }
             _ => self.increment_together(worker, connection, &keys).await,
         }
+    }
+
+    /// Sends a command that adds 1 and returns the sum, which counts as a read.
+    async fn increment(
+        &self,
+        worker: &WorkloadClient,
+        connection: &mut MultiplexedConnection,
+        counter: &str,
+        command: &Cmd,
+    ) -> bool {
+        let called_us = worker.load.now_us();
+        let sum = self.timed(worker, connection, &[counter.to_owned()], command).await;
+        if let RequestOutcome::Done(Some(sum)) = sum {
+            self.record(worker, counter, called_us, Action::Read(sum), check::Outcome::Done);
+        }
+        !matches!(sum, RequestOutcome::<Option<i64>>::Unknown)
     }
 
     /// Writes the next numbers of two counters, unless one of them has changed since it was read.

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use prost::Message;
 use types::rebalance::Moves;
 use types::{
-    Condition, Configure, Duty, Epoch, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, NodeId,
-    Operation, PageQuery, PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp, Transaction,
-    TransactionOperation,
+    Condition, Configure, Duty, Edit, Epoch, Excerpt, Fence, FencingToken, HashEdit, LeaseId, Lifetime, Mutation,
+    MutationKind, NodeId, Operation, PageQuery, PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp,
+    Transaction, TransactionOperation,
 };
 use wire::requests::ClientOperation;
 use wire::v1;
@@ -28,6 +28,12 @@ fn seeds() -> Vec<Vec<u8>> {
         otherwise: vec![
             TransactionOperation::Get { key: key.clone() },
             TransactionOperation::Delete { key: "other".into() },
+            TransactionOperation::Edit {
+                key: key.clone(),
+                condition: Condition::None,
+                edit: Edit::Hash(HashEdit::Set(vec![("field".into(), "value".into())])),
+            },
+            TransactionOperation::Inspect { key: key.clone(), value: Excerpt::Fields(vec!["field".into()]) },
         ],
         fence: fence.clone(),
     };

@@ -4,7 +4,8 @@ use super::full_batch;
 use crate::Target;
 use bytes::Bytes;
 use types::{
-    AttemptId, Batch, EndedGrants, Expiry, FencingToken, Lifetime, OperationResult, Record, Seq, TransactionOutcome,
+    AttemptId, Batch, EndedGrants, Excerpt, Expiry, FencingToken, Lifetime, OperationResult, Record, Seq,
+    TransactionOutcome, hash,
 };
 
 pub(super) const TARGET: Target = Target { name: "stored_values", seeds, check };
@@ -18,6 +19,7 @@ fn seeds() -> Vec<Vec<u8>> {
     ];
     let values = [
         full_batch().encode(),
+        hash::encode(&hash::Fields::from([(&b"a"[..], &b"1"[..]), (&b"b"[..], &b""[..])])).unwrap_or_default(),
         Batch::default().encode(),
         TransactionOutcome { succeeded: true, results }.encode(),
         EndedGrants::new(FencingToken(900), [3, 500].map(FencingToken)).encode(),
@@ -42,6 +44,14 @@ fn check(input: &[u8]) {
     if let Ok(expiry) = Expiry::decode(&input) {
         assert_eq!(Expiry::decode(&expiry.encode()), Ok(expiry));
     }
+    if let Ok(fields) = hash::decode(&input) {
+        assert_eq!(hash::encode(&fields).as_ref(), Ok(&input));
+    }
+    let header = Excerpt::Header.of(&input).unwrap_or_default();
+    assert_eq!(hash::field_count(&header), hash::field_count(&input));
+    let excerpt = Excerpt::Fields(vec!["a".into()]).of(&input).unwrap_or_default();
+    let field = |value: &Bytes| hash::decode(value).map(|fields| fields.get(&b"a"[..]).map(|value| value.to_vec()));
+    assert_eq!(field(&excerpt), field(&input));
     if let Some(attempt) = AttemptId::from_name(&input) {
         assert_eq!(attempt.to_name(), input);
     }
