@@ -45,7 +45,7 @@ def fakeredis_suite(source: pathlib.Path, address: str) -> tuple[list[str], list
     """As `redis_suite`. The fixtures have a fixed port and database, so those are replaced."""
     fixtures = source / "test/conftest.py"
     fixtures.write_text(fixtures.read_text().replace("6390", address.rpartition(":")[2]).replace("db=2", "db=0"))
-    parts = ["string", "generic", "generic_scan", "transactions", "bitmap"]
+    parts = ["string", "generic", "generic_scan", "transactions", "bitmap", "hash"]
     return ["-m", "real"], [f"test/test_mixins/test_{part}_commands.py" for part in parts]
 
 
