@@ -39,6 +39,7 @@ mod one_instant;
 mod outcome;
 mod pending;
 mod rebalancing;
+mod receipts;
 mod request_clock;
 mod retry;
 mod routes;

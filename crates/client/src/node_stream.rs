@@ -11,8 +11,10 @@
 use crate::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply};
+use crate::receipts::{Needed, Receipts};
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::poll_fn;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
 use types::access::Sender;
 use types::limits::MESSAGE_BYTES_MAX;
-use types::{Epoch, ErrorCode, PartitionId};
+use types::{Epoch, ErrorCode, NodeId, PartitionId};
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::sender::signed;
 use wire::transactions::step_bytes;
@@ -90,8 +92,29 @@ struct State {
     outbox: Vec<v1::Request>,
     pending: PendingRequests,
     pacer: BatchPacer,
+    receipts: Receipts,
     /// Wakes the connection when the outbox is no longer empty.
     sender: Option<Waker>,
+}
+
+impl State {
+    fn has_batch(&self) -> bool {
+        !self.outbox.is_empty() || self.receipts.need_batch()
+    }
+}
+
+/// A follower's receipt on its way; see [`Receipts`].
+#[derive(Debug)]
+pub(crate) struct PendingReceipt {
+    shared: Arc<Shared>,
+    needed: Needed,
+}
+
+impl PendingReceipt {
+    /// Whether it confirms the read. Resolves soon, even if the follower is silent.
+    pub(crate) async fn confirms(&self) -> bool {
+        poll_fn(|context| self.shared.lock().receipts.poll(self.needed, context.waker())).await
+    }
 }
 
 impl NodeStream {
@@ -126,6 +149,19 @@ impl NodeStream {
         receiver
     }
 
+    /// Asks for the receipt of a batch that has not left yet, unless that would not pay.
+    pub(crate) fn ask_for_receipt(&self, node: NodeId, epoch: Epoch, now: Instant) -> Option<PendingReceipt> {
+        let (needed, sender) = {
+            let mut state = self.shared.lock();
+            (state.receipts.ask(node, epoch, now)?, state.sender.take())
+        };
+        if let Some(sender) = sender {
+            sender.wake();
+        }
+        self.shared.context.request_added();
+        Some(PendingReceipt { shared: self.shared.clone(), needed })
+    }
+
     fn connect(&self, connection: u64) {
         let shared = self.shared.clone();
         let task = self.shared.context.runtime.spawn(async move {
@@ -139,9 +175,11 @@ impl NodeStream {
         *self.connection_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
     }
 
-    /// Fails all requests whose deadline has passed. Returns whether any others are pending.
+    /// Fails all requests whose deadline has passed. Returns whether any others are pending, or a receipt.
     pub(crate) fn expire(&self, now: Instant) -> bool {
+        let awaits_receipt = self.shared.lock().receipts.expire(now);
         self.shared.fail_where(UnansweredCause::TimedOut, "no answer in time", |request| request.deadline <= now)
+            || awaits_receipt
     }
 
     /// Fails requests that were sent here because of a view older than `epoch`, if `has_moved` names their partition.
@@ -158,6 +196,7 @@ impl Drop for NodeStream {
         if let Some(task) = task {
             task.abort();
         }
+        self.shared.fail_all("the connection was closed");
     }
 }
 
@@ -178,6 +217,7 @@ impl Shared {
             state.is_connected = false;
             state.sender = None;
             state.pacer = BatchPacer::default();
+            state.receipts.give_up();
             let unsent: Vec<PendingRequest> = std::mem::take(&mut state.outbox)
                 .iter()
                 .filter_map(|request| state.pending.take(request.number))
@@ -232,7 +272,10 @@ impl Shared {
                 // A request that was given up is no longer pending.
                 answered.extend(state.pending.take(response.number).map(|request| (request, response)));
             }
-            if state.outbox.is_empty() { None } else { state.sender.take() }
+            if let Some(receipt) = batch.receipt {
+                state.receipts.arrived(receipt, now);
+            }
+            if state.has_batch() { state.sender.take() } else { None }
         };
         for (request, response) in answered.drain(..) {
             let _abandoned = request.reply.send(Ok(response));
@@ -287,7 +330,7 @@ impl Stream for Outbound {
         if state.connection != *connection || !state.is_connected {
             return Poll::Ready(None);
         }
-        if state.outbox.is_empty() {
+        if !state.has_batch() {
             state.sender = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -315,9 +358,12 @@ impl Stream for Outbound {
         } else {
             state.outbox.drain(..count).collect()
         };
-        state.pacer.sent(&requests, Instant::now());
+        let now = Instant::now();
+        state.pacer.sent(&requests, now);
         let cluster = shared.context.cluster.get().cloned().unwrap_or_default();
-        Poll::Ready(Some(v1::RequestBatch { cluster, requests }))
+        let mut batch = v1::RequestBatch { cluster, requests, ..Default::default() };
+        state.receipts.number(&mut batch, now);
+        Poll::Ready(Some(batch))
     }
 }
 

@@ -6,7 +6,7 @@
 //! again (P28, request IDs).
 
 use crate::error::{Error, Unanswered, UnansweredCause};
-use crate::node_stream::is_of_another_cluster;
+use crate::node_stream::{PendingReceipt, is_of_another_cluster};
 use crate::outcome::{CollectedKey, Found, Transacted, Written};
 use crate::pending::Reply;
 use crate::request_clock::RequestClock;
@@ -118,8 +118,12 @@ impl<'a> RetriedRequest<'a> {
                 return Err(self.out_of_time());
             }
             let next = match self.send(now) {
-                Some(reply) => match reply.await.unwrap_or_else(|_| Err(stream_closed())) {
-                    Ok(response) => self.handle_response(response)?,
+                Some((reply, receipt)) => match reply.await.unwrap_or_else(|_| Err(stream_closed())) {
+                    Ok(response) => match (self.handle_response(response)?, receipt) {
+                        // P17 (confirmed reads): without the receipt, the value may be an old one.
+                        (Next::Return(_), Some(receipt)) if !receipt.confirms().await => Next::RetryNow,
+                        (next, _) => next,
+                    },
                     Err(unanswered) => self.handle_no_answer(&unanswered),
                 },
                 None if !self.views.routes().view.has_map() => {
@@ -144,12 +148,11 @@ impl<'a> RetriedRequest<'a> {
     }
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
-    fn send(&mut self, now: Instant) -> Option<oneshot::Receiver<Reply>> {
+    fn send(&mut self, now: Instant) -> Option<(oneshot::Receiver<Reply>, Option<PendingReceipt>)> {
         let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(10));
         let attempt_deadline = self.deadline.min(now + attempt_timeout);
         let remaining_ms = self.deadline.duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
-        let request =
-            v1::Request { timeout_ms: remaining_ms, operation: Some(self.operation.to_wire()), ..Default::default() };
+        let operation = Some(self.operation.to_wire());
         // A new view can't be installed while `routes` is borrowed. It will therefore find this request, and fail it if
         // the partition has moved.
         let routes = self.views.routes();
@@ -159,9 +162,15 @@ impl<'a> RetriedRequest<'a> {
             Target::Hinted(node) => routes.stream(node).map_or(to_primary, |stream| (node, stream)),
             Target::Detour => routes.detour(to_primary.0, u64::from(self.attempts)).unwrap_or(to_primary),
         };
+        let (term, receipt) = match self.operation {
+            ClientOperation::Get(_) if self.attempts == 0 => routes.ask_for_receipt(self.partition, now).unzip(),
+            _ => (None, None),
+        };
+        let vouched_term = term.unwrap_or_default().0;
+        let request = v1::Request { timeout_ms: remaining_ms, vouched_term, operation, ..Default::default() };
         self.attempts += 1;
         self.sent_to = Some((node, routes.view.epoch));
-        Some(stream.push(request, Some((self.partition, routes.view.epoch)), attempt_deadline))
+        Some((stream.push(request, Some((self.partition, routes.view.epoch)), attempt_deadline), receipt))
     }
 
     fn handle_response(&mut self, response: v1::Response) -> Result<Next, Error> {

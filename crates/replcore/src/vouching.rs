@@ -10,6 +10,8 @@
 //!
 //! The follower need not ask its replica. P6 (addressed messages): no replica promises a term that its node's newest view
 //! does not know.
+//!
+//! A client can fetch the follower's word itself, while the primary reads: see `client/src/receipts.rs`.
 
 use types::{Configuration, NodeId, Term};
 

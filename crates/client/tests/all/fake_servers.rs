@@ -194,6 +194,8 @@ pub(crate) type Script = Arc<dyn Fn(&v1::Request) -> Act + Send + Sync>;
 pub(crate) struct StorageNode {
     pub(crate) server: FakeServer,
     pub(crate) batches: Arc<Mutex<Vec<v1::RequestBatch>>>,
+    /// What its receipts say. At first it sends none.
+    pub(crate) receipt: Arc<Mutex<Option<v1::Receipt>>>,
     pub(crate) arrivals: mpsc::UnboundedReceiver<v1::Request>,
     pub(crate) subscriptions: mpsc::UnboundedReceiver<v1::Subscription>,
 }
@@ -229,17 +231,26 @@ fn start_storage_node(
     let batches = Arc::new(Mutex::new(Vec::new()));
     let (arrived, arrivals) = mpsc::unbounded_channel();
     let (subscribed, subscriptions) = mpsc::unbounded_channel();
-    let fake = FakeNode { epoch, script: Arc::new(script), batches: batches.clone(), arrived, subscribed };
+    let receipt = Arc::new(Mutex::new(None));
+    let fake = FakeNode {
+        epoch,
+        receipt: receipt.clone(),
+        script: Arc::new(script),
+        batches: batches.clone(),
+        arrived,
+        subscribed,
+    };
     let router = tonic::transport::Server::builder().add_service(v1::kv_server::KvServer::new(fake));
     let server = run(match leaders {
         Some(leaders) => router.add_service(leaders),
         None => router,
     });
-    StorageNode { server, batches, arrivals, subscriptions }
+    StorageNode { server, batches, receipt, arrivals, subscriptions }
 }
 
 struct FakeNode {
     epoch: u64,
+    receipt: Arc<Mutex<Option<v1::Receipt>>>,
     script: Script,
     batches: Arc<Mutex<Vec<v1::RequestBatch>>>,
     arrived: mpsc::UnboundedSender<v1::Request>,
@@ -259,6 +270,7 @@ impl v1::kv_server::Kv for FakeNode {
         let (answers, outbound) = mpsc::unbounded_channel();
         let (epoch, script, batches, arrived) =
             (self.epoch, self.script.clone(), self.batches.clone(), self.arrived.clone());
+        let receipt = self.receipt.clone();
         tokio::spawn(async move {
             while let Ok(Some(batch)) = inbound.message().await {
                 batches.lock().unwrap().push(batch.clone());
@@ -274,7 +286,8 @@ impl v1::kv_server::Kv for FakeNode {
                 }
                 // Answers may come in any order.
                 responses.reverse();
-                if answers.send(Ok(v1::ResponseBatch { epoch, responses })).is_err() {
+                let receipt = receipt.lock().unwrap().map(|receipt| v1::Receipt { batch: batch.number, ..receipt });
+                if answers.send(Ok(v1::ResponseBatch { epoch, responses, receipt })).is_err() {
                     return;
                 }
             }

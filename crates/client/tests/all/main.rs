@@ -6,4 +6,5 @@ mod fake_servers;
 mod finding_servers;
 mod malformed_answers;
 mod outcomes;
+mod receipts;
 mod watching;

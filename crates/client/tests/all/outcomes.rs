@@ -11,7 +11,7 @@ use wire::v1;
 const LONG: Duration = Duration::from_secs(60);
 
 /// A client that gets its view from one viewleader.
-async fn client(views: &watch::Sender<View>, timeout: Duration) -> (Client, FakeServer) {
+pub(crate) async fn client(views: &watch::Sender<View>, timeout: Duration) -> (Client, FakeServer) {
     let leader = viewleader(views);
     let client = Client::connect(std::slice::from_ref(&leader.address), Options { timeout }).await.unwrap();
     (client, leader)

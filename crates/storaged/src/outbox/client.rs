@@ -48,6 +48,9 @@ pub(crate) struct ClientOutbox {
 struct State {
     answers: Vec<v1::Response>,
     answer_bytes: usize,
+    /// It leaves with the next answers, or without any if the client waits for it.
+    receipt: Option<v1::Receipt>,
+    is_receipt_awaited: bool,
     /// Of the batch that the transport is sending.
     sending_bytes: usize,
     /// Room for answers that others make, by request: how many answers, and bytes for each.
@@ -158,6 +161,23 @@ impl ClientOutbox {
         state.count_memory();
         state.answers.push(response);
         state.answers.len() == 1
+    }
+
+    /// Replaces the receipt for an earlier batch. If the client waits for it, somebody must [`ClientOutbox::wake`] the stream.
+    pub(crate) fn set_receipt(&self, receipt: v1::Receipt, is_awaited: bool) {
+        let mut state = self.lock();
+        state.receipt = Some(receipt);
+        state.is_receipt_awaited |= is_awaited;
+    }
+
+    pub(crate) fn is_receipt_awaited(&self) -> bool {
+        self.lock().is_receipt_awaited
+    }
+
+    pub(crate) fn take_receipt(&self) -> Option<v1::Receipt> {
+        let mut state = self.lock();
+        state.is_receipt_awaited = false;
+        state.receipt.take()
     }
 
     /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.

@@ -137,10 +137,14 @@ impl Stream for Answers {
     type Item = Result<v1::ResponseBatch, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.outbox.poll_answers(context).map(|answers| {
-            let epoch = self.admission.node().map_or(0, |node| node.view.borrow().epoch.0);
-            answers.map(|responses| Ok(v1::ResponseBatch { epoch, responses }))
-        })
+        let responses = match self.outbox.poll_answers(context) {
+            Poll::Ready(Some(responses)) => responses,
+            _ if self.outbox.is_receipt_awaited() => Vec::new(),
+            Poll::Ready(None) => return Poll::Ready(None),
+            Poll::Pending => return Poll::Pending,
+        };
+        let epoch = self.admission.node().map_or(0, |node| node.view.borrow().epoch.0);
+        Poll::Ready(Some(Ok(v1::ResponseBatch { epoch, responses, receipt: self.outbox.take_receipt() })))
     }
 }
 

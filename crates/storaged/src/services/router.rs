@@ -47,6 +47,11 @@ pub(crate) async fn dispatch(
         }
     };
     let view = node.view.borrow().clone();
+    if batch.number != 0 {
+        // P17 (confirmed reads): the view was taken after the batch had arrived.
+        let receipt = v1::Receipt { batch: batch.number, node: node.identity.node.0, epoch: view.epoch.0 };
+        outbox.set_receipt(receipt, batch.awaits_receipt);
+    }
     let now = node.clock.now();
     let mut by_shard: Vec<Vec<ClientRequest>> = Vec::new();
     by_shard.resize_with(node.shards.count(), Vec::new);
@@ -74,6 +79,10 @@ pub(crate) async fn dispatch(
                 tokio::spawn(async move { outbox.answer_now(answer.await) });
             }
         }
+    }
+    // A shard sends the receipt together with the answers of its burst.
+    if batch.awaits_receipt && by_shard.iter().all(Vec::is_empty) {
+        outbox.wake();
     }
     send(node, outbox, &mut by_shard).await;
 }
@@ -275,7 +284,7 @@ fn route(
     let timeout_ms = if timeout_ms == 0 { TIMEOUT_DEFAULT_MS } else { timeout_ms.min(TIMEOUT_MAX_MS) };
     if configuration.primary() == Some(node.identity.node) {
         let deadline = now.after_ms(u64::from(timeout_ms));
-        let vouched_term = (forwarded && vouched_term != 0).then_some(Term(vouched_term));
+        let vouched_term = (vouched_term != 0).then_some(Term(vouched_term));
         return Route::Here(ClientRequest { number, partition, operation, deadline, vouched_term });
     }
     match view.primary(partition) {

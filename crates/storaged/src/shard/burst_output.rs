@@ -79,6 +79,13 @@ impl BurstOutput {
         }
     }
 
+    /// If the client waits for a receipt, it gets it after this burst, with or without answers.
+    pub(crate) fn send_receipt(&mut self, client: Arc<ClientOutbox>) {
+        if client.is_receipt_awaited() {
+            self.clients_to_wake.push(client);
+        }
+    }
+
     /// Sends everything out. Where there was something for the log, the shard gets one [`Completion::Persisted`].
     pub(crate) fn send_out(&mut self, log: &dyn SharedLog, completions: &UnboundedSender<Completion>) -> BurstCounts {
         let mut counts = BurstCounts { log_records: self.log_records.len(), peer_messages: 0 };

@@ -283,6 +283,7 @@ impl Shard {
                 for request in requests {
                     self.on_new_request(&outbox, request);
                 }
+                self.output.send_receipt(outbox);
             }
             ShardInput::PeerMessages { from, messages } => {
                 self.metrics.messages_received(messages.len());

@@ -88,12 +88,13 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
         if budget.crashes > 0 {
             actions.extend((0..=node.pending.len()).map(|kept| Action::Crash(id, kept)));
         }
-        if budget.reads > 0
-            && budget.vouching
-            && let Some(configuration) = node.view.as_ref().and_then(|view| view.configuration(PARTITION))
-            && let Some((primary, term)) = configuration.primary().zip(vouched_term(id, configuration))
-        {
-            actions.push(Action::Forward(primary, term));
+        if budget.reads > 0 && budget.vouching {
+            // A follower forwards according to its own view. A client with a newer view accepts its receipt, too.
+            let own = node.view.as_ref().and_then(|view| view.configuration(PARTITION));
+            for configuration in own.into_iter().chain([state.configuration()]) {
+                let vouched = configuration.primary().zip(vouched_term(id, configuration));
+                actions.extend(vouched.map(|(primary, term)| Action::Forward(primary, term)));
+            }
         }
         if matches!(replica.role(), RoleSummary::Serving(_)) {
             if budget.writes > 0 {

@@ -1,0 +1,207 @@
+//! P17 (confirmed reads), by the client: a follower's receipt replaces the primary's question to that follower.
+//!
+//! ```text
+//! client to n1: get k, if your term is 4       n1: the value
+//! client to n2: batch 70, with other requests  n2: after batch 70, my view had epoch 9
+//! ```
+//!
+//! The client's view has epoch 9, too. So n2 had promised no later term when the read began, and with three replicas, n1 and
+//! n2 are a majority. A busy client sends batches to both nodes anyway, so its reads take half as many messages.
+//!
+//! Safety needs three things: the batch leaves after the read has begun, the receipt comes from the follower itself, and its
+//! epoch is not above the client's. Everything else here only decides when the shortcut pays. Without a fitting receipt, the
+//! client drops the value and reads in the usual way.
+
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{Epoch, NodeId};
+use wire::v1;
+
+/// How many checks for deadlines may pass without a receipt: 20 to 30 ms. A clock would also count pauses of this process.
+const CHECKS_MAX: u32 = 2;
+/// If even its fastest receipt took longer, a node is far away, and the primary may have a nearer follower.
+const NEAR_MAX: Duration = Duration::from_millis(2);
+/// For how long no read relies on a node whose receipt was late, or that is far away.
+const REST: Duration = Duration::from_millis(250);
+/// A node gets at most one empty batch for so many requests. The primary's question is cheaper: it serves many clients.
+const REQUESTS_PER_EMPTY_BATCH: usize = 8;
+const CREDIT_MAX: usize = 8 * REQUESTS_PER_EMPTY_BATCH;
+
+/// The receipt that a read needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Needed {
+    batch_min: u64,
+    node: NodeId,
+    epoch_max: Epoch,
+}
+
+/// The receipts of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    /// The number of the last batch. It continues across connections.
+    sent: u64,
+    /// `None` if the node is not known to answer, for example because its version has no receipts.
+    latest: Option<v1::Receipt>,
+    /// The last batch whose receipt a read needs. It may not have left yet.
+    awaited: u64,
+    /// For how many checks reads have been waiting without any receipt, if they are waiting.
+    silent_checks: Option<u32>,
+    /// Reads that have their values.
+    waiting: Vec<Waker>,
+    /// A batch whose receipt is timed, and when it left.
+    timed: Option<(u64, Instant)>,
+    is_near: bool,
+    rests_until: Option<Instant>,
+    /// Requests that were not yet set off against empty batches.
+    credit: usize,
+}
+
+impl Receipts {
+    /// Asks for a receipt for the next batch, unless that would not pay. `epoch` is that of the client's view.
+    pub(crate) fn ask(&mut self, node: NodeId, epoch: Epoch, now: Instant) -> Option<Needed> {
+        let needed = Needed { batch_min: self.sent + 1, node, epoch_max: epoch };
+        let pays = self.latest.is_some_and(|latest| needed.fits(latest))
+            && self.credit >= REQUESTS_PER_EMPTY_BATCH
+            && self.rests_until.is_none_or(|until| until <= now);
+        if pays {
+            self.awaited = needed.batch_min;
+            self.silent_checks.get_or_insert(0);
+        }
+        pays.then_some(needed)
+    }
+
+    /// Whether a batch has to leave, even if it is empty.
+    pub(crate) fn need_batch(&self) -> bool {
+        self.awaited > self.sent
+    }
+
+    /// Numbers a batch that leaves now.
+    pub(crate) fn number(&mut self, batch: &mut v1::RequestBatch, now: Instant) {
+        batch.awaits_receipt = self.need_batch();
+        self.sent += 1;
+        batch.number = self.sent;
+        if batch.awaits_receipt && !self.is_near {
+            self.timed.get_or_insert((self.sent, now));
+        }
+        self.credit = match batch.requests.len() {
+            0 => self.credit.saturating_sub(REQUESTS_PER_EMPTY_BATCH),
+            requests => CREDIT_MAX.min(self.credit + requests),
+        };
+    }
+
+    pub(crate) fn arrived(&mut self, receipt: v1::Receipt, now: Instant) {
+        if receipt.batch > self.sent {
+            return;
+        }
+        self.latest = Some(receipt);
+        self.silent_checks = (receipt.batch < self.awaited).then_some(0);
+        if let Some((_, left)) = self.timed.take_if(|(batch, _)| *batch <= receipt.batch) {
+            self.is_near = now - left <= NEAR_MAX;
+            self.rests_until = (!self.is_near).then(|| now + REST);
+        }
+        self.waiting.drain(..).for_each(Waker::wake);
+    }
+
+    /// Whether the read is confirmed.
+    pub(crate) fn poll(&mut self, needed: Needed, waker: &Waker) -> Poll<bool> {
+        match self.latest {
+            Some(latest) if latest.batch >= needed.batch_min => Poll::Ready(needed.fits(latest)),
+            _ if self.awaited < needed.batch_min => Poll::Ready(false),
+            _ => {
+                self.waiting.push(waker.clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Gives up on a node that is silent. Returns whether reads still wait.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        self.silent_checks = self.silent_checks.map(|checks| checks + 1);
+        if self.silent_checks > Some(CHECKS_MAX) {
+            self.rests_until = Some(now + REST);
+            self.give_up();
+        }
+        self.silent_checks.is_some()
+    }
+
+    /// No read waits for this node until it is heard again.
+    pub(crate) fn give_up(&mut self) {
+        (self.latest, self.awaited, self.silent_checks) = (None, 0, None);
+        self.waiting.drain(..).for_each(Waker::wake);
+    }
+}
+
+impl Needed {
+    /// P6 (addressed messages): another node may have taken over the follower's address.
+    fn fits(self, receipt: v1::Receipt) -> bool {
+        NodeId(receipt.node) == self.node && Epoch(receipt.epoch) <= self.epoch_max
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn send(receipts: &mut Receipts, requests: usize, now: Instant) -> v1::Receipt {
+        let mut batch = v1::RequestBatch { requests: vec![v1::Request::default(); requests], ..Default::default() };
+        receipts.number(&mut batch, now);
+        v1::Receipt { batch: batch.number, node: 2, epoch: 9 }
+    }
+
+    fn ask(receipts: &mut Receipts, now: Instant) -> Option<Needed> {
+        receipts.ask(NodeId(2), Epoch(9), now)
+    }
+
+    /// A node that has answered a large batch.
+    fn busy(now: Instant) -> Receipts {
+        let mut receipts = Receipts::default();
+        let receipt = send(&mut receipts, 100, now);
+        assert!(ask(&mut receipts, now).is_none(), "its version may have no receipts");
+        receipts.arrived(receipt, now);
+        receipts
+    }
+
+    /// Guards P17 against stale reads.
+    #[test]
+    fn only_a_later_receipt_of_the_follower_with_no_newer_view_confirms() {
+        let confirms = |change: fn(&mut v1::Receipt)| {
+            let now = Instant::now();
+            let mut receipts = busy(now);
+            send(&mut receipts, 1, now);
+            let needed = ask(&mut receipts, now).unwrap();
+            let mut receipt = send(&mut receipts, 1, now);
+            change(&mut receipt);
+            receipts.arrived(receipt, now);
+            receipts.poll(needed, Waker::noop())
+        };
+        assert_eq!(confirms(|_| ()), Poll::Ready(true));
+        assert_eq!(confirms(|receipt| receipt.epoch += 1), Poll::Ready(false));
+        assert_eq!(confirms(|receipt| receipt.node += 1), Poll::Ready(false));
+        assert_eq!(confirms(|receipt| receipt.batch -= 1), Poll::Pending, "that batch left before the read began");
+        assert_eq!(confirms(|receipt| receipt.batch += 1), Poll::Pending, "that batch does not exist");
+    }
+
+    /// Guards against reads that become slower, or cost more, than without receipts.
+    #[test]
+    fn reads_do_not_rely_on_silent_distant_or_unused_nodes() {
+        let now = Instant::now();
+        let mut silent = busy(now);
+        let needed = ask(&mut silent, now).unwrap();
+        assert_eq!([now; 3].map(|now| silent.expire(now)), [true, true, false]);
+        assert_eq!(silent.poll(needed, Waker::noop()), Poll::Ready(false));
+        assert!(ask(&mut silent, now + 2 * REST).is_none());
+
+        let reads = |requests, latency| {
+            let mut receipts = busy(now);
+            let read = || {
+                ask(&mut receipts, now)?;
+                let receipt = send(&mut receipts, requests, now);
+                receipts.arrived(receipt, now + latency);
+                Some(())
+            };
+            std::iter::from_fn(read).take(100).count()
+        };
+        assert_eq!([reads(1, NEAR_MAX), reads(1, 2 * NEAR_MAX), reads(0, NEAR_MAX)], [100, 1, 8]);
+    }
+}
