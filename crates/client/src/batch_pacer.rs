@@ -1,11 +1,14 @@
 //! Sends fewer and larger batches of reads to a node that is busy.
 //!
-//! Each batch costs the node system calls and a round to its followers, however few requests it has. If requests queue at the
-//! node anyway, they had better wait here until the last batch is answered, and then leave together.
+//! Each batch costs the node system calls, however few requests it has. If requests queue at the node anyway, they had better
+//! wait here until the last batch is answered, and then leave together. A batch that is smaller than usual also waits for the
+//! answers of other nodes, because their callers are likely to read again.
 //!
 //! A node counts as busy while its answers take several times as long as its fastest one. So nothing waits for a node that
 //! is only far away. Writes never wait: the node's log combines them anyway, and holding them back made them slower.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 use std::time::Duration;
 use tokio::time::Instant;
 use wire::v1;
@@ -18,6 +21,8 @@ const BUSY_FACTOR: u32 = 2;
 const IN_FLIGHT_MIN: usize = 4;
 /// A larger batch would save no more.
 const WAITING_MAX: usize = 64;
+/// A batch below this part of the usual size is small. With more, all nodes work in step, and idle while the client works.
+const SMALL_PART: f32 = 0.65;
 
 /// Belongs to one connection.
 #[derive(Debug, Default)]
@@ -25,12 +30,58 @@ pub(crate) struct BatchPacer {
     /// One read at a time stands for its batch.
     timed: Option<TimedRead>,
     latency: Option<Latency>,
+    /// A moving average of the batches' sizes.
+    usual_requests: f32,
 }
 
 #[derive(Debug)]
 struct TimedRead {
     number: u64,
     sent: Instant,
+    open: OpenBatch,
+}
+
+/// The timed reads of all connections of a client. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OpenBatches(Arc<Mutex<Open>>);
+
+#[derive(Debug, Default)]
+struct Open {
+    count: usize,
+    /// Connections that hold back a small batch until none is open.
+    waiting: Vec<Waker>,
+}
+
+/// Counts as open until it is dropped.
+#[derive(Debug)]
+pub(crate) struct OpenBatch(OpenBatches);
+
+impl OpenBatches {
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn open(&self) -> OpenBatch {
+        self.lock().count += 1;
+        OpenBatch(self.clone())
+    }
+
+    /// Whether any is open. If so, `waker` is woken when the next one is answered.
+    fn wait_for_any(&self, waker: &Waker) -> bool {
+        let mut open = self.lock();
+        if open.count > 0 && !open.waiting.iter().any(|waiting| waiting.will_wake(waker)) {
+            open.waiting.push(waker.clone());
+        }
+        open.count > 0
+    }
+}
+
+impl Drop for OpenBatch {
+    fn drop(&mut self) {
+        let mut open = self.0.lock();
+        open.count -= 1;
+        open.waiting.drain(..).for_each(Waker::wake);
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,35 +93,45 @@ struct Latency {
 
 impl BatchPacer {
     /// Whether the requests in the outbox should wait for more.
-    pub(crate) fn holds_back(&self, outbox: &[v1::Request], in_flight: usize) -> bool {
-        self.timed.is_some()
-            && self.latency.is_some_and(|latency| latency.recent > latency.fastest * BUSY_FACTOR)
-            && in_flight >= IN_FLIGHT_MIN
-            && outbox.len() < WAITING_MAX
-            && outbox.iter().all(is_read)
+    pub(crate) fn holds_back(
+        &self,
+        outbox: &[v1::Request],
+        in_flight: usize,
+        all: &OpenBatches,
+        waker: &Waker,
+    ) -> bool {
+        let is_busy = self.latency.is_some_and(|latency| latency.recent > latency.fastest * BUSY_FACTOR);
+        if !is_busy || outbox.len() >= WAITING_MAX || !outbox.iter().all(is_read) {
+            return false;
+        }
+        let is_small = ((outbox.len() + 1) as f32) < self.usual_requests * SMALL_PART;
+        self.timed.is_some() && in_flight >= IN_FLIGHT_MIN || is_small && all.wait_for_any(waker)
     }
 
-    pub(crate) fn sent(&mut self, batch: &[v1::Request], now: Instant) {
+    pub(crate) fn sent(&mut self, batch: &[v1::Request], now: Instant, all: &OpenBatches) {
+        self.usual_requests += (batch.len() as f32 - self.usual_requests) / 8.0;
         if let Some(last) = batch.last().filter(|last| is_read(last)) {
-            self.timed.get_or_insert(TimedRead { number: last.number, sent: now });
+            self.timed.get_or_insert_with(|| TimedRead { number: last.number, sent: now, open: all.open() });
         }
     }
 
-    pub(crate) fn answered(&mut self, response: &v1::Response, now: Instant) {
-        let Some(timed) = self.timed.take_if(|timed| timed.number == response.number) else { return };
+    /// Drop the result after the callers have their answers.
+    pub(crate) fn answered(&mut self, response: &v1::Response, now: Instant) -> Option<OpenBatch> {
+        let timed = self.timed.take_if(|timed| timed.number == response.number)?;
         // A refusal is quick, and says nothing about the node's speed.
-        if matches!(response.result, Some(v1::response::Result::Error(_))) {
-            return;
+        if !matches!(response.result, Some(v1::response::Result::Error(_))) {
+            let took = now - timed.sent;
+            let latency = self.latency.get_or_insert(Latency { fastest: took, recent: took });
+            latency.fastest = latency.fastest.min(took);
+            latency.recent = (latency.recent * 7 + took) / 8;
         }
-        let took = now - timed.sent;
-        let latency = self.latency.get_or_insert(Latency { fastest: took, recent: took });
-        latency.fastest = latency.fastest.min(took);
-        latency.recent = (latency.recent * 7 + took) / 8;
+        Some(timed.open)
     }
 
     /// Requests have waited for [`WAIT_MAX`]. The timed one may be waiting for a lock, and must not delay others again.
     pub(crate) fn waited_in_vain(&mut self) {
         self.timed = None;
+        self.usual_requests /= 2.0;
     }
 }
 
@@ -91,10 +152,10 @@ mod tests {
     fn after(batch: &[v1::Request], latencies_ms: &[u64]) -> BatchPacer {
         let (mut pacer, now) = (BatchPacer::default(), Instant::now());
         for latency_ms in latencies_ms {
-            pacer.sent(batch, now);
+            pacer.sent(batch, now, &OpenBatches::default());
             pacer.answered(&v1::Response::default(), now + Duration::from_millis(*latency_ms));
         }
-        pacer.sent(batch, now);
+        pacer.sent(batch, now, &OpenBatches::default());
         pacer
     }
 
@@ -102,13 +163,28 @@ mod tests {
     #[test]
     fn reads_wait_only_for_a_busy_node() {
         let (read, write) = (batch(Get(Default::default())), batch(Put(Default::default())));
-        assert!(!after(&read, &[20, 25, 22]).holds_back(&read, 100), "the node is only far away");
-        assert!(!after(&write, &[1, 20, 20]).holds_back(&read, 100), "a read must not wait for a disk");
+        let (none, waker) = (&OpenBatches::default(), Waker::noop());
+        assert!(!after(&read, &[20, 25, 22]).holds_back(&read, 100, none, waker), "the node is only far away");
+        assert!(!after(&write, &[1, 20, 20]).holds_back(&read, 100, none, waker), "a read must not wait for a disk");
         let mut busy = after(&read, &[1, 20, 20]);
-        assert!(busy.holds_back(&read, 100));
-        assert!(!busy.holds_back(&read, 1), "this client is not the reason");
-        assert!(!busy.holds_back(&write, 100));
+        assert!(busy.holds_back(&read, 100, none, waker));
+        assert!(!busy.holds_back(&read, 1, none, waker), "this client is not the reason");
+        assert!(!busy.holds_back(&write, 100, none, waker));
         busy.answered(&v1::Response::default(), Instant::now());
-        assert!(!busy.holds_back(&read, 100));
+        assert!(!busy.holds_back(&read, 100, none, waker));
+    }
+
+    /// Guards against a single read after a burst that waits although no answer will bring more.
+    #[test]
+    fn a_small_batch_waits_only_while_another_is_open() {
+        let (read, all) = (batch(Get(Default::default())), OpenBatches::default());
+        let burst = vec![read[0].clone(); 20];
+        let mut pacer = after(&burst, &[1, 20, 20]);
+        pacer.answered(&v1::Response::default(), Instant::now());
+        let holds_back = |outbox| pacer.holds_back(outbox, 0, &all, Waker::noop());
+        let elsewhere = all.open();
+        assert!(holds_back(&read) && !holds_back(&burst));
+        drop(elsewhere);
+        assert!(!holds_back(&read));
     }
 }

@@ -8,7 +8,7 @@
 //! Invariant: when a connection ends, requests that are still in the outbox were never sent. All other pending requests
 //! may or may not have arrived.
 
-use crate::batch_pacer::{BatchPacer, WAIT_MAX};
+use crate::batch_pacer::{BatchPacer, OpenBatches, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply};
 use crate::receipts::{Needed, Receipts};
@@ -52,6 +52,7 @@ pub(crate) struct StreamContext {
     /// The task that looks after deadlines sleeps until `wake_deadlines`, because no request is pending.
     pub(crate) deadlines_idle: AtomicBool,
     pub(crate) wake_deadlines: Notify,
+    pub(crate) open_batches: OpenBatches,
 }
 
 impl StreamContext {
@@ -265,10 +266,11 @@ impl Shared {
         if !batch.responses.iter().any(is_of_another_cluster) {
             self.context.heard_of(batch.epoch);
         }
+        let mut open_batch = None;
         let sender = {
             let (now, mut state) = (Instant::now(), self.lock());
             for response in batch.responses {
-                state.pacer.answered(&response, now);
+                open_batch = open_batch.or_else(|| state.pacer.answered(&response, now));
                 // A request that was given up is no longer pending.
                 answered.extend(state.pending.take(response.number).map(|request| (request, response)));
             }
@@ -281,6 +283,7 @@ impl Shared {
             let _abandoned = request.reply.send(Ok(response));
         }
         // Last, so that the callers' next requests join those that were held back.
+        drop(open_batch);
         if let Some(sender) = sender {
             sender.wake();
         }
@@ -334,7 +337,8 @@ impl Stream for Outbound {
             state.sender = Some(context.waker().clone());
             return Poll::Pending;
         }
-        if state.pacer.holds_back(&state.outbox, state.pending.len().saturating_sub(state.outbox.len())) {
+        let in_flight = state.pending.len().saturating_sub(state.outbox.len());
+        if state.pacer.holds_back(&state.outbox, in_flight, &shared.context.open_batches, context.waker()) {
             if !std::mem::replace(is_waiting, true) {
                 timer.as_mut().reset(Instant::now() + WAIT_MAX);
             }
@@ -359,7 +363,7 @@ impl Stream for Outbound {
             state.outbox.drain(..count).collect()
         };
         let now = Instant::now();
-        state.pacer.sent(&requests, now);
+        state.pacer.sent(&requests, now, &shared.context.open_batches);
         let cluster = shared.context.cluster.get().cloned().unwrap_or_default();
         let mut batch = v1::RequestBatch { cluster, requests, ..Default::default() };
         state.receipts.number(&mut batch, now);

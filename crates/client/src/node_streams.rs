@@ -88,6 +88,7 @@ impl NodeStreams {
             newer_epoch: Notify::new(),
             deadlines_idle: AtomicBool::new(false),
             wake_deadlines: Notify::new(),
+            open_batches: Default::default(),
         });
         let streams = Arc::new(Mutex::new(Streams::new()));
         let deadlines = tokio::spawn(check_deadlines(context.clone(), streams.clone()));
