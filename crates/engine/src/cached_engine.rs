@@ -27,7 +27,6 @@ const RECORD_OVERHEAD_BYTES: usize = 192;
 pub struct CachedEngine<E> {
     inner: E,
     stripes: [Mutex<Stripe>; STRIPES],
-    /// Of the reads that miss the cache.
     read_speed: ReadSpeed,
 }
 
@@ -120,6 +119,7 @@ impl<E: Engine> CachedEngine<E> {
         let writes_before = {
             let mut stripe = self.stripe(name.0);
             if let Some(record) = stripe.get(name) {
+                self.read_speed.count_hit();
                 return Ok(record);
             }
             stripe.writes_ended

@@ -21,8 +21,17 @@ pub(crate) struct ReadSpeed {
 impl ReadSpeed {
     pub(crate) fn count(&self, took: Duration, value_bytes: usize) {
         let took_us = (took.as_micros() as u64).saturating_sub((value_bytes / BYTES_PER_US) as u64);
+        self.change(took_us.min(COUNTED_MAX_US), QUICK_US);
+    }
+
+    /// A read from the cache counts a little, so that reads don't stay slow when none misses the cache any more.
+    pub(crate) fn count_hit(&self) {
+        self.change(0, 1);
+    }
+
+    fn change(&self, more_us: u64, less_us: u64) {
         let before = self.excess_us.load(Ordering::Relaxed);
-        let after = (before + took_us.min(COUNTED_MAX_US)).saturating_sub(QUICK_US).min(EXCESS_MAX_US);
+        let after = (before + more_us).saturating_sub(less_us).min(EXCESS_MAX_US);
         if after != before {
             // This may overwrite the count of another thread, which does no harm.
             self.excess_us.store(after, Ordering::Relaxed);
