@@ -10,7 +10,7 @@ use super::reply::{Protocol, Reply};
 use super::request_parser::{ProtocolError, RequestParser};
 use super::session::{Begun, Session, Update};
 use crate::outbox::shared_memory::{Held, STREAMS, UPLOADS};
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use daemon::connections::Connection;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
@@ -287,6 +287,15 @@ impl Client {
 }
 
 async fn send(connection: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
+    // Most replies fit into the socket at once, and need no timer.
+    if let Some(written) = connection.write(output).now_or_never() {
+        output.advance(written?);
+        if output.is_empty()
+            && let Some(flushed) = connection.flush().now_or_never()
+        {
+            return flushed;
+        }
+    }
     let unread = |_| io::Error::new(io::ErrorKind::TimedOut, "the client does not read its replies");
     while !output.is_empty() {
         if timeout(PATIENCE, connection.write_buf(output)).await.map_err(unread)?? == 0 {

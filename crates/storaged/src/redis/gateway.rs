@@ -49,7 +49,7 @@ impl From<Reply> for Answer {
 pub(super) struct Gateway {
     shared: Arc<Shared>,
     /// Who the client is.
-    visitor: Visitor,
+    visitor: Arc<Visitor>,
 }
 
 /// What the gateways of all clients have in common.
@@ -76,12 +76,12 @@ impl Shared {
 
 impl Gateway {
     pub(super) fn new(shared: Arc<Shared>, visitor: Visitor) -> Gateway {
-        Gateway { shared, visitor }
+        Gateway { shared, visitor: Arc::new(visitor) }
     }
 
     /// The same way for another client.
     pub(super) fn for_visitor(&self, visitor: Visitor) -> Gateway {
-        Gateway { visitor, ..self.clone() }
+        Gateway::new(self.shared.clone(), visitor)
     }
 
     pub(super) fn visitor(&self) -> &Visitor {
@@ -95,7 +95,7 @@ impl Gateway {
     /// # Errors
     /// The reply if the client is no user of the cluster.
     pub(super) fn check_user(&self) -> Result<(), Reply> {
-        self.visitor.clone().check(&Action::Look).map_err(|denied| Reply::error(format!("NOAUTH {denied}")))
+        self.visitor().clone().check(&Action::Look).map_err(|denied| Reply::error(format!("NOAUTH {denied}")))
     }
 
     /// # Errors
@@ -163,7 +163,7 @@ impl Gateway {
             may_be_done |= code == Unknown;
             let is_momentary = matches!(code, NotPrimary | Unavailable | Conflict | Unknown);
             if !is_momentary || Instant::now() + pause >= deadline || self.shared.admission.node().is_none() {
-                let mut visitor = self.visitor.clone();
+                let mut visitor = self.visitor().clone();
                 if code == ErrorCode::Refused && !visitor.is_unlimited() && visitor.is_unknown() {
                     return Err(Reply::error(format!("NOAUTH {}", error.message)));
                 }

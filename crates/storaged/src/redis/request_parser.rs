@@ -43,14 +43,14 @@ impl RequestParser {
     pub(super) fn take(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         while self.missing == 0 {
             if input.first().is_some_and(|first| *first != b'*') {
-                let Some(line) = take_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
-                match words(&line)? {
+                let Some(words) = take_line(input, LINE_BYTES_MAX, words)? else { return Ok(None) };
+                match words {
                     words if words.is_empty() => continue,
                     words => return Ok(Some(words)),
                 }
             }
-            let Some(line) = take_line(input, NUMBER_BYTES_MAX)? else { return Ok(None) };
-            match number(&line[1..]) {
+            let Some(count) = take_number(input, b'*')? else { return Ok(None) };
+            match count {
                 Some(count) if count <= ARGUMENTS_MAX as i64 => self.missing = usize::try_from(count).unwrap_or(0),
                 _ => return error("invalid multibulk length"),
             }
@@ -59,12 +59,8 @@ impl RequestParser {
             let length = match self.length {
                 Some(length) => length,
                 None => {
-                    let Some(line) = take_line(input, NUMBER_BYTES_MAX)? else { return Ok(None) };
-                    if line.first() != Some(&b'$') {
-                        let found = line.first().copied().unwrap_or(b' ');
-                        return error(format!("expected '$', got '{}'", found.escape_ascii()));
-                    }
-                    let length = number(&line[1..]).and_then(|length| usize::try_from(length).ok());
+                    let Some(length) = take_number(input, b'$')? else { return Ok(None) };
+                    let length = length.and_then(|length| usize::try_from(length).ok());
                     let length = length
                         .filter(|length| *length <= ARGUMENT_BYTES_MAX && self.bytes + *length <= REQUEST_BYTES_MAX);
                     let Some(length) = length else { return error("invalid bulk length") };
@@ -101,17 +97,27 @@ impl RequestParser {
     }
 }
 
-/// Takes a line off the input, without its end.
-fn take_line(input: &mut BytesMut, bytes_max: usize) -> Result<Option<BytesMut>, ProtocolError> {
+/// Takes a line with a mark and a number off the input. The inner `None` stands for an invalid number.
+fn take_number(input: &mut BytesMut, mark: u8) -> Result<Option<Option<i64>>, ProtocolError> {
+    take_line(input, NUMBER_BYTES_MAX, |line| match line.first().copied().unwrap_or(b' ') {
+        found if found == mark => Ok(number(&line[1..])),
+        found => error(format!("expected '{}', got '{}'", char::from(mark), found.escape_ascii())),
+    })
+}
+
+/// Takes a line off the input, and parses it without its end.
+fn take_line<T>(
+    input: &mut BytesMut,
+    bytes_max: usize,
+    parse: impl FnOnce(&[u8]) -> Result<T, ProtocolError>,
+) -> Result<Option<T>, ProtocolError> {
     let Some(end) = input.iter().take(bytes_max + 1).position(|byte| *byte == b'\n') else {
         return if input.len() > bytes_max { error("a line is too long") } else { Ok(None) };
     };
-    let mut line = input.split_to(end + 1);
-    line.truncate(end);
-    if line.ends_with(b"\r") {
-        line.truncate(end - 1);
-    }
-    Ok(Some(line))
+    let line = &input[..end];
+    let parsed = parse(line.strip_suffix(b"\r").unwrap_or(line));
+    input.advance(end + 1);
+    parsed.map(Some)
 }
 
 fn number(text: &[u8]) -> Option<i64> {
