@@ -9,6 +9,7 @@ mod known_view;
 mod message_limits;
 mod peer_certificates;
 mod permissions;
+mod receipts;
 mod redis;
 mod start;
 mod state_store;

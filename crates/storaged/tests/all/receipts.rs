@@ -1,0 +1,41 @@
+//! P17 (confirmed reads): what a node does for reads that need no round.
+
+use crate::support::cluster::TestCluster;
+use std::time::Duration;
+use tokio_stream::StreamExt;
+use types::NodeId;
+use wire::v1;
+use wire::v1::request::Operation;
+
+fn get(vouched_term: u64) -> v1::Request {
+    let operation = Some(Operation::Get(v1::Get { key: "key".into() }));
+    v1::Request { timeout_ms: 60_000, vouched_term, operation, ..Default::default() }
+}
+
+/// Guards against a receipt that waits for answers, one for another cluster, and a read that skips its round without cause.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receipts_and_vouched_reads_need_no_other_node() {
+    let mut cluster = TestCluster::start(3, 1).await;
+    cluster.asker(1).put("key", "value").await;
+    let view = cluster.leaders.view();
+    let configuration = view.configuration(view.partition_of(b"key")).unwrap();
+    let (NodeId(primary), term) = (configuration.replicas[0], configuration.term.0);
+    let mut asker = cluster.asker(primary);
+    for follower in &configuration.replicas[1..] {
+        cluster.take(follower.0).stop().await;
+    }
+    let mut first_reply = async |cluster: &'static [u8], requests| {
+        let batch = v1::RequestBatch { cluster: cluster.into(), requests, number: 7, awaits_receipt: true };
+        let batches = tokio_stream::once(batch).chain(tokio_stream::pending());
+        let mut replies = asker.kv.stream(batches).await.unwrap().into_inner();
+        tokio::time::timeout(Duration::from_secs(10), replies.message()).await.unwrap().unwrap().unwrap()
+    };
+    let receipt = Some(v1::Receipt { batch: 7, node: primary, epoch: view.epoch.0 });
+    for requests in [vec![], vec![get(0)], vec![get(term + 1)]] {
+        let reply = first_reply(&[], requests).await;
+        assert_eq!((reply.receipt, reply.responses), (receipt, vec![]));
+    }
+    assert_eq!(first_reply(&[0xee; 16], vec![get(term)]).await.receipt, None);
+    let answer = asker.kv.call(get(term)).await.unwrap().into_inner();
+    assert!(matches!(answer.result, Some(v1::response::Result::Found(_))), "{answer:?}");
+}
