@@ -227,7 +227,9 @@ async fn fill_and_free(playground: &Playground, ballast: &Path) -> Result<()> {
     let answer = http_status(&node.http, "PUT /kvs/keys/k", r#"{"value": "v"}"#)?;
     ensure!(answer.starts_with("HTTP/1.1 507") && answer.contains(r#""error":"#), "{answer}");
     let alarms = json(&leaders, "status")?["alarms"].to_string();
-    ensure!(["n1", "n2", "n3"].iter().all(|node| alarms.contains(node)) && alarms.contains("nearly full"), "{alarms}");
+    // Writes are refused once two nodes have noticed. The third may look at the disk later.
+    let named = ["n1", "n2", "n3"].into_iter().filter(|node| alarms.contains(node)).count();
+    ensure!(named >= 2 && alarms.contains("nearly full"), "{alarms}");
 
     std::fs::remove_file(ballast)?;
     load.acknowledges(100).await?;
