@@ -10,6 +10,8 @@ use types::RecordKey;
 
 /// How many threads read for one shard.
 const READING_MAX: usize = 16;
+/// All waiting requests can become overdue at once, and then the shard reads their records without a break.
+const WAITING_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct WaitingRequest {
@@ -38,6 +40,10 @@ pub(super) struct PrefetchQueue {
 impl PrefetchQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.reading == 0
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting.len() >= WAITING_MAX
     }
 
     pub(super) fn push(&mut self, request: WaitingRequest, prefetch: Prefetch) {

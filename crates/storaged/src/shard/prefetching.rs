@@ -33,7 +33,7 @@ impl Shard {
     /// The records for which the request would probably have to wait.
     fn records_on_disk(&self, request: &ClientRequest) -> Option<Prefetch> {
         let (engine, partition) = (&self.context.engine, request.partition);
-        if !engine.reads_slowly() || self.stops_at.is_some() {
+        if !engine.reads_slowly() || self.prefetches.is_full() || self.stops_at.is_some() {
             return None;
         }
         let names = match &request.operation {
