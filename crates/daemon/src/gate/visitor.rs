@@ -100,7 +100,7 @@ impl Visitor {
     /// The sender of a call that has passed [`Guarded`](super::Guarded).
     ///
     /// # Errors
-    /// Without one, the call is refused: nobody has looked at it.
+    /// Without one, the call is refused, because the gate has not checked it.
     pub fn of<T>(request: &Request<T>) -> Result<Visitor, Status> {
         let visitor = request.extensions().get::<Visitor>().cloned();
         visitor.ok_or_else(|| Status::internal("a call has passed no gate; please report this as a bug"))
