@@ -13,7 +13,7 @@ use crate::outbox::client::ClientOutbox;
 use crate::shard_inbox::Completion;
 use engine::Keyspace;
 use std::sync::Arc;
-use types::RecordKey;
+use types::{ErrorCode, RecordKey};
 use wire::requests::ClientOperation;
 
 /// After this time, the shard reads by itself. That slows down clients that send too much, and a disk that hangs stops the
@@ -69,14 +69,22 @@ impl Shard {
     pub(super) fn on_prefetched(&mut self, number: u64) {
         let waiting = self.prefetches.end(number);
         self.begin_prefetch();
-        if let Some(WaitingRequest { outbox, request, .. }) = waiting {
-            self.on_request(&outbox, request);
+        if let Some(waiting) = waiting {
+            self.end_wait(waiting);
         }
     }
 
     pub(super) fn end_overdue_prefetches(&mut self) {
-        while let Some(WaitingRequest { outbox, request, .. }) = self.prefetches.take_overdue(self.now) {
+        while let Some(waiting) = self.prefetches.take_overdue(self.now) {
+            self.end_wait(waiting);
+        }
+    }
+
+    fn end_wait(&mut self, WaitingRequest { outbox, request, .. }: WaitingRequest) {
+        if self.now < request.deadline {
             self.on_request(&outbox, request);
+        } else {
+            self.refuse(outbox, request.number, request.partition, ErrorCode::DeadlineExceeded);
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::viewleaders::request_counts::Answered;
 use replcore::{Event, Proposal, TransactionProposal};
 use std::cell::Cell;
 use std::sync::Arc;
-use types::{ErrorCode, Stamp};
+use types::{ErrorCode, PartitionId, Stamp};
 use wire::requests::ClientOperation;
 
 impl Shard {
@@ -23,12 +23,7 @@ impl Shard {
         let slot = self.slot_of(partition);
         let calendar_ms = self.context.clock.calendar_ms();
         if let Some(code) = self.refusal(slot, &operation, calendar_ms) {
-            self.metrics.error(code);
-            let view = Some(self.context.view.as_ref());
-            let mut response = answers::refusal(number, self.context.identity.node, Some(partition), code, None, view);
-            self.suggest_time(slot, code, &mut response);
-            self.output.answer(outbox.clone(), response);
-            return;
+            return self.refuse(outbox.clone(), number, partition, code);
         }
         let token = self.pending.insert(PendingRequest {
             outbox: outbox.clone(),
@@ -62,6 +57,15 @@ impl Shard {
             }
         };
         self.step(slot, event);
+    }
+
+    /// Answers a request that no replica has seen.
+    pub(super) fn refuse(&mut self, outbox: Arc<ClientOutbox>, number: u64, partition: PartitionId, code: ErrorCode) {
+        self.metrics.error(code);
+        let view = Some(self.context.view.as_ref());
+        let mut response = answers::refusal(number, self.context.identity.node, Some(partition), code, None, view);
+        self.suggest_time(self.slot_of(partition), code, &mut response);
+        self.output.answer(outbox, response);
     }
 
     /// Why the request is refused before any replica sees it.
