@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use types::PartitionCount;
-use types::limits::REPLICATION_MAX;
+use types::limits::{HEARTBEAT_EVERY, REPLICATION_MAX};
 use viewcore::cluster_state::NODES_MAX;
 use wire::connection::check_address;
 
@@ -39,7 +39,7 @@ pub struct Config {
     /// The settings of a new cluster. An existing cluster ignores them.
     pub cluster: ClusterSettings,
     /// How long a storage node may be silent before it counts as dead. Several times the interval of
-    /// its heartbeats (`HEARTBEAT_EVERY` in `storaged`).
+    /// its heartbeats ([`HEARTBEAT_EVERY`]).
     pub node_timeout: Duration,
     /// How long a storage node must be dead before its replicas are rebuilt on other nodes, unless an operator has set
     /// it.
@@ -60,7 +60,7 @@ pub struct ClusterSettings {
 }
 
 /// Several heartbeats must fit into the timeout, or healthy nodes would count as dead.
-const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const NODE_TIMEOUT_MIN: Duration = HEARTBEAT_EVERY.saturating_mul(5);
 
 impl Config {
     /// The names under which this member is asked for HTTP.
@@ -121,7 +121,9 @@ impl Config {
             return wrong(format!("--expect-nodes must be 1 to {NODES_MAX}"));
         }
         if self.node_timeout < NODE_TIMEOUT_MIN {
-            return wrong("--node-timeout must be at least 500ms, because nodes send a heartbeat every 100ms".into());
+            return wrong(format!(
+                "--node-timeout must be at least {NODE_TIMEOUT_MIN:?}, because nodes send a heartbeat every {HEARTBEAT_EVERY:?}"
+            ));
         }
         if self.replace_after < Duration::from_secs(1) {
             return wrong(

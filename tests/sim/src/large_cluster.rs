@@ -22,7 +22,7 @@ use viewcore::{Bootstrap, ClusterState, Command, Done, Heartbeat, History, Regis
 const VIEWLEADERS: usize = 3;
 const ZONES: u64 = 10;
 const TICK_MS: u64 = 50;
-const HEARTBEAT_MS: u64 = 100;
+const HEARTBEAT_MS: u64 = types::limits::HEARTBEAT_EVERY.as_millis() as u64;
 
 /// Reads a clock. The simulator has none, so a program that wants to know how long something takes passes its own.
 pub type Stopwatch = fn() -> Duration;

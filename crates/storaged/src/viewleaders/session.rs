@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use types::access::Users;
-use types::limits::MESSAGE_BYTES_MAX;
+use types::limits::{HEARTBEAT_EVERY, MESSAGE_BYTES_MAX};
 use types::{ClusterId, Epoch, ErrorCode, FencingToken, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
 use wire::connection;
 use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, required};
@@ -30,16 +30,14 @@ use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as Up;
 
-/// Must be well below two other times, so that a late heartbeat does no harm:
-/// - half of the viewleaders' `--node-timeout`, after which a node counts as quiet
-/// - [`SILENCE_MAX`], because the answers to heartbeats show that the viewleader is alive
-const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
 /// Without a word for this long, the session is over. That is well before a new leader would count this node as dead
 /// (`--node-timeout`). After a session that ended so, the next ones get the second value, until one has lasted for a
 /// while: the whole machine may be slow.
 const SILENCE_MAX: Duration = Duration::from_millis(350);
 const PATIENT_SILENCE_MAX: Duration = Duration::from_millis(1000);
 const PATIENT_FOR: Duration = Duration::from_secs(10);
+const _: () =
+    assert!(3 * HEARTBEAT_EVERY.as_millis() <= SILENCE_MAX.as_millis(), "one late heartbeat would end the session");
 /// How long a connection may take before the next address is tried.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// How long a registration may take: the viewleaders must agree on it. The second value holds once every address failed.
