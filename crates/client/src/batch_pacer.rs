@@ -128,6 +128,11 @@ impl BatchPacer {
         Some(timed.open)
     }
 
+    /// Some requests get no answer, so batches for other nodes must not wait for one.
+    pub(crate) fn given_up(&mut self, is_given_up: impl Fn(u64) -> bool) {
+        self.timed.take_if(|timed| is_given_up(timed.number));
+    }
+
     /// Requests have waited for [`WAIT_MAX`]. The timed one may be waiting for a lock, and must not delay others again.
     pub(crate) fn waited_in_vain(&mut self) {
         self.timed = None;
@@ -182,9 +187,10 @@ mod tests {
         let mut pacer = after(&burst, &[1, 20, 20]);
         pacer.answered(&v1::Response::default(), Instant::now());
         let holds_back = |outbox| pacer.holds_back(outbox, 0, &all, Waker::noop());
-        let elsewhere = all.open();
+        let mut silent = BatchPacer::default();
+        silent.sent(&read, Instant::now(), &all);
         assert!(holds_back(&read) && !holds_back(&burst));
-        drop(elsewhere);
+        silent.given_up(|_| true);
         assert!(!holds_back(&read));
     }
 }

@@ -151,10 +151,10 @@ impl NodeStream {
     }
 
     /// Asks for the receipt of a batch that has not left yet, unless that would not pay.
-    pub(crate) fn ask_for_receipt(&self, node: NodeId, epoch: Epoch, now: Instant) -> Option<PendingReceipt> {
+    pub(crate) fn ask_for_receipt(&self, node: NodeId, map_digest: u64, now: Instant) -> Option<PendingReceipt> {
         let (needed, sender) = {
             let mut state = self.shared.lock();
-            (state.receipts.ask(node, epoch, now)?, state.sender.take())
+            (state.receipts.ask(node, map_digest, now)?, state.sender.take())
         };
         if let Some(sender) = sender {
             sender.wake();
@@ -246,6 +246,7 @@ impl Shared {
                 .map(|(number, request)| (number, (request, true)))
                 .collect();
             if !failed.is_empty() {
+                state.pacer.given_up(|number| failed.contains_key(&number));
                 state.outbox.retain(|request| match failed.get_mut(&request.number) {
                     None => true,
                     Some((_, was_sent)) => {

@@ -2,20 +2,22 @@
 //!
 //! ```text
 //! client to n1: get k, if your term is 4       n1: the value
-//! client to n2: batch 70, with other requests  n2: after batch 70, my view had epoch 9
+//! client to n2: batch 70, with other requests  n2: after batch 70, my partition map had digest 9
 //! ```
 //!
-//! The client's view has epoch 9, too. So n2 had promised no later term when the read began, and with three replicas, n1 and
+//! The client's map has digest 9, too. So n2 had promised no later term when the read began, and with three replicas, n1 and
 //! n2 are a majority. A busy client sends batches to both nodes anyway, so its reads take half as many messages.
 //!
-//! Safety needs three things: the batch leaves after the read has begun, the receipt comes from the follower itself, and its
-//! epoch is not above the client's. Everything else here only decides when the shortcut pays. Without a fitting receipt, the
-//! client drops the value and reads in the usual way.
+//! Safety needs three things: the batch leaves after the read has begun, the receipt comes from the follower itself, and it
+//! names the client's map. Comparing epochs would not do, because restored viewleaders can use an epoch again.
+//!
+//! Everything else here only decides when the shortcut pays. Without a fitting receipt, the client drops the value and reads
+//! in the usual way.
 
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Epoch, NodeId};
+use types::NodeId;
 use wire::v1;
 
 /// How many checks for deadlines may pass without a receipt: 20 to 30 ms. A clock would also count pauses of this process.
@@ -33,7 +35,7 @@ const CREDIT_MAX: usize = 8 * REQUESTS_PER_EMPTY_BATCH;
 pub(crate) struct Needed {
     batch_min: u64,
     node: NodeId,
-    epoch_max: Epoch,
+    map_digest: u64,
 }
 
 /// The receipts of one node.
@@ -45,8 +47,8 @@ pub(crate) struct Receipts {
     latest: Option<v1::Receipt>,
     /// The last batch whose receipt a read needs. It may not have left yet.
     awaited: u64,
-    /// For how many checks reads have been waiting without any receipt, if they are waiting.
-    silent_checks: Option<u32>,
+    /// While reads wait: one of their batches, and for how many checks its receipt has been missing.
+    missing: Option<(u64, u32)>,
     /// Reads that have their values.
     waiting: Vec<Waker>,
     /// A batch whose receipt is timed, and when it left.
@@ -58,15 +60,15 @@ pub(crate) struct Receipts {
 }
 
 impl Receipts {
-    /// Asks for a receipt for the next batch, unless that would not pay. `epoch` is that of the client's view.
-    pub(crate) fn ask(&mut self, node: NodeId, epoch: Epoch, now: Instant) -> Option<Needed> {
-        let needed = Needed { batch_min: self.sent + 1, node, epoch_max: epoch };
+    /// Asks for a receipt for the next batch, unless that would not pay. `map_digest` is that of the client's view.
+    pub(crate) fn ask(&mut self, node: NodeId, map_digest: u64, now: Instant) -> Option<Needed> {
+        let needed = Needed { batch_min: self.sent + 1, node, map_digest };
         let pays = self.latest.is_some_and(|latest| needed.fits(latest))
             && self.credit >= REQUESTS_PER_EMPTY_BATCH
             && self.rests_until.is_none_or(|until| until <= now);
         if pays {
             self.awaited = needed.batch_min;
-            self.silent_checks.get_or_insert(0);
+            self.missing.get_or_insert((self.awaited, 0));
         }
         pays.then_some(needed)
     }
@@ -95,7 +97,9 @@ impl Receipts {
             return;
         }
         self.latest = Some(receipt);
-        self.silent_checks = (receipt.batch < self.awaited).then_some(0);
+        if self.missing.is_some_and(|(batch, _)| batch <= receipt.batch) {
+            self.missing = (receipt.batch < self.awaited).then_some((self.awaited, 0));
+        }
         if let Some((_, left)) = self.timed.take_if(|(batch, _)| *batch <= receipt.batch) {
             self.is_near = now - left <= NEAR_MAX;
             self.rests_until = (!self.is_near).then(|| now + REST);
@@ -115,19 +119,19 @@ impl Receipts {
         }
     }
 
-    /// Gives up on a node that is silent. Returns whether reads still wait.
+    /// Gives up on a node that is silent or far behind. Returns whether reads still wait.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
-        self.silent_checks = self.silent_checks.map(|checks| checks + 1);
-        if self.silent_checks > Some(CHECKS_MAX) {
+        self.missing = self.missing.map(|(batch, checks)| (batch, checks + 1));
+        if self.missing.is_some_and(|(_, checks)| checks > CHECKS_MAX) {
             self.rests_until = Some(now + REST);
             self.give_up();
         }
-        self.silent_checks.is_some()
+        self.missing.is_some()
     }
 
     /// No read waits for this node until it is heard again.
     pub(crate) fn give_up(&mut self) {
-        (self.latest, self.awaited, self.silent_checks) = (None, 0, None);
+        (self.latest, self.awaited, self.missing) = (None, 0, None);
         self.waiting.drain(..).for_each(Waker::wake);
     }
 }
@@ -135,7 +139,7 @@ impl Receipts {
 impl Needed {
     /// P6 (addressed messages): another node may have taken over the follower's address.
     fn fits(self, receipt: v1::Receipt) -> bool {
-        NodeId(receipt.node) == self.node && Epoch(receipt.epoch) <= self.epoch_max
+        NodeId(receipt.node) == self.node && receipt.map_digest == self.map_digest
     }
 }
 
@@ -146,11 +150,11 @@ mod tests {
     fn send(receipts: &mut Receipts, requests: usize, now: Instant) -> v1::Receipt {
         let mut batch = v1::RequestBatch { requests: vec![v1::Request::default(); requests], ..Default::default() };
         receipts.number(&mut batch, now);
-        v1::Receipt { batch: batch.number, node: 2, epoch: 9 }
+        v1::Receipt { batch: batch.number, node: 2, epoch: 1, map_digest: 9 }
     }
 
     fn ask(receipts: &mut Receipts, now: Instant) -> Option<Needed> {
-        receipts.ask(NodeId(2), Epoch(9), now)
+        receipts.ask(NodeId(2), 9, now)
     }
 
     /// A node that has answered a large batch.
@@ -164,7 +168,7 @@ mod tests {
 
     /// Guards P17 against stale reads.
     #[test]
-    fn only_a_later_receipt_of_the_follower_with_no_newer_view_confirms() {
+    fn only_a_later_receipt_of_the_follower_with_the_same_map_confirms() {
         let confirms = |change: fn(&mut v1::Receipt)| {
             let now = Instant::now();
             let mut receipts = busy(now);
@@ -176,10 +180,24 @@ mod tests {
             receipts.poll(needed, Waker::noop())
         };
         assert_eq!(confirms(|_| ()), Poll::Ready(true));
-        assert_eq!(confirms(|receipt| receipt.epoch += 1), Poll::Ready(false));
+        assert_eq!(confirms(|receipt| receipt.map_digest -= 1), Poll::Ready(false));
         assert_eq!(confirms(|receipt| receipt.node += 1), Poll::Ready(false));
         assert_eq!(confirms(|receipt| receipt.batch -= 1), Poll::Pending, "that batch left before the read began");
         assert_eq!(confirms(|receipt| receipt.batch += 1), Poll::Pending, "that batch does not exist");
+    }
+
+    /// Guards against a read that waits beyond its deadline while the follower works through older batches.
+    #[test]
+    fn receipts_for_older_batches_do_not_prolong_the_wait() {
+        let now = Instant::now();
+        let mut behind = busy(now);
+        let backlog = [1; 3].map(|requests| send(&mut behind, requests, now));
+        let needed = ask(&mut behind, now).unwrap();
+        for receipt in backlog {
+            behind.arrived(receipt, now);
+            behind.expire(now);
+        }
+        assert_eq!(behind.poll(needed, Waker::noop()), Poll::Ready(false));
     }
 
     /// Guards against reads that become slower, or cost more, than without receipts.

@@ -11,13 +11,14 @@ use types::{Configuration, ConfigurationChange, NodeId, PartitionId, Term, View}
 #[derive(Debug)]
 pub(crate) struct Routes {
     pub(crate) view: Arc<View>,
+    map_digest: u64,
     streams: FxHashMap<NodeId, Arc<NodeStream>>,
 }
 
 impl Routes {
     pub(crate) fn new(view: Arc<View>, nodes: &NodeStreams) -> Routes {
         let streams = view.nodes.values().map(|node| (node.id, nodes.stream(&node.address))).collect();
-        Routes { view, streams }
+        Routes { map_digest: view.map_digest(), view, streams }
     }
 
     /// The partition's primary; `None` if the view does not know it.
@@ -36,7 +37,7 @@ impl Routes {
         let (primary, followers) = replicas.split_first().filter(|_| Configuration::majority_of(replicas) == 2)?;
         // The follower with the next ID, so that the reads of one batch wait for the same receipt.
         let follower = followers.iter().min_by_key(|follower| follower.0.wrapping_sub(primary.0))?;
-        Some((*term, self.streams.get(follower)?.ask_for_receipt(*follower, self.view.epoch, now)?))
+        Some((*term, self.streams.get(follower)?.ask_for_receipt(*follower, self.map_digest, now)?))
     }
 
     /// A live node other than `primary`, which will forward the request. Each `attempt` gets another node.

@@ -6,6 +6,7 @@ use crate::clock::Clock;
 use crate::identity::AcceptedIdentity;
 use crate::peer_streams::supervisor::PeerStreams;
 use crate::shard_inbox::Shards;
+use crate::voucher::Voucher;
 use client::NodeStreams;
 use engine::Engine;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ pub(crate) struct AcceptedNode {
     pub(crate) shards: Shards,
     /// The newest view on disk.
     pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) voucher: Arc<Voucher>,
     pub(crate) peers: Arc<PeerStreams>,
     /// For requests that another node must answer.
     pub(crate) streams: NodeStreams,

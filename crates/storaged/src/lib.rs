@@ -21,6 +21,7 @@
 //! | `client_request`, `shard_inbox` | what reaches a shard |
 //! | `shard` | the replicas at work |
 //! | `outbox`, `codec` | what shards send, waiting for its stream, and its form on the wire |
+//! | `promise_counter`, `voucher` | how the node confirms reads for all its replicas at once |
 //! | `peer_streams` | the connections between storage nodes |
 //! | `viewleaders` | the session with the viewleader: views down, heartbeats and reports up |
 //! | `node_certificate` | the node's certificate in an encrypted cluster |
@@ -83,6 +84,7 @@ mod shard;
 mod shard_inbox;
 mod user_table;
 mod viewleaders;
+mod voucher;
 
 pub use config::Config;
 pub use engine::EngineKind;

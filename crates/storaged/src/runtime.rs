@@ -26,6 +26,7 @@ use crate::viewleaders::ViewleaderEvent;
 use crate::viewleaders::reports::Reports;
 use crate::viewleaders::storage_report::{StorageCounter, StorageReport};
 use crate::viewleaders::view_installer::ViewInstaller;
+use crate::voucher::Voucher;
 use client::NodeStreams;
 use engine::Engine;
 use replcore::{Replica, ReplicaMeta, Settings};
@@ -79,6 +80,7 @@ impl NodeRuntime {
         let clock = Clock::start(config.environment.clone());
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));
+        let voucher = Arc::new(Voucher::default());
         let (handles, queues): (Vec<_>, Vec<_>) = (0..config.shards).map(|_| ShardHandle::channel()).unzip();
         let shards = Shards::new(handles);
 
@@ -106,6 +108,7 @@ impl NodeRuntime {
                 shards: shards.clone(),
                 peers: outboxes.clone(),
                 promises: promises.clone(),
+                voucher: voucher.clone(),
                 reports: reports.clone(),
                 failure: failure.clone(),
                 clock: clock.clone(),
@@ -130,6 +133,7 @@ impl NodeRuntime {
             identity,
             shards: shards.clone(),
             view: durable_view.subscribe(),
+            voucher,
             peers: peers.clone(),
             streams,
             engine: engine.clone(),

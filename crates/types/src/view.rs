@@ -5,6 +5,7 @@ use crate::position::PartitionCount;
 use crate::shared_list::SharedList;
 use crate::shared_map::SharedMap;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
 /// The nodes that store a partition.
@@ -212,6 +213,18 @@ impl View {
     /// The partition that `key` belongs to.
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
         self.partition_count.partition_of(key)
+    }
+
+    /// Equal for views in which all partitions have the same terms and replicas. It is sent in receipts: never change it.
+    pub fn map_digest(&self) -> u64 {
+        let mut hash = Sha256::new();
+        for configuration in &self.configurations {
+            hash.update(configuration.term.0.to_be_bytes());
+            hash.update((configuration.replicas.len() as u64).to_be_bytes());
+            configuration.replicas.iter().for_each(|node| hash.update(node.0.to_be_bytes()));
+        }
+        let hash = hash.finalize();
+        u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
     }
 
     /// Applies a delta. A delta that ends at or before this view's epoch changes nothing.

@@ -9,6 +9,7 @@ use crate::codec::answers::refusal;
 use crate::outbox::client::{ClientOutbox, PENDING_MAX, answer_bytes};
 use crate::outbox::shared_memory::{CALLS, Held, REQUESTS};
 use crate::shard_inbox::ShardInput;
+use crate::voucher::ViewOnArrival;
 use client::{Unanswered, UnansweredCause};
 use daemon::gate::Visitor;
 use futures::future::poll_fn;
@@ -16,7 +17,7 @@ use metrics::{Counter, counter};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, NodeId, PartitionId, Term, View};
+use types::{ErrorCode, NodeId, PartitionId, Term};
 use wire::requests::ClientOperation;
 use wire::sender::{from_sender, to_sender};
 use wire::transactions::step_bytes;
@@ -46,10 +47,11 @@ pub(crate) async fn dispatch(
             return;
         }
     };
-    let view = node.view.borrow().clone();
-    if batch.number != 0 {
-        // P17 (confirmed reads): the view was taken after the batch had arrived.
-        let receipt = v1::Receipt { batch: batch.number, node: node.identity.node.0, epoch: view.epoch.0 };
+    let arrival = node.voucher.take_view(&node.view);
+    let view = &arrival.view;
+    if batch.number != 0 && arrival.may_vouch {
+        let map_digest = node.voucher.map_digest(view);
+        let receipt = v1::Receipt { batch: batch.number, node: node.identity.node.0, epoch: view.epoch.0, map_digest };
         outbox.set_receipt(receipt, batch.awaits_receipt);
     }
     let now = node.clock.now();
@@ -58,7 +60,7 @@ pub(crate) async fn dispatch(
     for (index, request) in batch.requests.into_iter().enumerate() {
         let number = request.number;
         let (here, elsewhere) = reserved_bytes(request.operation.as_ref());
-        let route = route(node, &view, visitor, request, now, index >= PENDING_MAX);
+        let route = route(node, &arrival, visitor, request, now, index >= PENDING_MAX);
         let answer_bytes = match &route {
             Route::Here(_) => here,
             Route::Elsewhere(..) => elsewhere,
@@ -72,7 +74,7 @@ pub(crate) async fn dispatch(
         match route {
             Route::Here(request) => by_shard[node.shards.index_of(request.partition)].push(request),
             Route::Refused(partition, code, detail) => {
-                outbox.answer_now(refusal(number, node.identity.node, partition, code, detail, Some(&view)));
+                outbox.answer_now(refusal(number, node.identity.node, partition, code, detail, Some(view)));
             }
             Route::Elsewhere(request, partition, address) => {
                 let (answer, outbox) = (forward(node.clone(), *request, partition, address), outbox.clone());
@@ -134,13 +136,15 @@ pub(crate) async fn call_holding(
 async fn answer_one(node: &Arc<AcceptedNode>, visitor: &Visitor, request: v1::Request) -> v1::Response {
     let (number, bytes, own) = (request.number, request_bytes(&request), node.identity.node);
     let _request_memory = REQUESTS.take(bytes);
-    let view = node.view.borrow().clone();
-    let request = match route(node, &view, &mut visitor.clone(), request, node.clock.now(), false) {
+    let arrival = node.voucher.take_view(&node.view);
+    let request = match route(node, &arrival, &mut visitor.clone(), request, node.clock.now(), false) {
         Route::Here(request) => request,
         Route::Elsewhere(request, partition, address) => {
             return forward(node.clone(), *request, partition, address).await;
         }
-        Route::Refused(partition, code, detail) => return refusal(number, own, partition, code, detail, Some(&view)),
+        Route::Refused(partition, code, detail) => {
+            return refusal(number, own, partition, code, detail, Some(&arrival.view));
+        }
     };
     let outbox = Arc::new(ClientOutbox::for_one_call());
     let shard = node.shards.of(request.partition);
@@ -243,10 +247,9 @@ enum Route {
     Refused(Option<PartitionId>, ErrorCode, Option<String>),
 }
 
-/// P17 (confirmed reads): `view` must have been taken after the request arrived, because this node vouches for its terms.
 fn route(
     node: &AcceptedNode,
-    view: &View,
+    ViewOnArrival { view, may_vouch }: &ViewOnArrival,
     visitor: &mut Visitor,
     request: v1::Request,
     now: Moment,
@@ -292,7 +295,8 @@ fn route(
             let timeout_ms = timeout_ms.saturating_sub(FORWARDING_MS).max(1);
             let sender = to_sender(visitor.sender());
             let operation = Some(operation.to_wire());
-            let vouched_term = replcore::vouched_term(node.identity.node, configuration).unwrap_or_default().0;
+            let vouched_term = replcore::vouched_term(node.identity.node, configuration).filter(|_| *may_vouch);
+            let vouched_term = vouched_term.unwrap_or_default().0;
             let request = v1::Request { number, timeout_ms, forwarded: true, sender, vouched_term, operation };
             Route::Elsewhere(Box::new(request), partition, primary.address.clone())
         }

@@ -153,6 +153,7 @@ impl Bench {
             shards: Shards::new(vec![shard.clone()]),
             peers: Arc::new(PeerOutboxes::default()),
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
+            voucher: Arc::default(),
             reports: reports.clone(),
             failure: failure.clone(),
             clock: Clock::start(Environment::default()),
@@ -549,4 +550,14 @@ async fn a_read_from_the_disk_delays_no_other_request() {
     assert!(matches!(bench.answers().await[0].result, Some(Outcome::Found(_))));
     let overdue = tokio::time::timeout(Duration::from_secs(5), bench.answers()).await.unwrap();
     assert!(matches!(overdue[0].result, Some(Outcome::NotFound(_))));
+}
+
+/// Guards against a write that begins after its client has given up.
+#[tokio::test]
+async fn a_request_whose_deadline_passes_during_prefetching_does_nothing() {
+    let bench = Bench::serving().await;
+    bench.engine.claim_slow_reads();
+    let late = ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") };
+    assert_eq!(code(&bench.ask(late).await), Some(ErrorCode::DeadlineExceeded));
+    assert!(matches!(bench.ask(get(0, "key")).await, Outcome::NotFound(_)));
 }

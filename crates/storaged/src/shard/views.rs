@@ -64,6 +64,7 @@ impl Shard {
         if self.replicas.len() <= slot {
             self.replicas.resize_with(slot + 1, || None);
         }
+        self.context.voucher.replica_changed(false, hosted.replica.is_out_of_service());
         self.replicas[slot] = Some(Box::new(hosted));
         self.awaiting_view.insert(slot);
         let down: Vec<NodeId> =

@@ -27,6 +27,7 @@ use crate::shard::watch_feeds::WatchFeeds;
 use crate::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
 use crate::viewleaders::reports::Reports;
 use crate::viewleaders::request_counts::Answered;
+use crate::voucher::Voucher;
 use engine::{Engine, Keyspace};
 use replcore::{Effect, Event, MemoryUse, NodeRounds, Replica, Settings, TransactionMessage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +72,7 @@ pub(crate) struct ShardContext {
     pub(crate) shards: Shards,
     pub(crate) peers: Arc<PeerOutboxes>,
     pub(crate) promises: Arc<PromiseCounter>,
+    pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) failure: Arc<NodeFailure>,
     pub(crate) clock: Clock,
@@ -381,7 +383,9 @@ impl Shard {
         let partition = hosted.replica.partition();
         let state = PartitionState::new(self.context.engine.as_ref(), partition, &self.pending);
         let confirmed_before = hosted.replica.confirms_from();
+        let was_out_of_service = hosted.replica.is_out_of_service();
         hosted.replica.step(event, &state, &mut self.effects);
+        self.context.voucher.replica_changed(was_out_of_service, hosted.replica.is_out_of_service());
         if hosted.replica.confirms_from() != confirmed_before {
             self.context.promises.count_change();
         }

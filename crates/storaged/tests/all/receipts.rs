@@ -1,9 +1,12 @@
 //! P17 (confirmed reads): what a node does for reads that need no round.
 
 use crate::support::cluster::TestCluster;
+use crate::support::leaders::FakeLeaders;
+use engine::{FaultyEngine, Keyspace, MemoryEngine};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::StreamExt;
-use types::NodeId;
+use types::{Generation, NodeId, PartitionId};
 use wire::v1;
 use wire::v1::request::Operation;
 
@@ -30,7 +33,7 @@ async fn receipts_and_vouched_reads_need_no_other_node() {
         let mut replies = asker.kv.stream(batches).await.unwrap().into_inner();
         tokio::time::timeout(Duration::from_secs(10), replies.message()).await.unwrap().unwrap().unwrap()
     };
-    let receipt = Some(v1::Receipt { batch: 7, node: primary, epoch: view.epoch.0 });
+    let receipt = Some(v1::Receipt { batch: 7, node: primary, epoch: view.epoch.0, map_digest: view.map_digest() });
     for requests in [vec![], vec![get(0)], vec![get(term + 1)]] {
         let reply = first_reply(&[], requests).await;
         assert_eq!((reply.receipt, reply.responses), (receipt, vec![]));
@@ -38,4 +41,27 @@ async fn receipts_and_vouched_reads_need_no_other_node() {
     assert_eq!(first_reply(&[0xee; 16], vec![get(term)]).await.receipt, None);
     let answer = asker.kv.call(get(term)).await.unwrap().into_inner();
     assert!(matches!(answer.result, Some(v1::response::Result::Found(_))), "{answer:?}");
+}
+
+/// Guards against stale reads after `dhtctl recover`, which continues without the primary and a damaged follower.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_damaged_replica_confirms_no_read() {
+    let engines = [(); 3].map(|()| Arc::new(FaultyEngine::new(MemoryEngine::new())));
+    let given = engines.clone();
+    let configure = move |index: usize, config| storaged::Config { engine: Some(given[index].clone()), ..config };
+    let mut cluster = TestCluster::start_with(FakeLeaders::new(3, 1), 3, configure).await;
+    let replicas = cluster.leaders.view().configurations[0].replicas.clone();
+    let [_, NodeId(damaged), NodeId(healthy)] = replicas[..] else { panic!("{replicas:?}") };
+    let mut asker = cluster.asker(damaged);
+    engines[damaged as usize - 1].corrupt(Keyspace { partition: PartitionId(0), generation: Generation(1) });
+    asker.put("key", "value").await;
+    cluster.leaders.heard(|said| matches!(said, v1::node_message::Message::Damaged(_))).await;
+    cluster.take(healthy).stop().await;
+
+    let requests = vec![v1::Request { timeout_ms: 500, ..get(0) }];
+    let batch = v1::RequestBatch { requests, number: 1, awaits_receipt: true, ..Default::default() };
+    let mut replies = asker.kv.stream(tokio_stream::once(batch)).await.unwrap().into_inner();
+    let reply = replies.message().await.unwrap().unwrap();
+    assert_eq!(reply.receipt, None);
+    assert!(matches!(reply.responses[0].result, Some(v1::response::Result::Error(_))), "{reply:?}");
 }

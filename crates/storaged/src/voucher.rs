@@ -1,0 +1,68 @@
+//! P17 (confirmed reads): the view for whose terms this node vouches, in forwarded reads and in receipts.
+//! [`replcore::vouched_term`] explains why that can replace a question.
+//!
+//! P3 (damage): a replica that is out of service counts for no majority, and `dhtctl recover` relies on that. So a node with
+//! such a replica vouches for nothing, and primaries ask their followers as usual.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+use types::{Epoch, View};
+
+/// Shared by the shards, which know the replicas, and the router, which vouches.
+#[derive(Debug, Default)]
+pub(crate) struct Voucher {
+    out_of_service: AtomicUsize,
+    /// For the last view that a receipt has named.
+    digest: Mutex<Option<(Epoch, u64)>>,
+}
+
+/// The node's newest view, taken after a request has arrived.
+pub(crate) struct ViewOnArrival {
+    pub(crate) view: Arc<View>,
+    pub(crate) may_vouch: bool,
+}
+
+impl Voucher {
+    /// To be called before anything leaves that depends on the change.
+    pub(crate) fn replica_changed(&self, was_out_of_service: bool, is_out_of_service: bool) {
+        if is_out_of_service && !was_out_of_service {
+            self.out_of_service.fetch_add(1, Ordering::SeqCst);
+        } else if was_out_of_service && !is_out_of_service {
+            self.out_of_service.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+
+    pub(crate) fn take_view(&self, views: &watch::Receiver<Arc<View>>) -> ViewOnArrival {
+        // In this order: a newer view ends the damage, and the node must not then vouch for the older one.
+        let may_vouch = self.out_of_service.load(Ordering::SeqCst) == 0;
+        ViewOnArrival { view: views.borrow().clone(), may_vouch }
+    }
+
+    /// [`View::map_digest`], computed once per view.
+    pub(crate) fn map_digest(&self, view: &View) -> u64 {
+        let mut known = self.digest.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(epoch, _)| *epoch != view.epoch);
+        known.get_or_insert_with(|| (view.epoch, view.map_digest())).1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{ClusterId, Configuration, PartitionCount, Term};
+
+    /// Guards against receipts for an old term after the view has changed.
+    #[test]
+    fn the_digest_follows_the_view() {
+        let voucher = Voucher::default();
+        let digest = |epoch, term| {
+            let mut view = View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 3);
+            view.epoch = Epoch(epoch);
+            view.configurations = vec![Arc::new(Configuration { term: Term(term), ..Default::default() })].into();
+            voucher.map_digest(&view)
+        };
+        assert_eq!(digest(1, 1), digest(2, 1));
+        assert_ne!(digest(2, 1), digest(3, 3));
+    }
+}
