@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use types::{LeaseId, Lifetime, Seq};
 use wire::lifetimes::{lifetime_from_wire, lifetime_to_wire};
-use wire::requests::{check_key, check_ttl, check_value};
+use wire::requests::{check_key, check_value};
 
 /// The longest line that is read: a key and a value of the greatest length, with each byte escaped.
 pub(crate) const LINE_BYTES_MAX: usize = 8 << 20;
@@ -105,7 +105,6 @@ impl KeyLine {
             return Err("a value can have ttl_ms or a lease, not both".to_owned());
         }
         check_key(&key).and_then(|()| check_value(value.as_deref().unwrap_or_default())).map_err(|e| e.to_string())?;
-        check_ttl(fields.ttl_ms).map_err(|error| error.to_string())?;
         let lifetime = lifetime_from_wire(fields.ttl_ms, fields.lease);
         Ok(KeyLine { key, value, lifetime, version: (fields.version != 0).then_some(Seq(fields.version)) })
     }

@@ -8,8 +8,9 @@ use daemon::{Exit, Failure};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
 use std::collections::HashSet;
-use std::time::Duration;
-use types::{Condition, Lifetime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use types::limits::TTL_MAX;
+use types::{Condition, Edit, Lifetime, OnlyIf, Transaction, TransactionOperation};
 
 /// Requests that are under way at once, and the bytes of their values.
 const REQUESTS_MAX: usize = 128;
@@ -116,16 +117,45 @@ impl KeyWriter {
 async fn write(client: &Client, line: KeyLine, condition: Condition) -> Result<(), Failure> {
     let KeyLine { key, value, lifetime, .. } = line;
     let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
+    let ttl = match lifetime {
+        Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
+        _ => None,
+    };
+    put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), condition).await?;
+    match ttl {
+        Some(ttl) if ttl > TTL_MAX => prolong(client, key, ttl).await,
+        _ => Ok(()),
+    }
+}
+
+/// Redis clients can set a longer TTL than a put can carry. A transaction can carry it, but not the largest values.
+async fn prolong(client: &Client, key: Bytes, ttl: Duration) -> Result<(), Failure> {
+    let end = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + ttl;
+    let lifetime = Lifetime::until(i64::try_from(end.as_millis()).unwrap_or(i64::MAX).unsigned_abs());
+    let edit = Edit::Expire { lifetime, only: OnlyIf::Longer };
+    let step = TransactionOperation::Edit { key, condition: Condition::None, edit };
+    loop {
+        match client.transact(Transaction { then: vec![step.clone()], ..Transaction::default() }).await {
+            Err(Error::Unknown { .. }) => {}
+            outcome => return outcome.map(drop).map_err(to_failure),
+        }
+    }
+}
+
+async fn put(
+    client: &Client,
+    key: &Bytes,
+    value: Bytes,
+    ttl: Option<Duration>,
+    condition: Condition,
+) -> Result<(), Failure> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
         let (key, condition) = (key.clone(), condition.clone());
-        let outcome = match lifetime {
-            Some(Lifetime::Milliseconds(ttl_ms)) => {
-                let ttl = Duration::from_millis(ttl_ms);
-                client.put_with_ttl(key, value.clone(), ttl, condition, None).await
-            }
-            _ => client.put(key, value.clone(), condition).await,
+        let outcome = match ttl {
+            Some(ttl) => client.put_with_ttl(key, value.clone(), ttl, condition, None).await,
+            None => client.put(key, value.clone(), condition).await,
         };
         match outcome {
             Err(Error::Unknown { .. }) => may_be_written = true,

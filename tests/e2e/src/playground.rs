@@ -25,6 +25,8 @@ pub struct Process {
     pub pid: i32,
     pub grpc: String,
     pub http: String,
+    /// Only storage nodes have a Redis port.
+    pub redis: Option<String>,
     pub data_dir: PathBuf,
 }
 

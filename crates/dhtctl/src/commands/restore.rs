@@ -133,7 +133,8 @@ fn check_file(partition: &Partition, path: &Path, progress: &Progress) -> Result
         progress.add(length as u64);
     }
     match (bytes, checksum) == (partition.bytes, partition.crc32c) {
-        true => Ok(()),
+        // A line that this version can't read would end the restore halfway.
+        true => for_each_line(path, Seq(partition.through), |_, _, _| true),
         false => Err(damaged(path, "its checksum is wrong")),
     }
 }

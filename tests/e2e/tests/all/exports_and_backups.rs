@@ -3,11 +3,13 @@
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use client::{Client, Cursor, Error, Found, Options, ScanItem, ScanOptions, WatchEvent, WatchFrom, WatchTarget};
-use e2e::Playground;
 use e2e::dhtctl_commands::exit_code::{DENIED, UNAVAILABLE, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
+use e2e::{Playground, Role};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -79,6 +81,29 @@ async fn export_and_import(playground: &Playground) -> Result<()> {
     let imported = json(&leaders, &format!("import {name}"))?;
     ensure!(imported["imported"] == before.len(), "{imported}");
     ensure!(without_versions(all_keys(&client).await?) == without_versions(before), "the keys have changed");
+    Ok(())
+}
+
+/// Guards against a backup that can't be restored because of a key that only a Redis client would write.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hashes_and_very_long_lifetimes_come_back() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], FEW_PARTITIONS)?;
+    let leaders = playground.leaders()?;
+    let client = Client::connect(&leaders, Options::default()).await?;
+    client.put("large", vec![b'x'; 1 << 20], Condition::None).await?;
+    let mut redis = TcpStream::connect(playground.of(Role::Storaged)?.remove(0).redis.context("a Redis port")?)?;
+    redis.write_all(b"HSET hash a 1 b 2\r\nEXPIRE hash 2147483647\r\nEXPIRE large 2147483647\r\nQUIT\r\n")?;
+    assert_eq!(std::io::read_to_string(redis)?, ":2\r\n:1\r\n:1\r\n+OK\r\n");
+    let before = without_versions(all_keys(&client).await?);
+    for (save, load) in [("backup", "restore"), ("export", "import")] {
+        let path = playground.directory().join(save);
+        run(&leaders, &format!("{save} {}", path.display()), 0)?;
+        for (key, ..) in &before {
+            client.delete(key.clone(), Condition::None).await?;
+        }
+        run(&leaders, &format!("{load} {}", path.display()), 0)?;
+        assert!(without_versions(all_keys(&client).await?) == before, "{load} has changed the keys");
+    }
     Ok(())
 }
 
