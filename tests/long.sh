@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security book chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis book chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -33,6 +33,8 @@ for suite in "${suites[@]}"; do
         security) # the commands of docs/security.md on three network namespaces; needs root
             run cargo build --release --locked -p dhtctl
             run tests/security/three_hosts.sh ;;
+        redis) # the test suites of redis-py and fakeredis
+            run tests/redis/run.py ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;

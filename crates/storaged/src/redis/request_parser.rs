@@ -4,10 +4,10 @@
 //! `redis_requests` feeds this parser with garbage, and compares it with that of an established library.
 
 use bytes::{Buf, Bytes, BytesMut};
-use types::limits::VALUE_BYTES_MAX;
+use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};
 
-/// Most strings in a request.
-const ARGUMENTS_MAX: usize = 16_384;
+/// Most strings in a request: enough for an `HSET` of the largest hash.
+const ARGUMENTS_MAX: usize = 2 + 2 * HASH_FIELDS_MAX;
 /// Longest string. Commands refuse values that are too long for a key, which is friendlier than a closed connection.
 const ARGUMENT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// Longest request.
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn everything_has_a_limit() {
         for wrong in [
-            "*16385\r\n".to_owned(),
+            "*20003\r\n".to_owned(),
             "*x\r\n".to_owned(),
             "*1\r\n:5\r\n".to_owned(),
             "*1\r\n$-1\r\n".to_owned(),
