@@ -116,6 +116,8 @@ impl Connection {
             let opening = open(stream, credentials.clone(), protocol).inspect_err(move |error| {
                 if let Some(why) = tls::certificate_refusal(error) {
                     audit.denied("unknown", from, why);
+                } else if error.kind() == io::ErrorKind::PermissionDenied {
+                    audit.denied("unknown", from, &error.to_string());
                 }
             });
             return Connection { state: State::Opening(Box::pin(opening)), handle, unread: None };

@@ -55,15 +55,20 @@ pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), 
         if server.insecure && !credentials.accepts_plain() {
             tracing::warn!("--insecure is ignored, because the cluster is encrypted now");
         }
+    }
+    let is_insecure = server.insecure && credentials.accepts_plain();
+    if is_insecure {
+        tracing::warn!(
+            "--insecure: connections are not encrypted, and everybody who reaches this server may do anything"
+        );
+    }
+    if stored.is_some() {
         if credentials.certificate().is_some_and(|certificate| certificate.expires_s > now_s()) {
             return Ok(());
         }
         tracing::warn!("this server's certificate has expired; continuing with that of the host");
     }
-    if server.insecure && credentials.accepts_plain() {
-        tracing::warn!(
-            "--insecure: connections are not encrypted, and everybody who reaches this server may do anything"
-        );
+    if is_insecure {
         return Ok(());
     }
     let host = &environment.host_identity;

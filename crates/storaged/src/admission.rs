@@ -6,6 +6,7 @@ use crate::clock::Clock;
 use crate::identity::AcceptedIdentity;
 use crate::peer_streams::supervisor::PeerStreams;
 use crate::shard_inbox::Shards;
+use crate::viewleaders::reports::Reports;
 use crate::voucher::Voucher;
 use client::NodeStreams;
 use engine::Engine;
@@ -21,6 +22,7 @@ pub(crate) struct AcceptedNode {
     /// The newest view on disk.
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) voucher: Arc<Voucher>,
+    pub(crate) reports: Arc<Reports>,
     pub(crate) peers: Arc<PeerStreams>,
     /// For requests that another node must answer.
     pub(crate) streams: NodeStreams,

@@ -134,6 +134,7 @@ impl NodeRuntime {
             shards: shards.clone(),
             view: durable_view.subscribe(),
             voucher,
+            reports: reports.clone(),
             peers: peers.clone(),
             streams,
             engine: engine.clone(),

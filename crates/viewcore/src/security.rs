@@ -134,7 +134,9 @@ impl Security {
                 self.newest_signs = false;
             }
             SecurityOrder::Revoke { .. } if self.revoked.len() >= REVOKED_MAX => {
-                return refuse("too many identities are revoked; replace the authority instead: dhtctl cert rotate");
+                return refuse(
+                    "too many identities are revoked; block this one in your firewall, then run: dhtctl cert rotate",
+                );
             }
             SecurityOrder::Revoke { identity, until_s } => {
                 self.revoked.insert(identity.clone(), *until_s);

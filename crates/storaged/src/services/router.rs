@@ -287,7 +287,8 @@ fn route(
     let timeout_ms = if timeout_ms == 0 { TIMEOUT_DEFAULT_MS } else { timeout_ms.min(TIMEOUT_MAX_MS) };
     if configuration.primary() == Some(node.identity.node) {
         let deadline = now.after_ms(u64::from(timeout_ms));
-        let vouched_term = (vouched_term != 0).then_some(Term(vouched_term));
+        // A removed user could otherwise go on reading at a node that is cut off, by vouching for its old term herself.
+        let vouched_term = (vouched_term != 0 && node.reports.has_session()).then_some(Term(vouched_term));
         return Route::Here(ClientRequest { number, partition, operation, deadline, vouched_term });
     }
     match view.primary(partition) {

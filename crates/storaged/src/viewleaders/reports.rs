@@ -5,7 +5,7 @@
 
 use crate::viewleaders::request_counts::RequestCounts;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -22,6 +22,7 @@ const LEASES_PER_HEARTBEAT_MAX: usize = 10_000;
 pub(crate) struct Reports {
     pending: Mutex<PendingReports>,
     urgent: Notify,
+    has_session: AtomicBool,
     /// The newest fencing token that the viewleaders are known to have issued.
     tokens_issued: AtomicU64,
     tokens_retired: AtomicU64,
@@ -241,10 +242,20 @@ impl Reports {
 
     /// The viewleader of a new session knows nothing yet.
     pub(crate) fn begin_session(&self) {
+        self.has_session.store(true, Ordering::Relaxed);
         let mut pending = self.lock();
         pending.changed = pending.serving.keys().copied().collect();
         pending.unsent_suspects = pending.suspects.clone();
         pending.unsent_leases = pending.leases.keys().copied().collect();
+    }
+
+    pub(crate) fn end_session(&self) {
+        self.has_session.store(false, Ordering::Relaxed);
+    }
+
+    /// Without a session, this node may not know the latest view or users.
+    pub(crate) fn has_session(&self) -> bool {
+        self.has_session.load(Ordering::Relaxed)
     }
 
     /// The time since this node last began to serve a partition.

@@ -108,6 +108,7 @@ impl Session {
             let failed_before = failed_attempts;
             failed_attempts += 1;
             let Err(end) = self.hold(&address, &mut failed_attempts).await;
+            self.reports.end_session();
             metrics::gauge!("storaged_viewleader_connected").set(0.0);
             let count = self.viewleaders.count();
             match end {

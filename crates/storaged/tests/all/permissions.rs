@@ -303,8 +303,9 @@ async fn a_node_that_is_cut_off_serves_a_removed_user_until_the_failover() {
     let is_successor = |serving: &v1::Serving| (serving.partition, serving.term) == (partition, term);
     let serves = |message: &FromNode| matches!(message, FromNode::Heartbeat(it) if it.serving.iter().any(is_successor));
     timeout(PATIENCE, leaders.heard(serves)).await.expect("no other node takes over");
+    let vouched_term = view.configurations[partition as usize].term.0;
     for operation in [get(&own), Operation::Put(put(&own, ann.request_id()))] {
-        let request = v1::Request { timeout_ms: 200, operation: Some(operation), ..Default::default() };
+        let request = v1::Request { timeout_ms: 200, vouched_term, operation: Some(operation), ..Default::default() };
         let outcome = ann.kv.call(signed(&ann.sender, request)).await.unwrap().into_inner().result;
         assert!(matches!(outcome, Some(Outcome::Error(_))), "{outcome:?}");
     }

@@ -108,13 +108,8 @@ async fn the_authority_waits_for_servers_that_are_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_go_only_to_their_holders() {
     let authority = Authority::create(ClusterId(7), now_s()).unwrap();
-    let mut cluster = Cluster::new(1);
-    let identity = IdentityDirectory::new(Some(cluster.directory.path().join("identity"))).unwrap();
-    identity.write_authority(&authority).unwrap();
-    let member = &mut cluster.members[0];
-    member.config.environment.credentials = credentials(&authority, &Identity::Viewleader(1));
-    member.config.environment.host_identity.directory = Some(identity.path().to_owned());
-    member.start();
+    let cluster = founded_by(&authority);
+    let member = &cluster.members[0];
     let gets_certificate = async |identity, sender| {
         let channel = connect(&member.config.advertise, &credentials(&authority, &identity)).await;
         let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
@@ -124,6 +119,41 @@ async fn certificates_go_only_to_their_holders() {
     };
     assert!(gets_certificate(Identity::User("admin".into()), Sender::Unnamed).await);
     assert!(!gets_certificate(Identity::Node(NodeId(1)), Sender::User("admin".into())).await);
+}
+
+/// Guards against an authority that expires without a warning, which would stop the whole cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_authority_raises_an_alarm() {
+    let authority = Authority::create(ClusterId(7), now_s() - (10 * 365 - 30) * 24 * 3600).unwrap();
+    let cluster = founded_by(&authority);
+    let admin = credentials(&authority, &Identity::User("admin".into()));
+    let mut client = LeadersClient::new(connect(&cluster.members[0].config.advertise, &admin).await);
+    soon("the alarm", async {
+        while !client
+            .status(v1::StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .alarms
+            .concat()
+            .contains("authority expires")
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+/// Starts a viewleader that has the authority's key.
+fn founded_by(authority: &Authority) -> Cluster {
+    let mut cluster = Cluster::new(1);
+    let identity = IdentityDirectory::new(Some(cluster.directory.path().join("identity"))).unwrap();
+    identity.write_authority(authority).unwrap();
+    let member = &mut cluster.members[0];
+    member.config.environment.credentials = credentials(authority, &Identity::Viewleader(1));
+    member.config.environment.host_identity.directory = Some(identity.path().to_owned());
+    member.start();
+    cluster
 }
 
 fn add_operator(name: &str, secret: u8) -> v1::OperateRequest {

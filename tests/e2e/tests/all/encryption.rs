@@ -70,6 +70,9 @@ async fn attack(playground: &Playground) -> Result<()> {
     let page = ask_without_encryption(&node.http).await?;
     ensure!(page.contains("https://"), "{page}");
 
+    let audit = || std::fs::read_to_string(node.data_dir.join("audit.jsonl")).unwrap_or_default();
+    await_condition("the refusal is in the audit log", || Ok(audit().contains("does not encrypt")))?;
+
     // A user is neither a viewleader nor a storage node.
     let channel = user(playground)?.connect(&endpoint(&leader).map_err(anyhow::Error::msg)?).await?;
     ensure!(is_refused(v1::raft_client::RaftClient::new(channel).vote(v1::RaftBody::default()).await), "Raft.Vote");
@@ -105,6 +108,17 @@ async fn attack(playground: &Playground) -> Result<()> {
         "{error:?}"
     );
     ensure!(client.get("k").await?.is_some_and(|found| found.value == "v"));
+    Ok(())
+}
+
+/// Guards against a server that is open to everybody without saying so.
+#[test]
+fn insecure_servers_warn() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_INSECURE", "true")])?;
+    for server in playground.processes()? {
+        let log = std::fs::read_to_string(playground.directory().join(format!("{}.log", server.name)))?;
+        ensure!(log.contains("connections are not encrypted"), "{log}");
+    }
     Ok(())
 }
 

@@ -140,6 +140,8 @@ async fn begin_handshakes(playground: &Playground) -> Result<()> {
     }
     let more_kib = peak_memory_kib(&node)? - before_kib;
     ensure!(more_kib < HANDSHAKES_KIB_MAX, "{connections} unfinished handshakes took {} MiB", more_kib >> 10);
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid))?.count() as u64;
+    ensure!(open < connections * 9 / 10, "the node keeps {open} of {connections} connections open");
     drop(unfinished);
     Ok(())
 }

@@ -239,6 +239,9 @@ impl ClientStream {
     async fn keep_alive(&self, leases: Vec<LeaseId>) -> Result<Reply, Reply> {
         // For their client, the leases of others are as good as gone.
         let (own, mut gone) = self.own_leases(leases).await?;
+        if gone.iter().any(|lease| self.group.lock_table().read().leases().get(*lease).is_some()) {
+            self.visitor.log_denial("renew the lease of another user");
+        }
         // An empty renewal only checks the connection.
         if !own.is_empty() {
             gone.extend(self.requests.keep_alive(own).await.map_err(Reply::Error)?);
