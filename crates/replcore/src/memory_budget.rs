@@ -25,7 +25,7 @@ pub struct MemoryBudget {
 pub struct MemoryUse {
     /// P28 (request IDs): remembered requests.
     pub requests: usize,
-    /// The log.
+    /// The log, with the index of the changes that the state lacks.
     pub log: usize,
     /// Trimmed entries that are kept for watchers.
     pub history: usize,

@@ -34,6 +34,8 @@ impl Hash for Overlay {
 
 /// Memory that a version needs in addition to its key and value, roughly.
 const VERSION_BYTES: usize = 96;
+/// Memory that a record needs here and on its way to the state, as measured.
+const RECORD_BYTES: usize = 288;
 /// A key must not keep a longer value in memory.
 const SHARED_BYTES_MAX: usize = 1024;
 
@@ -52,6 +54,11 @@ impl Overlay {
             // Most records have one version.
             self.records.entry(key).or_insert_with(|| Vec::with_capacity(1)).push(Version { seq, value });
         }
+    }
+
+    /// Without keys and values, which share the memory of the log.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.records.len() * RECORD_BYTES
     }
 
     /// The newest version, committed or not.

@@ -428,8 +428,12 @@ impl Replica {
 
     /// What the replica keeps in memory.
     pub fn memory_use(&self) -> MemoryUse {
-        let PartitionData { requests, log, .. } = &self.local.data;
-        MemoryUse { requests: requests.bytes(), log: log.memory_bytes(), history: log.history_bytes() }
+        let PartitionData { requests, log, overlay, .. } = &self.local.data;
+        MemoryUse {
+            requests: requests.bytes(),
+            log: log.memory_bytes() + overlay.memory_bytes(),
+            history: log.history_bytes(),
+        }
     }
 
     /// P28 (request IDs): the number of remembered requests.

@@ -99,9 +99,7 @@ const HAS_TRANSACTION: u8 = 4;
 impl Batch {
     /// Encodes the batch in the layout described in this module's documentation.
     pub fn encode(&self) -> Bytes {
-        let content: usize =
-            self.changes.iter().map(|c| c.key.name.len() + c.value.as_ref().map_or(0, Bytes::len) + 12).sum();
-        let mut out = BytesMut::with_capacity(content + 56 + self.transaction.as_ref().map_or(0, Bytes::len));
+        let mut out = BytesMut::with_capacity(self.encoded_bytes());
         out.put_u8(VERSION);
         let flags = if self.request.is_some() { HAS_REQUEST } else { 0 }
             | if self.forgotten_before.is_some() { HAS_FORGOTTEN } else { 0 }
@@ -134,7 +132,28 @@ impl Batch {
                 }
             }
         }
+        debug_assert_eq!(out.len(), self.encoded_bytes());
         out.freeze()
+    }
+
+    /// Exact, because the log keeps the payload with all its spare capacity.
+    fn encoded_bytes(&self) -> usize {
+        let with_length = |bytes: &Bytes| varint_bytes(bytes.len() as u64) + bytes.len();
+        let request = self.request.as_ref().map_or(0, |Remembered { id, stamp, outcome }| {
+            [id.client, id.counter, stamp.0, outcome.version.0].map(varint_bytes).iter().sum::<usize>()
+                + size_of::<bool>()
+        });
+        let changes = self.changes.iter().map(|Change { key, value }| {
+            let value = value.as_ref().map_or(1, |value| varint_bytes(value.len() as u64 + 1) + value.len());
+            size_of::<RecordKind>() + with_length(&key.name) + value
+        });
+        let version_and_flags = 2;
+        version_and_flags
+            + request
+            + self.forgotten_before.map_or(0, |stamp| varint_bytes(stamp.0))
+            + self.transaction.as_ref().map_or(0, with_length)
+            + varint_bytes(self.changes.len() as u64)
+            + changes.sum::<usize>()
     }
 
     /// Encodes the batch, and lets its keys and values share the memory of the result, as if they were decoded from it.

@@ -75,6 +75,8 @@ use watchdog::Watchdog;
 const SEGMENT_BYTES: usize = 2 << 20;
 /// Sled keeps something in memory for every page, and doesn't say how much. Measured: 500 MiB for a file of 3.9 GiB.
 const DISK_BYTES_PER_INDEX_BYTE: u64 = 8;
+/// Sled counts a page with its size on disk. In memory it is larger, and it is evicted late.
+const MEMORY_PER_CACHED_BYTE: u64 = 2;
 /// How long sled's threads may keep the file locked after an engine is dropped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -282,7 +284,7 @@ fn open_sled(directory: &Directory, options: &EngineOptions) -> Result<Db, Engin
     let config = ::sled::Config::new()
         .path(directory.sled())
         .segment_size(SEGMENT_BYTES)
-        .cache_capacity(options.cache_bytes)
+        .cache_capacity(options.cache_bytes / MEMORY_PER_CACHED_BYTE)
         .flush_every_ms(None)
         .use_compression(false);
     // On a thread of its own: sled allocates 28 MiB of zeros when it opens, and uses little of them. A new thread gets
