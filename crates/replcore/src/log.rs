@@ -3,7 +3,6 @@
 //! The log begins after the *trim point*, the last entry that was trimmed, and has no gaps. Besides it, a bounded
 //! *history* keeps the last trimmed entries for watchers. The protocol does not use the history.
 
-use bytes::Bytes;
 use std::collections::VecDeque;
 use types::{Entry, EntryId, Seq, Term};
 
@@ -113,7 +112,6 @@ impl Log {
     /// Trims the log up to `through`, but not beyond its end. The last trimmed entries stay in the history, up to
     /// `history_bytes_max`.
     pub(crate) fn trim_to(&mut self, through: Seq, history_bytes_max: usize) {
-        let from = self.trim.seq;
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.id.seq <= through) {
             self.bytes -= entry.payload.len();
             self.trim = entry.id;
@@ -124,10 +122,6 @@ impl Log {
             && let Some(entry) = self.history.pop_front()
         {
             self.history_bytes -= entry.payload.len() + ENTRY_BYTES;
-        }
-        // A payload shares the memory of the message that it came with. The history must not keep whole messages alive.
-        for entry in self.history.iter_mut().rev().take_while(|entry| entry.id.seq > from) {
-            entry.payload = Bytes::copy_from_slice(&entry.payload);
         }
         give_back_memory(&mut self.entries);
         give_back_memory(&mut self.history);
@@ -158,7 +152,7 @@ fn give_back_memory(queue: &mut VecDeque<Entry>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::Term;
+    use bytes::Bytes;
 
     fn entry(seq: u64, bytes: usize) -> Entry {
         Entry { id: EntryId { term: Term(1), seq: Seq(seq) }, payload: Bytes::from(vec![0; bytes]) }
@@ -204,19 +198,5 @@ mod tests {
             assert_eq!(followed.collect::<Vec<_>>(), (oldest..=6).collect::<Vec<_>>());
             assert!(oldest == 1 || log.following(Seq(oldest - 2), Seq(6)).is_none());
         }
-    }
-
-    /// Guards against a history that keeps whole messages in memory for a few bytes of an entry.
-    #[test]
-    fn the_history_copies_its_payloads() {
-        let message = Bytes::from(vec![7; 1 << 20]);
-        let mut log = Log::new(EntryId::ZERO, Vec::new());
-        for seq in 1..=3 {
-            log.push(Entry { payload: message.slice(seq as usize..seq as usize + 10), ..entry(seq, 0) });
-        }
-        log.trim_to(Seq(2), usize::MAX);
-        log.trim_to(Seq(3), usize::MAX);
-        assert_eq!(log.following(Seq(0), Seq(3)).unwrap().count(), 3);
-        assert!(message.is_unique(), "the log still uses the memory of the message");
     }
 }

@@ -160,6 +160,7 @@ fn chunk_from_wire(chunk: v1::Chunk) -> Result<Chunk, Malformed> {
     })
 }
 
+/// The log and its history count only the payloads, so these must not keep the buffer of a connection in memory.
 fn copied(mut entries: Vec<v1::LogEntry>) -> Vec<v1::LogEntry> {
     for entry in &mut entries {
         entry.payload = Bytes::copy_from_slice(&entry.payload);
@@ -215,6 +216,17 @@ mod tests {
             let message = Message { term: Term(5), body };
             let sent = to_wire(PartitionId(3), message.clone());
             assert_eq!(from_wire(sent), Ok((PartitionId(3), message)));
+        }
+    }
+
+    /// Guards against a log that keeps a connection's whole buffer in memory for a few bytes of an entry.
+    #[test]
+    fn nothing_shares_the_memory_of_its_message() {
+        use prost::Message as _;
+        for body in bodies() {
+            let buffer = Bytes::from(to_wire(PartitionId(3), Message { term: Term(5), body }).encode_to_vec());
+            let arrived = from_wire(v1::PeerMessage::decode(buffer.clone()).unwrap()).unwrap();
+            assert!(buffer.is_unique(), "{arrived:?}");
         }
     }
 
