@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Up to this time, handing a read to another thread would cost more than waiting for it.
-const QUICK_US: u64 = 50;
+/// Up to this time, handing a read to another thread would cost more than waiting for it. Sled takes almost half as long
+/// for a page that the operating system has cached.
+const QUICK_US: u64 = 100;
 /// Long values take longer, even from memory.
 const BYTES_PER_US: usize = 256;
-/// A single read counts no more than this: its thread may just have been interrupted.
-const COUNTED_MAX_US: u64 = 1_000;
+/// A single read counts no more than this: it may just have waited for a write, or for a core.
+const COUNTED_MAX_US: u64 = 500;
 /// Reads are slow while the excess is above half of this.
 const EXCESS_MAX_US: u64 = 20_000;
 
@@ -57,6 +58,9 @@ mod tests {
         };
         assert!(!is_slow_after(3, 500_000, 100), "the process was paused");
         assert!(!is_slow_after(1_000, 900, 1 << 20), "copying takes that long");
+        for _ in 0..100 {
+            assert!(!is_slow_after(20, 40, 100) && !is_slow_after(1, 10_000, 100), "a read waited for a write");
+        }
         assert!(is_slow_after(100_000, 200, 100));
         assert!(!is_slow_after(300, 5, 100));
     }

@@ -75,7 +75,7 @@ use watchdog::Watchdog;
 const SEGMENT_BYTES: usize = 2 << 20;
 /// Sled keeps something in memory for every page, and doesn't say how much. Measured: 500 MiB for a file of 3.9 GiB.
 const DISK_BYTES_PER_INDEX_BYTE: u64 = 8;
-/// Sled counts a page with its size on disk. In memory it is larger, and it is evicted late.
+/// Cached pages take more memory than sled counts: it evicts them late, and they are scattered over the heaps of several threads.
 const MEMORY_PER_CACHED_BYTE: u64 = 2;
 /// How long sled's threads may keep the file locked after an engine is dropped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
