@@ -10,7 +10,7 @@ use futures::stream::{FuturesOrdered, StreamExt};
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use types::limits::TTL_MAX;
-use types::{Condition, Edit, Lifetime, OnlyIf, Transaction, TransactionOperation};
+use types::{Condition, Edit, Lifetime, OnlyIf, Seq, Transaction, TransactionOperation};
 
 /// Requests that are under way at once, and the bytes of their values.
 const REQUESTS_MAX: usize = 128;
@@ -121,19 +121,19 @@ async fn write(client: &Client, line: KeyLine, condition: Condition) -> Result<(
         Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
         _ => None,
     };
-    put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), condition).await?;
-    match ttl {
-        Some(ttl) if ttl > TTL_MAX => prolong(client, key, ttl).await,
+    let version = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), condition).await?;
+    match (version, ttl) {
+        (Some(version), Some(ttl)) if ttl > TTL_MAX => prolong(client, key, version, ttl).await,
         _ => Ok(()),
     }
 }
 
 /// Redis clients can set a longer TTL than a put can carry. A transaction can carry it, but not the largest values.
-async fn prolong(client: &Client, key: Bytes, ttl: Duration) -> Result<(), Failure> {
+async fn prolong(client: &Client, key: Bytes, version: Seq, ttl: Duration) -> Result<(), Failure> {
     let end = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + ttl;
     let lifetime = Lifetime::until(i64::try_from(end.as_millis()).unwrap_or(i64::MAX).unsigned_abs());
-    let edit = Edit::Expire { lifetime, only: OnlyIf::Longer };
-    let step = TransactionOperation::Edit { key, condition: Condition::None, edit };
+    let edit = Edit::Expire { lifetime, only: OnlyIf::Always };
+    let step = TransactionOperation::Edit { key, condition: Condition::Version(version), edit };
     loop {
         match client.transact(Transaction { then: vec![step.clone()], ..Transaction::default() }).await {
             Err(Error::Unknown { .. }) => {}
@@ -142,13 +142,14 @@ async fn prolong(client: &Client, key: Bytes, ttl: Duration) -> Result<(), Failu
     }
 }
 
+/// Returns the key's version.
 async fn put(
     client: &Client,
     key: &Bytes,
     value: Bytes,
     ttl: Option<Duration>,
     condition: Condition,
-) -> Result<(), Failure> {
+) -> Result<Option<Seq>, Failure> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
@@ -163,7 +164,8 @@ async fn put(
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written => {
                 return Err(Failure::new(Exit::Denied, "the key exists already; somebody else writes to this cluster"));
             }
-            Ok(_) => return Ok(()),
+            Ok(PutOutcome::ConditionFailed(version)) => return Ok(version),
+            Ok(PutOutcome::Done(written)) => return Ok(Some(written.version)),
         }
     }
 }
