@@ -22,13 +22,13 @@ pub(crate) fn measure(stores: &[Store], directory: &Path, seconds: u64) -> Resul
     for workload in ["put", "get"] {
         let start = |cluster| {
             let mut command = bench_command(cluster, workload, CLIENTS, seconds * stores.len() as u64)?;
-            Ok(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?)
+            Ok(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
         };
         let mut loads: Vec<Child> = clusters.iter().map(start).collect::<Result<_>>()?;
         take_turns(&mut loads)?;
         for ((load, samples), store) in loads.into_iter().zip(&mut samples).zip(stores) {
             let results = bench_results(&load.wait_with_output()?)
-                .with_context(|| format!("{}: {workload} failed; for details, leave out --interleave", store.name))?;
+                .with_context(|| format!("{}: {workload} failed", store.name))?;
             let value = results["per_second"].as_f64().context("the benchmark reports no rate")? * stores.len() as f64;
             samples.push(Sample { load: format!("{workload}, {CLIENTS} clients"), figure: Figure::PerSecond, value });
         }
