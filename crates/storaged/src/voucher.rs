@@ -24,7 +24,7 @@ pub(crate) struct ViewOnArrival {
 }
 
 impl Voucher {
-    /// To be called before anything leaves that depends on the change.
+    /// Call this before sending any message that depends on the change.
     pub(crate) fn replica_changed(&self, was_out_of_service: bool, is_out_of_service: bool) {
         if is_out_of_service && !was_out_of_service {
             self.out_of_service.fetch_add(1, Ordering::SeqCst);

@@ -63,5 +63,5 @@ pub const TRANSACTION_WRITE_BYTES_MAX: usize = 4 << 20;
 pub const TRANSACTION_READ_BYTES_MAX: usize = 8 << 20;
 /// Most bytes that a transaction with writes can return. P28 (request IDs): the answer is stored with the request.
 pub const TRANSACTION_RESULT_BYTES_MAX: usize = 64 << 10;
-/// How often a storage node sends a heartbeat to the leading viewleader. `--node-timeout` must be five times as long.
+/// How often a storage node sends a heartbeat to the leading viewleader. `--node-timeout` must be at least five times as long.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);

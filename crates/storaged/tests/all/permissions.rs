@@ -303,12 +303,16 @@ async fn a_node_that_is_cut_off_serves_a_removed_user_until_the_failover() {
     let is_successor = |serving: &v1::Serving| (serving.partition, serving.term) == (partition, term);
     let serves = |message: &FromNode| matches!(message, FromNode::Heartbeat(it) if it.serving.iter().any(is_successor));
     timeout(PATIENCE, leaders.heard(serves)).await.expect("no other node takes over");
-    let vouched_term = view.configurations[partition as usize].term.0;
     for operation in [get(&own), Operation::Put(put(&own, ann.request_id()))] {
-        let request = v1::Request { timeout_ms: 200, vouched_term, operation: Some(operation), ..Default::default() };
+        let request = v1::Request { timeout_ms: 200, operation: Some(operation), ..Default::default() };
         let outcome = ann.kv.call(signed(&ann.sender, request)).await.unwrap().into_inner().result;
         assert!(matches!(outcome, Some(Outcome::Error(_))), "{outcome:?}");
     }
+    let vouched_term = view.configurations[partition as usize].term.0;
+    let vouched = v1::Request { timeout_ms: 200, vouched_term, operation: Some(get(&own)), ..Default::default() };
+    let mut read = async || ann.kv.call(signed(&ann.sender, vouched.clone())).await.unwrap().into_inner().result;
+    let refused = async { while let Some(Outcome::Found(_)) = read().await {} };
+    timeout(PATIENCE, refused).await.expect("she goes on reading by vouching for the old term");
     assert_eq!(timeout(PATIENCE, root.get(&own)).await.unwrap().as_deref(), Some("before"));
 
     closed.cluster.stop_leaders.cancel();

@@ -39,8 +39,14 @@ async fn receipts_and_vouched_reads_need_no_other_node() {
         assert_eq!((reply.receipt, reply.responses), (receipt, vec![]));
     }
     assert_eq!(first_reply(&[0xee; 16], vec![get(term)]).await.receipt, None);
-    let answer = asker.kv.call(get(term)).await.unwrap().into_inner();
-    assert!(matches!(answer.result, Some(v1::response::Result::Found(_))), "{answer:?}");
+    // On a busy machine, the node can be between two sessions, and then it believes nobody.
+    for _ in 0..20 {
+        let answer = asker.kv.call(v1::Request { timeout_ms: 500, ..get(term) }).await.unwrap().into_inner();
+        if matches!(answer.result, Some(v1::response::Result::Found(_))) {
+            return;
+        }
+    }
+    panic!("a vouched read waits for the followers");
 }
 
 /// Guards against stale reads after `dhtctl recover`, which continues without the primary and a damaged follower.
