@@ -115,9 +115,12 @@ impl Load {
     }
 
     async fn acknowledges(&mut self, more: u64) -> Result<()> {
-        let goal = self.counts.borrow().0 + more;
-        let reached = self.counts.wait_for(|(acknowledged, _)| *acknowledged >= goal);
-        tokio::time::timeout(WAIT_MAX, reached).await.context("writes don't go on")??;
+        let before = self.counts.borrow().0;
+        // Each write has its own deadline, so a slow machine only takes longer.
+        for next in before + 1..=before + more {
+            let reached = self.counts.wait_for(|(acknowledged, _)| *acknowledged >= next);
+            tokio::time::timeout(WAIT_MAX, reached).await.context("writes don't go on")??;
+        }
         Ok(())
     }
 
