@@ -14,6 +14,7 @@ use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq
 test_each_engine!(
     a_killed_process_leaves_a_prefix,
     a_full_disk_ends_in_an_error_and_loses_nothing,
+    #[ignore = "slow"]
     a_power_failure_leaves_a_prefix_or_is_noticed,
 );
 

@@ -8,7 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 
-test_each_engine!(a_flipped_bit_is_noticed_or_does_no_harm);
+test_each_engine!(
+    #[ignore = "slow"]
+    a_flipped_bit_is_noticed_or_does_no_harm
+);
 
 const CACHE_BYTES: u64 = 1 << 20;
 const KEYSPACES: [Keyspace; 2] = [

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Makes a test for each engine on disk of functions that take an [`EngineKind`].
 macro_rules! test_each_engine {
-    ($($test:ident),* $(,)?) => {
+    ($($(#[$attribute:meta])* $test:ident),* $(,)?) => {
         mod sled {
-            $(#[test] fn $test() { super::$test(engine::EngineKind::Sled); })*
+            $(#[test] $(#[$attribute])* fn $test() { super::$test(engine::EngineKind::Sled); })*
         }
         mod redb {
-            $(#[test] fn $test() { super::$test(engine::EngineKind::Redb); })*
+            $(#[test] $(#[$attribute])* fn $test() { super::$test(engine::EngineKind::Redb); })*
         }
     };
 }

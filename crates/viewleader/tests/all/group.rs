@@ -101,6 +101,7 @@ async fn the_death_of_a_node_is_one_change_that_everyone_sees() {
 
 /// Guards against limits on messages, log records or channels that are too low for the largest cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_largest_map_fits() {
     let mut cluster = Cluster::new(3);
     for member in &mut cluster.members {

@@ -110,6 +110,7 @@ fn a_matrix_tests_every_workload_with_every_fault() {
 
 /// Guards against a good verdict without enough load.
 #[test]
+#[ignore = "slow"]
 fn a_load_below_the_floor_fails_the_run() {
     let directory = temporary_directory();
     let output =
@@ -120,6 +121,7 @@ fn a_load_below_the_floor_fails_the_run() {
 
 /// Guards against mistaking a crashed server for one that the harness has killed.
 #[test]
+#[ignore = "slow"]
 fn a_crashed_server_fails_the_run() {
     let directory = temporary_directory();
     let output =

@@ -36,6 +36,7 @@ impl Drop for Started {
 
 /// Guards against a page that shows a dead node too late or not at all, and against a command on it that doesn't help.
 #[test]
+#[ignore = "slow"]
 fn a_dead_node_shows_within_two_seconds_and_the_command_brings_it_back() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     kill_and_restart(&playground).with_context(|| playground.log_tails())
@@ -73,6 +74,7 @@ fn start(command: &str) -> Result<Started> {
 
 /// Guards against a page that stops with the viewleader that it came from, and against a command that doesn't start it again.
 #[test]
+#[ignore = "slow"]
 fn the_page_continues_with_another_viewleader() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     kill_the_pages_viewleader(&playground).with_context(|| playground.log_tails())

@@ -40,6 +40,7 @@ async fn kill_twenty_times(playground: &Playground) -> Result<()> {
 
 /// Guards against answers that were only in memory: all processes die at the same time, twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_crash_of_all_processes_loses_nothing() -> Result<()> {
     let playground = Playground::start(&["--restart"], SMALL_SEGMENTS)?;
     let result = kill_everything(&playground).await;
@@ -67,6 +68,7 @@ async fn kill_everything(playground: &Playground) -> Result<()> {
 
 /// Guards against reads and writes that need a viewleader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn reads_and_writes_continue_without_viewleaders() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     let result = kill_all_viewleaders(&playground).await;

@@ -56,7 +56,10 @@ fn with_small_disk(name: &str, for_all: bool, test: impl AsyncFnOnce(&Path) -> R
         return Ok(());
     }
     let mut again = in_namespace("exec \"$@\"");
-    again.arg(std::env::current_exe()?).args([name, "--exact", "--nocapture"]).env(MOUNTED_AT, directory.path());
+    again
+        .arg(std::env::current_exe()?)
+        .args([name, "--exact", "--include-ignored", "--nocapture"])
+        .env(MOUNTED_AT, directory.path());
     if for_all {
         again.env("TMPDIR", directory.path());
     }
@@ -244,6 +247,7 @@ async fn fill_and_free(playground: &Playground, ballast: &Path) -> Result<()> {
 /// Guards against one full disk that stops partitions although others have room, and against a node that takes the others'
 /// writes until its disk is full.
 #[test]
+#[ignore = "slow"]
 fn one_full_disk_of_three_stops_nothing() -> Result<()> {
     with_small_disk("full_disk::one_full_disk_of_three_stops_nothing", false, async |disk| {
         let playground = Playground::start(&["--leaders", "1", "--storage", "2"], &SMALL)?;

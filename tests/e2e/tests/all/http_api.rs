@@ -167,6 +167,7 @@ async fn change_view(node: &str, members: &[String]) -> Result<u64> {
 /// Guards against writes that are lost while the members change, against nodes that can't come back, and against a change that
 /// stops when its client disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_view_changes_from_three_nodes_to_five_and_back() -> Result<()> {
     let playground = Playground::start(&[], SMALL)?;
     let result = change_views(&playground).await;

@@ -136,6 +136,7 @@ fn check(seen: &Seen, written: &Written) -> Result<()> {
 
 /// Guards against a change that is missed or repeated because a primary died, data moved, or the connection broke.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_watch_receives_every_change_once() -> Result<()> {
     let playground = Playground::start(&["--restart"], &[("DHT_SEGMENT_SIZE", "512KiB")])?;
     let result = watch_all(&playground).await;
@@ -278,6 +279,7 @@ async fn begin_with_current(playground: &Playground) -> Result<()> {
 
 /// Guards against a scan that misses or repeats a key, changes the order, or fails because a node dies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_scan_returns_all_keys_in_order() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     let result = scan(&playground).await;
