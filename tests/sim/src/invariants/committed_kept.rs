@@ -1,5 +1,8 @@
 //! P7 (log matching): no replica replaces a committed entry in its log, whether it knows that the entry is committed or
 //! not.
+//!
+//! There is one exception: a replica that has not promised the term in which the entry was committed. Its copy did not count
+//! for the majority, and a late message from the primary of an earlier term may still replace it.
 
 use super::committed_logs::CommittedLogs;
 use super::{Site, Verdict};
@@ -15,7 +18,8 @@ pub(super) fn check(committed_logs: &CommittedLogs, site: Site<'_>, record: &Per
         return Err(format!("writes {:?} after {last:?}, which leaves a gap", first.id));
     }
     for seq in first.id.seq.0..=last.seq.0 {
-        let (Some(there), Some(committed)) = (own.get(Seq(seq)), committed_logs.get(site.partition, Seq(seq))) else {
+        let committed = committed_logs.committed_by(site.partition, Seq(seq), own.promised);
+        let (Some(there), Some(committed)) = (own.get(Seq(seq)), committed) else {
             continue;
         };
         let replacement = entries.get((seq - first.id.seq.0) as usize);

@@ -1,12 +1,13 @@
 //! All replicas commit the same entries in the same order.
 
 use super::Site;
-use types::{Entry, PartitionId, Seq};
+use types::{Entry, PartitionId, Seq, Term};
 
 /// By partition, all entries that any replica has called committed.
 #[derive(Debug)]
 pub(super) struct CommittedLogs {
-    entries: Vec<Vec<Entry>>,
+    /// Each with the term in which it was committed, which may be later than its own.
+    entries: Vec<Vec<(Entry, Term)>>,
     /// By node and partition, how far the replica's log was compared.
     compared: Vec<Vec<Seq>>,
 }
@@ -20,7 +21,13 @@ impl CommittedLogs {
     }
 
     pub(super) fn get(&self, partition: PartitionId, seq: Seq) -> Option<&Entry> {
-        self.entries[partition.0 as usize].get(seq.0.checked_sub(1)? as usize)
+        self.committed_by(partition, seq, Term(u64::MAX))
+    }
+
+    /// The entry, if it was committed in this term or an earlier one.
+    pub(super) fn committed_by(&self, partition: PartitionId, seq: Seq, term: Term) -> Option<&Entry> {
+        let (entry, committed_in) = self.entries[partition.0 as usize].get(seq.0.checked_sub(1)? as usize)?;
+        (*committed_in <= term).then_some(entry)
     }
 
     pub(super) fn end(&self, partition: PartitionId) -> Seq {
@@ -63,10 +70,14 @@ impl CommittedLogs {
             let entry = own.get(seq).ok_or_else(|| format!("calls {seq} committed, but has not written it"))?;
             *compared = seq;
             match committed_logs.get(seq.0 as usize - 1) {
-                Some(there) if there == entry => {}
-                Some(there) => return Err(format!("calls {entry:?} committed; another replica committed {there:?}")),
+                Some((there, _)) if there == entry => {}
+                Some((there, _)) => {
+                    return Err(format!("calls {entry:?} committed; another replica committed {there:?}"));
+                }
                 None => {
-                    committed_logs.push(entry.clone());
+                    // P16 (starting a term): older entries are committed together with one of the primary's term.
+                    let committed_in = own.get(committed).unwrap_or(entry).id.term;
+                    committed_logs.push((entry.clone(), committed_in));
                     return Ok(Some(entry.clone()));
                 }
             }
