@@ -39,7 +39,7 @@ async fn receipts_and_vouched_reads_need_no_other_node() {
         assert_eq!((reply.receipt, reply.responses), (receipt, vec![]));
     }
     assert_eq!(first_reply(&[0xee; 16], vec![get(term)]).await.receipt, None);
-    // On a busy machine, the node can be between two sessions, and then it believes nobody.
+    // On a busy machine, the node can be between two sessions, and then it ignores the vouched term.
     for _ in 0..20 {
         let answer = asker.kv.call(v1::Request { timeout_ms: 500, ..get(term) }).await.unwrap().into_inner();
         if matches!(answer.result, Some(v1::response::Result::Found(_))) {
