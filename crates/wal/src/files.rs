@@ -1,6 +1,7 @@
 //! The few file operations that the log needs, as traits. Tests and the chaos harness replace the real disk with one
 //! that loses or refuses writes.
 
+use crate::direct_file::DirectFile;
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -70,11 +71,12 @@ impl Files for RealFiles {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
-        Ok(Box::new(file))
+        Ok(Box::new(DirectFile::new(file, path)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(fs::OpenOptions::new().read(true).write(true).open(path)?))
+        let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
+        Ok(Box::new(DirectFile::new(file, path)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -18,7 +18,7 @@
 //! - `format.rs` defines the bytes on disk. `replay.rs` reads them at startup and tells a torn write from damage.
 //! - `segment_pool.rs` prepares and recycles segment files in the background.
 //! - [`Files`] is the interface to the disk. [`simulated_disk`] implements it with a disk that loses, damages and
-//!   refuses writes.
+//!   refuses writes. Real files are written past the page cache (`direct_file.rs`).
 //!
 //! # Invariants
 //!
@@ -45,6 +45,7 @@
 //! - Telling damage to the very last frame after a crash from a torn tail. One disk alone can't; the other replicas
 //!   can.
 
+mod direct_file;
 mod error;
 mod files;
 mod format;
