@@ -30,6 +30,8 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) struct LogTrimmer {
     pub(crate) log: Arc<WalSharedLog>,
+    /// The size of a segment once the log has grown.
+    pub(crate) segment_bytes: u64,
     pub(crate) shards: Shards,
     pub(crate) applier: Applier,
     pub(crate) rewrites: mpsc::Sender<RewriteView>,
@@ -49,6 +51,8 @@ impl LogTrimmer {
             // From how many segments on it is worth it.
             let segments_min = tokio::select! {
                 changed = reached.changed() => match changed {
+                    // A new log begins with small segments. Each trim costs the engine a checkpoint.
+                    Ok(()) if self.log.writer().counters().retained_bytes < self.segment_bytes / 2 => continue,
                     Ok(()) => 2,
                     Err(_) => return std::future::pending().await,
                 },

@@ -143,6 +143,7 @@ impl NodeRuntime {
         let (rewrites, rewrite_queue) = mpsc::channel(REWRITES_LENGTH);
         let trimmer = LogTrimmer {
             log: log.clone(),
+            segment_bytes: config.segment_bytes,
             shards: shards.clone(),
             applier,
             rewrites,
