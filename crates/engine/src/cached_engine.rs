@@ -9,19 +9,15 @@
 //! - A read adds what it has found only if no write to the same stripe ran at the same time.
 
 use crate::read_speed::ReadSpeed;
+use crate::record_cache::{Name, RecordCache};
 use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use types::{EntryId, Record, RecordKey, RecordKind};
 
 /// Partitions are spread over this many locks.
 const STRIPES: usize = 16;
-/// Longer values are not cached. Copying them takes longer than finding them.
-const VALUE_BYTES_MAX: usize = 2 << 10;
-/// What a record takes besides its name and value, about.
-const RECORD_OVERHEAD_BYTES: usize = 192;
 
 /// An engine with a cache of records.
 pub struct CachedEngine<E> {
@@ -30,79 +26,18 @@ pub struct CachedEngine<E> {
     read_speed: ReadSpeed,
 }
 
-type Name = (Keyspace, RecordKey);
-/// That a record doesn't exist is cached, too.
-type Found = Option<Record>;
-
-/// Records enter `recent`. When that is full, it replaces `earlier`, so records that were not used since then are gone.
-#[derive(Default)]
 struct Stripe {
-    recent: Records,
-    earlier: Records,
-    recent_bytes_max: usize,
+    records: RecordCache,
     writes_begun: u64,
     writes_ended: u64,
-}
-
-#[derive(Default)]
-struct Records {
-    by_name: FxHashMap<Name, Found>,
-    bytes: usize,
-}
-
-fn weight((_, key): &Name, record: &Found) -> usize {
-    RECORD_OVERHEAD_BYTES + key.name.len() + record.as_ref().map_or(0, |record| record.value.len())
-}
-
-impl Records {
-    fn remove(&mut self, name: &Name) -> Option<(Name, Found)> {
-        self.by_name.remove_entry(name).inspect(|(name, record)| self.bytes -= weight(name, record))
-    }
-
-    fn remove_all(&mut self, keyspace: Keyspace) {
-        let removed = self.by_name.extract_if(|(of, _), _| *of == keyspace);
-        self.bytes -= removed.map(|(name, record)| weight(&name, &record)).sum::<usize>();
-    }
-}
-
-impl Stripe {
-    fn get(&mut self, name: &Name) -> Option<Found> {
-        if let Some(record) = self.recent.by_name.get(name) {
-            return Some(record.clone());
-        }
-        let (name, record) = self.earlier.remove(name)?;
-        self.insert(name, record.clone());
-        Some(record)
-    }
-
-    fn remove(&mut self, name: &Name) -> bool {
-        self.recent.remove(name).or_else(|| self.earlier.remove(name)).is_some()
-    }
-
-    /// Keeps a copy, because the originals may be small parts of large buffers.
-    fn replace(&mut self, name: &Name, record: Option<&Record>) {
-        self.remove(name);
-        if record.is_none_or(|record| record.value.len() <= VALUE_BYTES_MAX) {
-            let key = RecordKey { kind: name.1.kind, name: Bytes::copy_from_slice(&name.1.name) };
-            let copy = record.map(|record| Record { seq: record.seq, value: Bytes::copy_from_slice(&record.value) });
-            self.insert((name.0, key), copy);
-        }
-    }
-
-    /// The record must not be here yet.
-    fn insert(&mut self, name: Name, record: Found) {
-        if self.recent.bytes >= self.recent_bytes_max {
-            self.earlier = std::mem::take(&mut self.recent);
-        }
-        self.recent.bytes += weight(&name, &record);
-        self.recent.by_name.insert(name, record);
-    }
 }
 
 impl<E: Engine> CachedEngine<E> {
     /// The cache takes about `cache_bytes` of memory at most.
     pub fn new(inner: E, cache_bytes: usize) -> CachedEngine<E> {
-        let stripe = |_| Mutex::new(Stripe { recent_bytes_max: cache_bytes / STRIPES / 2, ..Stripe::default() });
+        let stripe = |_| {
+            Mutex::new(Stripe { records: RecordCache::new(cache_bytes / STRIPES), writes_begun: 0, writes_ended: 0 })
+        };
         CachedEngine { inner, stripes: std::array::from_fn(stripe), read_speed: ReadSpeed::default() }
     }
 
@@ -113,14 +48,14 @@ impl<E: Engine> CachedEngine<E> {
     /// Looks in the cache, and calls `read` if the record is not there.
     fn get_or(
         &self,
-        name: &Name,
+        name: Name<'_>,
         read: impl FnOnce() -> Result<Option<Record>, EngineError>,
     ) -> Result<Option<Record>, EngineError> {
         let writes_before = {
             let mut stripe = self.stripe(name.0);
-            if let Some(record) = stripe.get(name) {
+            if let Some(record) = stripe.records.get(name) {
                 self.read_speed.count_hit();
-                return Ok(record);
+                return Ok(record.to_record());
             }
             stripe.writes_ended
         };
@@ -129,7 +64,7 @@ impl<E: Engine> CachedEngine<E> {
         self.read_speed.count(began.elapsed(), record.as_ref().map_or(0, |record| record.value.len()));
         let mut stripe = self.stripe(name.0);
         if stripe.writes_begun == writes_before {
-            stripe.replace(name, record.as_ref());
+            stripe.records.replace(name, record.as_ref().map(|record| (record.seq, &record.value[..])));
         }
         Ok(record)
     }
@@ -139,8 +74,7 @@ impl<E: Engine> CachedEngine<E> {
         {
             let mut stripe = self.stripe(keyspace);
             stripe.writes_begun += 1;
-            stripe.recent.remove_all(keyspace);
-            stripe.earlier.remove_all(keyspace);
+            stripe.records.remove_all(keyspace);
         }
         let outcome = write();
         self.stripe(keyspace).writes_ended += 1;
@@ -155,7 +89,7 @@ fn lock(stripe: &Mutex<Stripe>) -> MutexGuard<'_, Stripe> {
 
 impl<E: Engine> Engine for CachedEngine<E> {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
-        self.get_or(&(keyspace, key.clone()), || self.inner.get(keyspace, key))
+        self.get_or((keyspace, key), || self.inner.get(keyspace, key))
     }
 
     fn reads_slowly(&self) -> bool {
@@ -163,7 +97,7 @@ impl<E: Engine> Engine for CachedEngine<E> {
     }
 
     fn has_cached(&self, keyspace: Keyspace, key: &RecordKey) -> bool {
-        self.stripe(keyspace).get(&(keyspace, key.clone())).is_some()
+        self.stripe(keyspace).records.get((keyspace, key)).is_some()
     }
 
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
@@ -172,14 +106,14 @@ impl<E: Engine> Engine for CachedEngine<E> {
         for batch in batches.iter().rev() {
             let mut stripe = self.stripe(batch.keyspace);
             stripe.writes_begun += 1;
-            let changes = batch.changes.iter().rev().map(|change| ((batch.keyspace, change.key.clone()), change));
-            taken_out.extend(changes.filter(|(name, _)| stripe.remove(name)));
+            let changes = batch.changes.iter().rev().map(|change| ((batch.keyspace, &change.key), change));
+            taken_out.extend(changes.filter(|(name, _)| stripe.records.remove(*name)));
         }
         let outcome = self.inner.apply(batches);
         if outcome.is_ok() {
             for (name, change) in taken_out {
-                let record = change.value.clone().map(|value| Record { seq: change.seq, value });
-                self.stripe(name.0).replace(&name, record.as_ref());
+                let record = change.value.as_deref().map(|value| (change.seq, value));
+                self.stripe(name.0).records.replace(name, record);
             }
         }
         batches.iter().for_each(|batch| self.stripe(batch.keyspace).writes_ended += 1);
@@ -218,8 +152,7 @@ impl<E: Engine> Engine for CachedEngine<E> {
     }
 
     fn statistics(&self) -> Statistics {
-        let cached: usize =
-            self.stripes.iter().map(lock).map(|stripe| stripe.recent.bytes + stripe.earlier.bytes).sum();
+        let cached: usize = self.stripes.iter().map(lock).map(|stripe| stripe.records.bytes()).sum();
         let inner = self.inner.statistics();
         Statistics { memory_bytes: inner.memory_bytes + cached as u64, ..inner }
     }
@@ -255,7 +188,7 @@ mod tests {
         let engine = CachedEngine::new(MemoryEngine::new(), 1 << 20);
         write(&engine, &key(0), &[1]);
         let overtaken = || engine.inner.get(KEYSPACE, &key(0)).inspect(|_| write(&engine, &key(0), &[2]));
-        engine.get_or(&(KEYSPACE, key(0)), overtaken).unwrap();
+        engine.get_or((KEYSPACE, &key(0)), overtaken).unwrap();
         assert_eq!(version(&engine, &key(0)), Some(2));
     }
 
@@ -267,7 +200,7 @@ mod tests {
         write(&engine, &key(0), &[1]);
         assert_eq!(version(&engine, &key(0)), Some(1));
         write(&engine, &key(0), &[2, 3]);
-        let cached = engine.get_or(&(KEYSPACE, key(0)), || panic!("the record was in use, so it stays cached"));
+        let cached = engine.get_or((KEYSPACE, &key(0)), || panic!("the record was in use, so it stays cached"));
         assert_eq!(cached.unwrap().unwrap().seq, Seq(3));
         let loaded = vec![(key(0), Record { seq: Seq(4), value: "v".into() })];
         engine.load(KEYSPACE, loaded, EntryId { term: Term(1), seq: Seq(4) }).unwrap();

@@ -35,6 +35,7 @@ mod memory_engine;
 mod open;
 mod prefix_range;
 mod read_speed;
+mod record_cache;
 mod redb;
 mod sled;
 mod store_directory;
