@@ -7,6 +7,7 @@ use crate::stable_hash::hash_table;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
 use std::hash::{Hash, Hasher};
 use types::{Batch, Change, Record, RecordKey, RecordKind, Seq};
 
@@ -18,10 +19,23 @@ pub(crate) struct Version {
     pub(crate) value: Option<Bytes>,
 }
 
+/// The versions of one record. Most records have only one, and most readers want the newest, so it needs no allocation.
+#[derive(Clone, Hash, Debug)]
+struct Versions {
+    newest: Version,
+    /// The oldest first.
+    older: Vec<Version>,
+}
+
+impl Versions {
+    fn newest_at(&self, limit: Seq) -> Option<&Version> {
+        std::iter::once(&self.newest).chain(self.older.iter().rev()).find(|version| version.seq <= limit)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlay {
-    /// The versions of each record, oldest first; never empty.
-    records: FxHashMap<RecordKey, Vec<Version>>,
+    records: FxHashMap<RecordKey, Versions>,
     bytes: usize,
 }
 
@@ -51,8 +65,16 @@ impl Overlay {
                 // The key shares the memory of this value, and may stay for later ones.
                 key.name = Bytes::copy_from_slice(&key.name);
             }
-            // Most records have one version.
-            self.records.entry(key).or_insert_with(|| Vec::with_capacity(1)).push(Version { seq, value });
+            let newest = Version { seq, value };
+            match self.records.entry(key) {
+                Entry::Vacant(vacant) => {
+                    vacant.insert(Versions { newest, older: Vec::new() });
+                }
+                Entry::Occupied(occupied) => {
+                    let versions = occupied.into_mut();
+                    versions.older.push(std::mem::replace(&mut versions.newest, newest));
+                }
+            }
         }
     }
 
@@ -63,18 +85,18 @@ impl Overlay {
 
     /// The newest version, committed or not.
     pub(crate) fn newest(&self, key: &RecordKey) -> Option<&Version> {
-        self.records.get(key)?.last()
+        Some(&self.records.get(key)?.newest)
     }
 
     /// The newest version at or below `limit`.
     pub(crate) fn newest_at(&self, key: &RecordKey, limit: Seq) -> Option<&Version> {
-        self.records.get(key)?.iter().rev().find(|version| version.seq <= limit)
+        self.records.get(key)?.newest_at(limit)
     }
 
     /// The newest version of each record of a kind, committed or not, in no particular order.
     pub(crate) fn newest_of(&self, kind: RecordKind) -> impl Iterator<Item = (&Bytes, &Version)> {
         let of_kind = self.records.iter().filter(move |(key, _)| key.kind == kind);
-        of_kind.filter_map(|(key, versions)| Some((&key.name, versions.last()?)))
+        of_kind.map(|(key, versions)| (&key.name, &versions.newest))
     }
 
     /// The records of a kind, as of entry `at`, that were written after entry `after`. Returns the first `count` of the
@@ -107,11 +129,13 @@ impl Overlay {
     pub(crate) fn remove(&mut self, seq: Seq, batch: &Batch) {
         for change in &batch.changes {
             let Some(versions) = self.records.get_mut(&change.key) else { continue };
-            if versions.pop_if(|version| version.seq == seq).is_some() {
-                self.bytes -= weight(&change.key, change.value.as_ref());
+            if versions.newest.seq != seq {
+                continue;
             }
-            if versions.is_empty() {
-                self.records.remove(&change.key);
+            self.bytes -= weight(&change.key, change.value.as_ref());
+            match versions.older.pop() {
+                Some(older) => versions.newest = older,
+                None => drop(self.records.remove(&change.key)),
             }
         }
     }
@@ -120,14 +144,15 @@ impl Overlay {
     pub(crate) fn applied(&mut self, through: Seq) {
         let bytes = &mut self.bytes;
         self.records.retain(|key, versions| {
-            versions.retain(|version| {
+            let mut keep = |version: &Version| {
                 let keep = version.seq > through;
                 if !keep {
                     *bytes -= weight(key, version.value.as_ref());
                 }
                 keep
-            });
-            !versions.is_empty()
+            };
+            versions.older.retain(&mut keep);
+            keep(&versions.newest)
         });
         if self.records.is_empty() {
             self.records.shrink_to(64);
@@ -140,7 +165,7 @@ impl Overlay {
             .records
             .iter()
             .filter_map(|(key, versions)| {
-                let version = versions.iter().rev().find(|version| version.seq <= through)?;
+                let version = versions.newest_at(through)?;
                 Some((key.clone(), version.value.clone(), version.seq))
             })
             .collect();

@@ -19,6 +19,9 @@ use crate::wal_record::{MalformedRecord, ReplicaMeta};
 use bytes::Bytes;
 use types::{Batch, Entry, EntryId, Generation, Record, RecordKey, Seq};
 
+/// See [`handed_out`].
+const COPIED_BYTES_MAX: usize = 512;
+
 /// One generation of a partition's data.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct PartitionData {
@@ -137,7 +140,9 @@ impl PartitionData {
     /// The record as of the last committed entry.
     pub(crate) fn committed_record(&self, key: &RecordKey, state: &dyn State) -> Result<Option<Record>, StateDamaged> {
         match self.overlay.newest_at(key, self.committed) {
-            Some(version) => Ok(version.value.clone().map(|value| Record { seq: version.seq, value })),
+            Some(version) => {
+                Ok(version.value.as_ref().map(|value| Record { seq: version.seq, value: handed_out(value) }))
+            }
             None => state.get(self.generation, key),
         }
     }
@@ -170,4 +175,9 @@ impl PartitionData {
     pub(crate) fn visible_through(&self) -> Seq {
         self.applying.unwrap_or(self.applied).seq.max(self.settled)
     }
+}
+
+/// A short value is copied. Its reader needs the bytes anyway, while the count of their owners lies elsewhere in memory.
+fn handed_out(value: &Bytes) -> Bytes {
+    if value.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(value) } else { value.clone() }
 }
