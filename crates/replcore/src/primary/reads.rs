@@ -20,6 +20,11 @@ enum ReadStatus {
     Locked,
 }
 
+fn read_key(local: &LocalReplica, state: &dyn State, key: &Bytes) -> Result<Answer, StateDamaged> {
+    let record = local.data.committed_record(&RecordKey::user(key.clone()), state)?;
+    Ok(record.map_or(Answer::NotFound, Answer::Found))
+}
+
 impl Primary {
     /// A client wants to read.
     pub(super) fn on_read(&mut self, local: &mut LocalReplica, token: Token, kind: ReadKind) {
@@ -39,13 +44,26 @@ impl Primary {
         key: Bytes,
         vouched: Term,
     ) -> Result<(), StateDamaged> {
-        let read = WaitingRead::new(token, ReadKind::Key(key));
-        let is_answered =
-            vouched == self.term && matches!(self.answer_read(local, state, &read)?, ReadStatus::Answered);
-        if !is_answered {
-            self.on_read(local, token, read.kind);
+        let answer =
+            if state.has_room_for_answer(token) { self.read_vouched(local, state, &key, vouched) } else { None };
+        match answer {
+            Some(answer) => local.outbox.reply(token, answer?),
+            None => self.on_read(local, token, ReadKind::Key(key)),
         }
         Ok(())
+    }
+
+    /// The answer to a read for which a follower vouches. `None` if the read has to take the usual way.
+    pub(crate) fn read_vouched(
+        &self,
+        local: &LocalReplica,
+        state: &dyn State,
+        key: &Bytes,
+        vouched: Term,
+    ) -> Option<Result<Answer, StateDamaged>> {
+        // P22 (lock lifetime): the locks count at the moment when the state is read.
+        let is_ready = self.is_serving && vouched == self.term && !self.transactions.locks.hides(key);
+        is_ready.then(|| read_key(local, state, key))
     }
 
     // ------------------------------------------------------------------------------------------ rounds
@@ -123,10 +141,7 @@ impl Primary {
             {
                 Answer::Error(ErrorCode::Overloaded)
             }
-            ReadKind::Key(key) => match local.data.committed_record(&RecordKey::user(key.clone()), state)? {
-                Some(record) => Answer::Found(record),
-                None => Answer::NotFound,
-            },
+            ReadKind::Key(key) => read_key(local, state, key)?,
             ReadKind::Keys(keys) => self.read_keys(local, state, keys)?,
             ReadKind::Page(query) => {
                 if let Some(token) = read.token {

@@ -5,6 +5,7 @@ use crate::client_request::ClientRequest;
 use crate::clock;
 use crate::codec::answers;
 use crate::outbox::client::ClientOutbox;
+use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequest, ReadKeys};
 use crate::viewleaders::request_counts::Answered;
 use replcore::{Event, Proposal, TransactionProposal};
@@ -15,6 +16,9 @@ use wire::requests::ClientOperation;
 
 impl Shard {
     pub(super) fn on_request(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
+        if self.answer_at_once(outbox, &request) {
+            return;
+        }
         let Some(request) = self.hold_back(outbox, request) else { return };
         if !self.is_token_confirmed(&request) {
             return self.await_token(outbox.clone(), request);
@@ -57,6 +61,30 @@ impl Shard {
             }
         };
         self.step(slot, event);
+    }
+
+    /// P17 (confirmed reads): most reads for which a follower vouches need no step of their replica, and never become pending.
+    fn answer_at_once(&mut self, outbox: &Arc<ClientOutbox>, request: &ClientRequest) -> bool {
+        let ClientRequest { number, partition, operation, vouched_term, .. } = request;
+        let (ClientOperation::Get(key), Some(term), None) = (operation, vouched_term, self.stops_at) else {
+            return false;
+        };
+        let Some(Some(hosted)) = self.replicas.get(self.slot_of(*partition)) else { return false };
+        if !outbox.has_room_for_answers(0) {
+            return false;
+        }
+        let arrived = Answered::begin(operation, *partition);
+        let state = PartitionState::new(self.context.engine.as_ref(), *partition, &self.pending);
+        let answer = hosted.replica.read_vouched(key, *term, &state);
+        if let Some(error) = state.into_failure() {
+            self.fail(error.into());
+            return true;
+        }
+        let Some(answer) = answer else { return false };
+        let response = answers::response(*number, self.context.identity.node, *partition, answer, &self.context.view);
+        self.answered.push(arrived);
+        self.output.answer(outbox.clone(), response);
+        true
     }
 
     /// Answers a request that no replica has seen.
