@@ -320,6 +320,11 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.term() == term && primary.awaits_round(nonce))
     }
 
+    /// Whether this is a serving primary whose reachable followers are a majority by themselves.
+    pub fn commits_without_own_disk(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.commits_without_own_disk(&self.local))
+    }
+
     /// Whether [`Event::Flush`] would do anything.
     pub fn needs_flush(&self) -> bool {
         matches!(self.role, Role::Primary(_))

@@ -86,11 +86,22 @@ impl BurstOutput {
         }
     }
 
-    /// Sends everything out. Where there was something for the log, the shard gets one [`Completion::Persisted`].
-    pub(crate) fn send_out(&mut self, log: &dyn SharedLog, completions: &UnboundedSender<Completion>) -> BurstCounts {
-        let mut counts = BurstCounts { log_records: self.log_records.len(), peer_messages: 0 };
+    /// Whether there are records for the log that are not submitted yet.
+    pub(crate) fn has_records(&self) -> bool {
+        !self.log_records.is_empty()
+    }
+
+    /// Sends everything out. With a `log`, the records are submitted, and the shard gets one [`Completion::Persisted`]. Without
+    /// one, they stay for the next burst.
+    pub(crate) fn send_out(
+        &mut self,
+        log: Option<&dyn SharedLog>,
+        completions: &UnboundedSender<Completion>,
+    ) -> BurstCounts {
+        let mut counts = BurstCounts { log_records: 0, peer_messages: 0 };
         // The log first: its sync takes longest.
-        if !self.log_records.is_empty() {
+        if let Some(log) = log {
+            counts.log_records = self.log_records.len();
             // The next burst is likely of the same size.
             let next = Records::with_capacity(self.log_records.bytes());
             let log_records = std::mem::replace(&mut self.log_records, next);

@@ -38,6 +38,7 @@ mod prefetching;
 mod requests;
 mod slow_requests;
 mod spare_questions;
+mod sync_sharing;
 #[cfg(test)]
 mod tests;
 mod ticks;

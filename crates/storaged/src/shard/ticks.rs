@@ -116,9 +116,9 @@ impl Shard {
         }
     }
 
-    /// When the first key expires, or the first spare question is overdue.
+    /// When the first key expires, or something that is held back is overdue.
     pub(super) fn next_due(&self) -> Option<Moment> {
-        self.timers.next().into_iter().chain(self.spare_questions.next_due()).min()
+        [self.timers.next(), self.spare_questions.next_due(), self.sync_sharing.next_due()].into_iter().flatten().min()
     }
 
     /// Proposes to delete keys whose time is over. Their replicas decide.

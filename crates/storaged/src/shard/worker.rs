@@ -22,6 +22,7 @@ use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
 use crate::shard::prefetch_queue::PrefetchQueue;
 use crate::shard::slow_requests::SlowRequests;
 use crate::shard::spare_questions::SpareQuestions;
+use crate::shard::sync_sharing::SyncSharing;
 use crate::shard::waiting_writes::WaitingWrites;
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
@@ -112,6 +113,7 @@ pub(crate) struct Shard {
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
     pub(super) spare_questions: SpareQuestions,
+    pub(super) sync_sharing: SyncSharing,
     pub(super) disk_space: DiskSpace,
 
     /// What this shard's replicas keep in memory, now and as last reported.
@@ -168,6 +170,7 @@ impl Shard {
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
             spare_questions: SpareQuestions::default(),
+            sync_sharing: SyncSharing::default(),
             disk_space,
             memory: MemoryUse::default(),
             reported_memory: MemoryUse::default(),
@@ -304,7 +307,10 @@ impl Shard {
                 }
             }
             ShardInput::TokensIssued => self.on_tokens_issued(),
-            ShardInput::ApplyCommitted(done) => self.backlog.ask(self.submissions, done),
+            ShardInput::ApplyCommitted(done) => {
+                // Records that wait belong to the next submission, and their entries may be committed already.
+                self.backlog.ask(self.submissions + u64::from(self.output.has_records()), done);
+            }
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {
                 let reply = self.hold_writes(hold, release);
