@@ -8,11 +8,12 @@ use crate::places::Place;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tls::Protocol;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep};
 
 /// What the connections of one listener may cost.
@@ -36,13 +37,15 @@ pub(crate) struct BoundedStream {
     /// Something was read or written since `patience` began.
     has_moved: bool,
     patience: Pin<Box<Sleep>>,
+    /// The task that `patience` wakes. Polling the timer again for the same task would only cost time.
+    waiting: Option<Waker>,
     limits: Limits,
 }
 
 impl BoundedStream {
     pub(crate) fn new(stream: TcpStream, limits: Limits, place: Place) -> BoundedStream {
         let patience = Box::pin(tokio::time::sleep(limits.idle_max));
-        BoundedStream { stream, place, has_moved: false, patience, limits }
+        BoundedStream { stream, place, has_moved: false, patience, waiting: None, limits }
     }
 
     /// Fails if the connection was closed or nothing has moved for too long. Otherwise wakes the task when that changes.
@@ -51,8 +54,15 @@ impl BoundedStream {
             let why = "the client does not take its answers, or others need its place";
             return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
+        if !self.patience.is_elapsed() && self.waiting.as_ref().is_some_and(|task| task.will_wake(context.waker())) {
+            return Poll::Pending;
+        }
         loop {
-            ready!(self.patience.as_mut().poll(context));
+            // Without a budget, because a timer that is not polled wakes no task.
+            if Pin::new(&mut unconstrained(self.patience.as_mut())).poll(context).is_pending() {
+                self.waiting = Some(context.waker().clone());
+                return Poll::Pending;
+            }
             if !std::mem::take(&mut self.has_moved) {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client is silent"));
             }
