@@ -5,7 +5,10 @@
 //! answers of other nodes, because their callers are likely to read again.
 //!
 //! A node counts as busy while its answers take several times as long as its fastest one. So nothing waits for a node that
-//! is only far away. Writes never wait: the node's log combines them anyway, and holding them back made them slower.
+//! is only far away. Writes never wait for answers: the node's log combines them anyway.
+//!
+//! Any batch may grow for as long as this process is busy making more requests. That needs no timer, and costs nothing when the
+//! process has nothing else to do.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
@@ -21,6 +24,8 @@ const BUSY_FACTOR: u32 = 2;
 const IN_FLIGHT_MIN: usize = 4;
 /// A larger batch would save no more.
 const WAITING_MAX: usize = 64;
+/// A batch of this size leaves even if more requests keep coming.
+const GROWN: usize = 16;
 /// A batch below this part of the usual size is small. With more, all nodes work in step, and idle while the client works.
 const SMALL_PART: f32 = 0.65;
 
@@ -32,6 +37,10 @@ pub(crate) struct BatchPacer {
     latency: Option<Latency>,
     /// A moving average of the batches' sizes.
     usual_requests: f32,
+    /// How many requests the client had made when [`BatchPacer::lets_grow`] was last asked.
+    requests_seen: u64,
+    /// How often the next batch has been left to grow.
+    turns: usize,
 }
 
 #[derive(Debug)]
@@ -108,7 +117,15 @@ impl BatchPacer {
         self.timed.is_some() && in_flight >= IN_FLIGHT_MIN || is_small && all.wait_for_any(waker)
     }
 
+    /// Whether the outbox should wait for one more turn of the runtime. `requests` counts those to all nodes.
+    pub(crate) fn lets_grow(&mut self, outbox: usize, requests: u64) -> bool {
+        let are_coming = std::mem::replace(&mut self.requests_seen, requests) != requests;
+        self.turns += 1;
+        are_coming && self.usual_requests >= 2.0 && outbox.max(self.turns) < GROWN
+    }
+
     pub(crate) fn sent(&mut self, batch: &[v1::Request], now: Instant, all: &OpenBatches) {
+        self.turns = 0;
         self.usual_requests += (batch.len() as f32 - self.usual_requests) / 8.0;
         if let Some(last) = batch.last().filter(|last| is_read(last)) {
             self.timed.get_or_insert_with(|| TimedRead { number: last.number, sent: now, open: all.open() });
@@ -177,6 +194,18 @@ mod tests {
         assert!(!busy.holds_back(&write, 100, none, waker));
         busy.answered(&v1::Response::default(), Instant::now());
         assert!(!busy.holds_back(&read, 100, none, waker));
+    }
+
+    /// Guards against a lone request that waits for company, and against one that never leaves because other nodes keep
+    /// getting requests.
+    #[test]
+    fn a_batch_grows_only_while_requests_keep_coming() {
+        let read = batch(Get(Default::default()));
+        assert!(!after(&read, &[1; 50]).lets_grow(1, 1));
+        let mut pacer = after(&vec![read[0].clone(); 20], &[1]);
+        assert!(pacer.lets_grow(1, 1) && pacer.lets_grow(1, 2));
+        assert!(!pacer.lets_grow(1, 2) && !pacer.lets_grow(GROWN, 3));
+        assert!((4..4 + GROWN as u64).any(|requests| !pacer.lets_grow(1, requests)));
     }
 
     /// Guards against a single read after a burst that waits although no answer will bring more.

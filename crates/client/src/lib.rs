@@ -57,6 +57,7 @@ pub use coordination::{Coordination, HeldLock, Lease, LeaseStatus, LockObserver,
 pub use error::{Error, Unanswered, UnansweredCause};
 pub use examination::{Examination, Examined};
 pub use leaders::Leaders;
+pub use node_stream::PendingReceipt;
 pub use node_streams::{NodeStreams, PendingResponse};
 pub use outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
 pub use scan::{Scan, ScanItem, ScanOptions};

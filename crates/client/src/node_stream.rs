@@ -10,11 +10,11 @@
 
 use crate::batch_pacer::{BatchPacer, OpenBatches, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
-use crate::pending::{PendingRequest, PendingRequests, Reply};
+use crate::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
 use crate::receipts::{Needed, Receipts};
 use bytes::Bytes;
 use futures::Stream;
-use futures::future::poll_fn;
+use futures::future::{BoxFuture, poll_fn};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -53,6 +53,8 @@ pub(crate) struct StreamContext {
     pub(crate) deadlines_idle: AtomicBool,
     pub(crate) wake_deadlines: Notify,
     pub(crate) open_batches: OpenBatches,
+    /// Counts the requests of all streams.
+    pub(crate) requests: AtomicU64,
 }
 
 impl StreamContext {
@@ -65,6 +67,7 @@ impl StreamContext {
     }
 
     fn request_added(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         if self.deadlines_idle.load(Ordering::SeqCst) && self.deadlines_idle.swap(false, Ordering::SeqCst) {
             self.wake_deadlines.notify_one();
         }
@@ -104,17 +107,21 @@ impl State {
     }
 }
 
-/// A follower's receipt on its way; see [`Receipts`].
+/// P17 (confirmed reads): a follower's receipt on its way.
 #[derive(Debug)]
-pub(crate) struct PendingReceipt {
+pub struct PendingReceipt {
     shared: Arc<Shared>,
     needed: Needed,
 }
 
 impl PendingReceipt {
-    /// Whether it confirms the read. Resolves soon, even if the follower is silent.
+    /// Whether it confirms the read. Ready soon, even if the follower is silent.
+    pub fn poll_confirms(&self, context: &mut Context<'_>) -> Poll<bool> {
+        self.shared.lock().receipts.poll(self.needed, context.waker())
+    }
+
     pub(crate) async fn confirms(&self) -> bool {
-        poll_fn(|context| self.shared.lock().receipts.poll(self.needed, context.waker())).await
+        poll_fn(|context| self.poll_confirms(context)).await
     }
 }
 
@@ -124,17 +131,23 @@ impl NodeStream {
         NodeStream { shared, connection_task: Mutex::new(None) }
     }
 
-    /// Sends a request with the next batch, under a number that is chosen here. Never blocks.
+    /// As [`NodeStream::push_pending`], for a caller that waits for the reply.
     pub(crate) fn push(
         &self,
-        mut request: v1::Request,
+        request: v1::Request,
         routed: Option<(PartitionId, Epoch)>,
         deadline: Instant,
     ) -> oneshot::Receiver<Reply> {
         let (reply, receiver) = oneshot::channel();
+        self.push_pending(request, PendingRequest { routed, deadline, reply: ReplyTo::Caller(reply) });
+        receiver
+    }
+
+    /// Sends a request with the next batch, under a number that is chosen here. Never blocks.
+    pub(crate) fn push_pending(&self, mut request: v1::Request, pending: PendingRequest) {
         let sender = {
             let mut state = self.shared.lock();
-            request.number = state.pending.insert(PendingRequest { routed, deadline, reply });
+            request.number = state.pending.insert(pending);
             state.outbox.push(request);
             if !state.is_connected {
                 state.is_connected = true;
@@ -147,7 +160,6 @@ impl NodeStream {
             sender.wake();
         }
         self.shared.context.request_added();
-        receiver
     }
 
     /// Asks for the receipt of a batch that has not left yet, unless that would not pay.
@@ -174,6 +186,10 @@ impl NodeStream {
             shared.fail_all(&why);
         });
         *self.connection_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.shared.address
     }
 
     /// Fails all requests whose deadline has passed. Returns whether any others are pending, or a receipt.
@@ -225,12 +241,11 @@ impl Shared {
                 .collect();
             (unsent, state.pending.take_where(|_| true))
         };
-        // Sending fails if the caller has stopped waiting.
         for request in unsent {
-            let _abandoned = request.reply.send(Err(self.unanswered(UnansweredCause::Refused, false, why)));
+            request.reply.send(Err(self.unanswered(UnansweredCause::Refused, false, why)));
         }
         for (_, request) in sent {
-            let _abandoned = request.reply.send(Err(self.unanswered(UnansweredCause::Broken, true, why)));
+            request.reply.send(Err(self.unanswered(UnansweredCause::Broken, true, why)));
         }
     }
 
@@ -258,7 +273,7 @@ impl Shared {
             (failed.into_values(), !state.pending.is_empty())
         };
         for (request, was_sent) in failed {
-            let _abandoned = request.reply.send(Err(self.unanswered(cause, was_sent, why)));
+            request.reply.send(Err(self.unanswered(cause, was_sent, why)));
         }
         others_pending
     }
@@ -281,7 +296,7 @@ impl Shared {
             if state.has_batch() { state.sender.take() } else { None }
         };
         for (request, response) in answered.drain(..) {
-            let _abandoned = request.reply.send(Ok(response));
+            request.reply.send(Ok(response));
         }
         // Last, so that the callers' next requests join those that were held back.
         drop(open_batch);
@@ -301,6 +316,7 @@ async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::co
         connection,
         timer: Box::pin(tokio::time::sleep(WAIT_MAX)),
         is_waiting: false,
+        next_turn: None,
     };
     let sender = shared.context.sender.get().cloned().unwrap_or_default();
     let mut responses =
@@ -316,20 +332,20 @@ async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::co
 }
 
 /// The batches that a connection sends. Each contains what is in the outbox when there is room to send.
-#[derive(Debug)]
 struct Outbound {
     shared: Arc<Shared>,
     connection: u64,
     /// Limits how long requests are held back. Moving a timer is cheaper than making a new one.
     timer: Pin<Box<Sleep>>,
     is_waiting: bool,
+    next_turn: Option<BoxFuture<'static, ()>>,
 }
 
 impl Stream for Outbound {
     type Item = v1::RequestBatch;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::RequestBatch>> {
-        let Outbound { shared, connection, timer, is_waiting } = self.get_mut();
+        let Outbound { shared, connection, timer, is_waiting, next_turn } = self.get_mut();
         let mut state = shared.lock();
         if state.connection != *connection || !state.is_connected {
             return Poll::Ready(None);
@@ -348,6 +364,13 @@ impl Stream for Outbound {
                 return Poll::Pending;
             }
             state.pacer.waited_in_vain();
+        }
+        let waiting = state.outbox.len();
+        if state.pacer.lets_grow(waiting, shared.context.requests.load(Ordering::Relaxed)) {
+            // The runtime wakes this task again after it has looked for new input.
+            if next_turn.insert(Box::pin(tokio::task::yield_now())).as_mut().poll(context).is_pending() {
+                return Poll::Pending;
+            }
         }
         *is_waiting = false;
         let mut bytes = 0;

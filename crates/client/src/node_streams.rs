@@ -1,8 +1,9 @@
 //! The streams to all nodes, by address, and the task that fails requests whose deadline has passed.
 
 use crate::error::{Unanswered, UnansweredCause};
-use crate::node_stream::{NodeStream, StreamContext};
-use crate::pending::Reply;
+use crate::node_stream::{NodeStream, PendingReceipt, StreamContext};
+use crate::pending::{PendingRequest, Reply, ReplyTo};
+use crate::receipts::confirming_follower;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -11,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use types::access::Sender;
-use types::{ClusterId, Epoch};
+use types::{ClusterId, Epoch, PartitionId, Term, View};
 use wire::{Connector, v1};
 
 /// How often deadlines are checked: one check for all requests is cheaper than a timer for each.
@@ -89,6 +90,7 @@ impl NodeStreams {
             deadlines_idle: AtomicBool::new(false),
             wake_deadlines: Notify::new(),
             open_batches: Default::default(),
+            requests: AtomicU64::new(0),
         });
         let streams = Arc::new(Mutex::new(Streams::new()));
         let deadlines = tokio::spawn(check_deadlines(context.clone(), streams.clone()));
@@ -108,6 +110,47 @@ impl NodeStreams {
         let stream = self.stream(address);
         let reply = stream.push(request, None, Instant::now() + timeout);
         PendingResponse { reply, address: address.to_owned() }
+    }
+
+    /// Sends a request to the partition's primary in `view`, once. Calls `done` with the answer, or with the reason why there is
+    /// none.
+    pub fn send_to_primary(
+        &self,
+        view: &View,
+        partition: PartitionId,
+        request: v1::Request,
+        timeout: Duration,
+        done: impl FnOnce(Result<v1::Response, Unanswered>) + Send + 'static,
+    ) {
+        let Some(primary) = view.primary(partition) else {
+            let (address, why) = (partition.to_string(), "it has no primary".to_owned());
+            return done(Err(Unanswered { address, cause: UnansweredCause::Refused, may_have_arrived: false, why }));
+        };
+        let (routed, reply) = (Some((partition, view.epoch)), ReplyTo::Callback(Box::new(done)));
+        let pending = PendingRequest { routed, deadline: Instant::now() + timeout, reply };
+        self.stream(&primary.address).push_pending(request, pending);
+    }
+
+    /// Fails the requests of [`NodeStreams::send_to_primary`] that wait for a node which is not their primary in this newer view.
+    pub fn fail_moved(&self, view: &View) {
+        for stream in all(&self.inner.streams) {
+            let has_moved = |partition| view.primary(partition).is_none_or(|node| node.address != stream.address());
+            stream.fail_moved(view.epoch, has_moved);
+        }
+    }
+
+    /// P17 (confirmed reads): asks a follower for a receipt that will vouch for the partition's term in `view`, unless that
+    /// would not pay. `map_digest` is that of the view.
+    pub fn ask_for_receipt(
+        &self,
+        view: &View,
+        map_digest: u64,
+        partition: PartitionId,
+    ) -> Option<(Term, PendingReceipt)> {
+        let configuration = view.configuration(partition)?;
+        let follower = view.nodes.get(&confirming_follower(configuration)?)?;
+        let stream = lock(&self.inner.streams).get(&follower.address)?.clone();
+        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Instant::now())?))
     }
 
     /// Closes the streams to all addresses for which `keep` is false.
@@ -151,6 +194,11 @@ fn lock(streams: &Mutex<Streams>) -> std::sync::MutexGuard<'_, Streams> {
     streams.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// A copy of the list, so that no lock is held while requests get their replies.
+fn all(streams: &Mutex<Streams>) -> Vec<Arc<NodeStream>> {
+    lock(streams).values().cloned().collect()
+}
+
 /// Fails requests whose deadline has passed. Sleeps while no request is pending.
 async fn check_deadlines(context: Arc<StreamContext>, streams: Arc<Mutex<Streams>>) {
     loop {
@@ -171,6 +219,5 @@ async fn check_deadlines(context: Arc<StreamContext>, streams: Arc<Mutex<Streams
 /// Returns whether any requests are still pending.
 fn expire_all(streams: &Mutex<Streams>) -> bool {
     let now = Instant::now();
-    let streams: Vec<Arc<NodeStream>> = lock(streams).values().cloned().collect();
-    streams.iter().fold(false, |any_pending, stream| stream.expire(now) | any_pending)
+    all(streams).iter().fold(false, |any_pending, stream| stream.expire(now) | any_pending)
 }

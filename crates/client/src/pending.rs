@@ -4,6 +4,7 @@
 //! therefore never reaches the request that uses the slot next.
 
 use crate::error::Unanswered;
+use std::fmt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{Epoch, PartitionId};
@@ -17,7 +18,30 @@ pub(crate) struct PendingRequest {
     /// The partition, and the epoch of the view that chose this node. `None` if the caller chose the node.
     pub(crate) routed: Option<(PartitionId, Epoch)>,
     pub(crate) deadline: Instant,
-    pub(crate) reply: oneshot::Sender<Reply>,
+    pub(crate) reply: ReplyTo,
+}
+
+/// Where the reply goes.
+pub(crate) enum ReplyTo {
+    Caller(oneshot::Sender<Reply>),
+    Callback(Box<dyn FnOnce(Reply) + Send>),
+}
+
+impl ReplyTo {
+    /// Must be called without holding a lock of the stream.
+    pub(crate) fn send(self, reply: Reply) {
+        match self {
+            // Sending fails if the caller has stopped waiting.
+            ReplyTo::Caller(caller) => drop(caller.send(reply)),
+            ReplyTo::Callback(callback) => callback(reply),
+        }
+    }
+}
+
+impl fmt::Debug for ReplyTo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReplyTo")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -89,7 +113,7 @@ mod tests {
     use super::*;
 
     fn request() -> PendingRequest {
-        PendingRequest { routed: None, deadline: Instant::now(), reply: oneshot::channel().0 }
+        PendingRequest { routed: None, deadline: Instant::now(), reply: ReplyTo::Caller(oneshot::channel().0) }
     }
 
     /// Guards against a late answer that reaches the next request in the same slot.

@@ -17,7 +17,7 @@
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::NodeId;
+use types::{Configuration, NodeId};
 use wire::v1;
 
 /// How many checks for deadlines may pass without a receipt: 20 to 30 ms. A clock would also count pauses of this process.
@@ -29,6 +29,13 @@ const REST: Duration = Duration::from_millis(250);
 /// A node gets at most one empty batch for so many requests. The primary's question is cheaper: it serves many clients.
 const REQUESTS_PER_EMPTY_BATCH: usize = 8;
 const CREDIT_MAX: usize = 8 * REQUESTS_PER_EMPTY_BATCH;
+
+/// The follower whose receipt confirms reads of this partition. `None` if one receipt is not enough.
+pub(crate) fn confirming_follower(Configuration { replicas, .. }: &Configuration) -> Option<NodeId> {
+    let (primary, followers) = replicas.split_first().filter(|_| Configuration::majority_of(replicas) == 2)?;
+    // The follower with the next ID, so that the reads of one batch wait for the same receipt.
+    followers.iter().copied().min_by_key(|follower| follower.0.wrapping_sub(primary.0))
+}
 
 /// The receipt that a read needs.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +120,9 @@ impl Receipts {
             Some(latest) if latest.batch >= needed.batch_min => Poll::Ready(needed.fits(latest)),
             _ if self.awaited < needed.batch_min => Poll::Ready(false),
             _ => {
-                self.waiting.push(waker.clone());
+                if !self.waiting.last().is_some_and(|last| last.will_wake(waker)) {
+                    self.waiting.push(waker.clone());
+                }
                 Poll::Pending
             }
         }

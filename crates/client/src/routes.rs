@@ -2,10 +2,11 @@
 
 use crate::node_stream::{NodeStream, PendingReceipt};
 use crate::node_streams::NodeStreams;
+use crate::receipts::confirming_follower;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 use tokio::time::Instant;
-use types::{Configuration, ConfigurationChange, NodeId, PartitionId, Term, View};
+use types::{ConfigurationChange, NodeId, PartitionId, Term, View};
 
 /// The routes of one view. They never change; a new view gets new routes.
 #[derive(Debug)]
@@ -33,11 +34,9 @@ impl Routes {
 
     /// P17 (confirmed reads): asks a follower for a receipt that will vouch for the partition's term, if one is enough.
     pub(crate) fn ask_for_receipt(&self, partition: PartitionId, now: Instant) -> Option<(Term, PendingReceipt)> {
-        let Configuration { term, replicas, .. } = self.view.configuration(partition)?.as_ref();
-        let (primary, followers) = replicas.split_first().filter(|_| Configuration::majority_of(replicas) == 2)?;
-        // The follower with the next ID, so that the reads of one batch wait for the same receipt.
-        let follower = followers.iter().min_by_key(|follower| follower.0.wrapping_sub(primary.0))?;
-        Some((*term, self.streams.get(follower)?.ask_for_receipt(*follower, self.map_digest, now)?))
+        let configuration = self.view.configuration(partition)?;
+        let follower = confirming_follower(configuration)?;
+        Some((configuration.term, self.streams.get(&follower)?.ask_for_receipt(follower, self.map_digest, now)?))
     }
 
     /// A live node other than `primary`, which will forward the request. Each `attempt` gets another node.

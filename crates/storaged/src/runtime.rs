@@ -20,6 +20,7 @@ use crate::outbox::peer::PeerOutboxes;
 use crate::outbox::shared_memory;
 use crate::peer_streams::supervisor::PeerStreams;
 use crate::promise_counter::PromiseCounter;
+use crate::services::forwarding;
 use crate::shard::{RecoveredReplica, Shard, ShardContext};
 use crate::shard_inbox::{ShardHandle, ShardInput, Shards};
 use crate::viewleaders::ViewleaderEvent;
@@ -136,7 +137,7 @@ impl NodeRuntime {
             voucher,
             reports: reports.clone(),
             peers: peers.clone(),
-            streams,
+            streams: streams.clone(),
             engine: engine.clone(),
             clock,
         };
@@ -160,6 +161,7 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             node: identity.node,
         };
+        let forwarding = forwarding::follow_view(streams, durable_view.subscribe());
         let installer = ViewInstaller {
             identity,
             log: log.clone(),
@@ -172,6 +174,7 @@ impl NodeRuntime {
         helpers.spawn(peers.clone().watch_peers());
         helpers.spawn(peers.follow_view());
         helpers.spawn(installer.run(events, rewrite_queue));
+        helpers.spawn(forwarding);
         helpers.spawn(trimmer.run());
         helpers.spawn(counter.run());
         helpers.spawn(progress.watch());

@@ -110,9 +110,15 @@ impl ShardHandle {
 
     /// Sends transaction messages if there is room. Their senders repeat what is lost.
     pub(crate) fn offer(&self, messages: Vec<(PartitionId, TransactionMessage)>) {
-        if self.inputs.try_send(ShardInput::TransactionMessages(messages)).is_err() {
+        if !self.try_send(ShardInput::TransactionMessages(messages)) {
             metrics::counter!("storaged_transaction_messages_dropped_total").increment(1);
         }
+    }
+
+    /// Sends an input if there is room, and returns whether there was.
+    #[must_use]
+    pub(crate) fn try_send(&self, input: ShardInput) -> bool {
+        self.inputs.try_send(input).is_ok()
     }
 
     /// Sends an input, and waits while the queue is full.

@@ -42,6 +42,8 @@ pub(crate) struct ClientOutbox {
     room: Notify,
     /// Requests may be repeated, or the stream is over.
     repeat: Notify,
+    /// For single calls, whose caller counts the memory.
+    has_own_memory: bool,
 }
 
 #[derive(Debug, Default)]
@@ -70,8 +72,6 @@ struct State {
     finishing: bool,
     /// The client takes no more answers.
     gone: bool,
-    /// For a single call: its caller has reserved memory for the answer.
-    has_own_memory: bool,
 }
 
 impl State {
@@ -91,9 +91,7 @@ impl State {
     }
 
     fn count_memory(&mut self) {
-        if !self.has_own_memory {
-            self.memory.set(self.held_bytes());
-        }
+        self.memory.set(self.held_bytes());
     }
 
     fn held_bytes(&self) -> usize {
@@ -101,7 +99,7 @@ impl State {
     }
 
     fn has_room_for_answers(&self, more: usize) -> bool {
-        self.has_own_memory || self.held_bytes() + more < ANSWER_BYTES_MAX.min(STREAMS.share())
+        self.held_bytes() + more < ANSWER_BYTES_MAX.min(STREAMS.share())
     }
 
     fn is_over(&self) -> bool {
@@ -128,12 +126,16 @@ impl State {
 }
 
 impl ClientOutbox {
-    /// For a single request. The caller has reserved memory for its answer, so there is always room, and no read is given back.
-    pub(crate) fn for_one_call() -> ClientOutbox {
-        ClientOutbox {
-            state: Mutex::new(State { has_own_memory: true, pending: 1, finishing: true, ..State::default() }),
-            ..ClientOutbox::default()
-        }
+    /// For single calls. Their caller has reserved memory for the answers, so there is always room, and no read is given back.
+    pub(crate) fn for_calls() -> ClientOutbox {
+        ClientOutbox { has_own_memory: true, ..ClientOutbox::default() }
+    }
+
+    /// For single calls: exchanges the answers that have arrived for an empty list. The next answer wakes the task.
+    pub(crate) fn take_answers(&self, context: &Context<'_>, empty: &mut Vec<v1::Response>) {
+        // Registered before the check, so that no answer is missed.
+        self.writer.register(context.waker());
+        std::mem::swap(&mut self.lock().answers, empty);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -152,13 +154,15 @@ impl ClientOutbox {
     #[must_use]
     pub(crate) fn answer(&self, response: v1::Response) -> bool {
         let mut state = self.lock();
-        state.release(response.number);
-        if state.gone {
-            state.answers_left(1);
-            return false;
+        if !self.has_own_memory {
+            state.release(response.number);
+            if state.gone {
+                state.answers_left(1);
+                return false;
+            }
+            state.answer_bytes += answer_bytes(&response);
+            state.count_memory();
         }
-        state.answer_bytes += answer_bytes(&response);
-        state.count_memory();
         state.answers.push(response);
         state.answers.len() == 1
     }
@@ -171,7 +175,7 @@ impl ClientOutbox {
     }
 
     pub(crate) fn is_receipt_awaited(&self) -> bool {
-        self.lock().is_receipt_awaited
+        !self.has_own_memory && self.lock().is_receipt_awaited
     }
 
     pub(crate) fn take_receipt(&self) -> Option<v1::Receipt> {
@@ -182,7 +186,7 @@ impl ClientOutbox {
 
     /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
     pub(crate) fn has_room_for_answers(&self, more: usize) -> bool {
-        self.lock().has_room_for_answers(more)
+        self.has_own_memory || self.lock().has_room_for_answers(more)
     }
 
     /// Bytes of answers that have not left.
@@ -224,9 +228,6 @@ impl ClientOutbox {
     /// Reserves room for an answer of up to `bytes`. Returns false if there is none now.
     pub(crate) fn try_reserve(&self, number: u64, bytes: usize) -> bool {
         let mut state = self.lock();
-        if state.has_own_memory {
-            return true;
-        }
         // A client that holds nothing may always have one answer.
         if state.held_bytes() > 0 && !state.has_room_for_answers(bytes) && !state.gone {
             return false;

@@ -1,23 +1,19 @@
 //! One client: reads commands, carries them out, and writes the replies in the order of the commands.
 //!
-//! Commands that a client sends without waiting for replies run at the same time if they concern different keys. Those for the
-//! same key run one after the other, so they take effect in order.
+//! Commands that a client sends without waiting for replies run at the same time, in its [`Pipeline`].
 //!
 //! A client that does not read its replies is not read from, and is disconnected after a while.
 
 use super::gateway::Answer;
+use super::pipeline::{Ended, Pipeline};
 use super::reply::{Protocol, Reply};
 use super::request_parser::{ProtocolError, RequestParser};
-use super::session::{Begun, Session, Update};
+use super::session::{Begun, Session};
 use crate::outbox::shared_memory::{Held, STREAMS, UPLOADS};
 use bytes::{Buf, Bytes, BytesMut};
 use daemon::connections::Connection;
-use futures::future::BoxFuture;
-use futures::stream::FuturesOrdered;
-use futures::{FutureExt, StreamExt};
-use rustc_hash::FxHashMap;
-use std::collections::VecDeque;
-use std::future::ready;
+use futures::FutureExt;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -39,21 +35,6 @@ const PIPELINED_BYTES_MAX: usize = 128 << 10;
 /// How long a client may take to read a part of its replies, or to send the rest of a command.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// A command that has ended.
-enum Ended {
-    Answered(Answer),
-    Update(Update),
-}
-
-/// A command that runs.
-struct Running {
-    keys: Vec<Bytes>,
-    /// Later commands wait.
-    is_alone: bool,
-    /// What the client understood when it sent the command.
-    protocol: Protocol,
-}
-
 struct Client {
     connection: Connection,
     session: Session,
@@ -64,14 +45,10 @@ struct Client {
     /// When the command of which a part has arrived must be complete.
     input_deadline: Option<Instant>,
     /// An understood command that waits for earlier ones.
-    next: Option<(Running, BoxFuture<'static, Ended>)>,
-    ending: FuturesOrdered<BoxFuture<'static, Ended>>,
-    /// In the order of `ending`.
-    running: VecDeque<Running>,
+    next: Option<(Begun, Protocol)>,
+    running: Pipeline,
     /// How many commands may run. Grows with each small reply.
     window: usize,
-    /// How many running commands concern each key.
-    busy: FxHashMap<Bytes, usize>,
     output: BytesMut,
     output_memory: Held,
 }
@@ -89,10 +66,8 @@ pub(super) async fn serve(connection: Connection, session: Session) -> io::Resul
         input_memory: None,
         input_deadline: None,
         next: None,
-        ending: FuturesOrdered::new(),
-        running: VecDeque::new(),
+        running: Pipeline::new(),
         window: RUNNING_MIN,
-        busy: FxHashMap::default(),
         output: BytesMut::new(),
         output_memory: STREAMS.take(0),
     };
@@ -117,12 +92,11 @@ impl Client {
             // The rest of a large command is left to `read`, which reserves memory for it.
             tokio::select! {
                 biased;
-                Some(ended) = self.ending.next() => {
-                    self.end(ended);
+                () = poll_fn(|context| self.running.poll(context)) => {
                     while self.output.len() < OUTPUT_BYTES
-                        && let Some(Some(ended)) = self.ending.next().now_or_never()
+                        && let Some((ended, protocol)) = self.running.pop()
                     {
-                        self.end(ended);
+                        self.end(ended, protocol);
                     }
                     self.write().await?;
                 }
@@ -138,21 +112,16 @@ impl Client {
     fn begin_commands(&mut self) -> bool {
         let mut has_notified = false;
         while self.running.len() < self.window && self.output.len() < OUTPUT_BYTES {
-            if self.running.back().is_some_and(|last| last.is_alone) {
+            if self.running.is_blocked() {
                 return false;
             }
-            if let Some((running, ending)) = self.next.take() {
-                let waits = match running.is_alone {
-                    true => !self.running.is_empty(),
-                    false => running.keys.iter().any(|key| self.busy.contains_key(key)),
-                };
-                if waits {
-                    self.next = Some((running, ending));
-                    return false;
-                }
-                running.keys.iter().for_each(|key| *self.busy.entry(key.clone()).or_default() += 1);
-                self.running.push_back(running);
-                self.ending.push_back(ending);
+            if let Some((command, _)) = &self.next
+                && self.running.delays(command)
+            {
+                return false;
+            }
+            if let Some((command, protocol)) = self.next.take() {
+                self.running.start(command, protocol);
                 continue;
             }
             if self.session.is_closing {
@@ -180,13 +149,10 @@ impl Client {
     fn understand(&mut self, words: Vec<Bytes>) {
         self.input_deadline = None;
         let before = self.session.protocol;
-        let (keys, is_alone, ending) = match self.session.begin(words) {
-            Begun::Done(reply) => return self.reply(reply),
-            Begun::Keys(keys, answer) => (keys, false, answer.map(Ended::Answered).boxed()),
-            Begun::Alone(answer) => (Vec::new(), true, answer.map(Ended::Answered).boxed()),
-            Begun::Update(update) => (Vec::new(), true, update.map(Ended::Update).boxed()),
-        };
-        self.next = Some((Running { keys, is_alone, protocol: before }, ending));
+        match self.session.begin(words) {
+            Begun::Done(reply) => self.reply(reply),
+            command => self.next = Some((command, before)),
+        }
     }
 
     /// Replies at once, or after the commands that still run.
@@ -195,21 +161,11 @@ impl Client {
         if self.running.is_empty() {
             return reply.encode(protocol, &mut self.output);
         }
-        self.running.push_back(Running { keys: Vec::new(), is_alone: false, protocol });
-        self.ending.push_back(ready(Ended::Answered(reply.into())).boxed());
+        self.running.start(Begun::Done(reply), protocol);
     }
 
     /// The first of the running commands has ended.
-    fn end(&mut self, ended: Ended) {
-        let Some(Running { keys, protocol, .. }) = self.running.pop_front() else { return };
-        for key in keys {
-            if let Some(count) = self.busy.get_mut(&key) {
-                *count -= 1;
-                if *count == 0 {
-                    self.busy.remove(&key);
-                }
-            }
-        }
+    fn end(&mut self, ended: Ended, protocol: Protocol) {
         let before = self.output.len();
         match ended {
             Ended::Answered(Answer { reply, memory: _until_copied }) => reply.encode(protocol, &mut self.output),
@@ -222,18 +178,17 @@ impl Client {
 
     /// Writes the output. Running commands go on meanwhile, because other clients may wait for their turns.
     async fn write(&mut self) -> io::Result<()> {
-        let mut ended = Vec::new();
         if !self.output.is_empty() {
             let mut sending = pin!(send(&mut self.connection, &mut self.output));
-            loop {
-                tokio::select! {
-                    biased;
-                    sent = &mut sending => break sent?,
-                    Some(next) = self.ending.next() => ended.push(next),
+            poll_fn(|context| {
+                let sent = sending.as_mut().poll(context);
+                if sent.is_pending() {
+                    let _leave_later = self.running.poll(context);
                 }
-            }
+                sent
+            })
+            .await?;
         }
-        ended.into_iter().rev().for_each(|ended| self.ending.push_front(ready(ended).boxed()));
         if self.output.capacity() > 2 * OUTPUT_BYTES {
             self.output = BytesMut::new();
         }

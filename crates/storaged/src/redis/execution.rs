@@ -10,19 +10,7 @@ use types::OperationResult;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
 
 /// Carries out a single command.
-pub(super) async fn run(gateway: &Gateway, mut plan: Plan) -> Result<Answer, Reply> {
-    if plan.steps.len() == 1
-        && !plan.reads_first()
-        && let Some(step) = plan.steps.pop()
-    {
-        let (results, memory) = gateway.carry_out_one(step).await?;
-        return Ok(Answer { reply: (plan.reply)(results), memory });
-    }
-    // Boxed, so that the futures of common commands stay small.
-    Box::pin(run_steps(gateway, plan)).await
-}
-
-async fn run_steps(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
+pub(super) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
     if plan.rewrite.is_some() {
         let (replies, memory) = optimistic::run(gateway, Vec::new(), vec![plan]).await?;
         return Ok(Answer { reply: replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null), memory });

@@ -7,13 +7,15 @@
 
 use super::reply::Reply;
 use crate::admission::{AcceptedNode, Admission};
+use crate::outbox::client::{ClientOutbox, answer_bytes};
 use crate::outbox::shared_memory::{CALLS, Held};
 use crate::services::router::{self, reserved_bytes};
 use daemon::gate::Visitor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use types::ErrorCode;
 use types::access::Action;
@@ -41,6 +43,26 @@ pub(super) struct Answer {
 impl From<Reply> for Answer {
     fn from(reply: Reply) -> Answer {
         Answer { reply, memory: Vec::new() }
+    }
+}
+
+/// A request that [`Gateway::send`] has sent.
+pub(super) struct SentCall {
+    sent: router::Sent,
+    /// Until a read has its answer.
+    turn: Option<SemaphorePermit<'static>>,
+    /// For an answer that is worth counting.
+    answer_memory: Option<Held>,
+}
+
+impl SentCall {
+    /// P17 (confirmed reads): whether the answer counts.
+    pub(super) fn poll_confirmed(&self, context: &mut Context<'_>) -> Poll<bool> {
+        self.sent.receipt.as_ref().map_or(Poll::Ready(true), |receipt| receipt.poll_confirms(context))
+    }
+
+    pub(super) fn into_answer_memory(self) -> Vec<Held> {
+        self.answer_memory.into_iter().collect()
     }
 }
 
@@ -118,7 +140,29 @@ impl Gateway {
         Some(v1::RequestId { client: self.shared.client, counter, stamp: self.now_ms() })
     }
 
-    /// Sends a request to the partition's primary. Every command does that here, so this is also the place to say who asks.
+    /// Makes the first attempt of a read or write with a small answer, unless it would have to wait. The answer arrives in
+    /// `outbox`, under `number`.
+    pub(super) fn send(&self, operation: Operation, outbox: &Arc<ClientOutbox>, number: u64) -> Option<SentCall> {
+        if self.answer_bytes(&operation) >= SMALL_BYTES || CALLS.free() == 0 {
+            return None;
+        }
+        let turn = if matches!(operation, Operation::Get(_)) { Some(SMALL_READS.try_acquire().ok()?) } else { None };
+        let timeout_ms = ANSWER_MAX.as_millis() as u32;
+        let request = v1::Request { number, timeout_ms, operation: Some(operation), ..Default::default() };
+        let sent = router::send_now(&self.shared.admission, &self.visitor, request, outbox)?;
+        Some(SentCall { sent, turn, answer_memory: None })
+    }
+
+    /// Counts the memory of an answer as soon as it is there.
+    pub(super) fn has_answer(&self, call: &mut SentCall, response: &v1::Response) {
+        if let Some(Outcome::Found(found)) = &response.result {
+            self.has_read(found.value.len());
+            call.answer_memory = (found.value.len() >= SMALL_BYTES).then(|| CALLS.take(answer_bytes(response)));
+        }
+        call.turn = None;
+    }
+
+    /// Sends a request to the partition's primary.
     ///
     /// Repeats the request while its partition changes hands or another transaction has its keys. P28 (request IDs): also if
     /// the outcome is unknown, because the next attempt gets the answer to the first one.
@@ -126,20 +170,37 @@ impl Gateway {
     /// # Errors
     /// The reply that says why there is no outcome.
     pub(super) async fn call(&self, operation: Operation) -> Result<(Outcome, Held), Reply> {
-        let deadline = Instant::now() + ANSWER_MAX;
+        self.call_again(operation, Instant::now() + ANSWER_MAX, None).await
+    }
+
+    /// As [`Gateway::call`], after an attempt of [`Gateway::send`]. `failed` is the answer to it, if that counts.
+    pub(super) async fn call_again(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+        mut failed: Option<v1::Response>,
+    ) -> Result<(Outcome, Held), Reply> {
         let mut pause = PAUSE_MIN;
         let is_get = matches!(operation, Operation::Get(_));
         let memory = self.answer_bytes(&operation);
-        let is_small = memory < SMALL_BYTES && CALLS.free() > 0;
+        // P29 (honest outcomes): a write that may have been done must not be refused for lack of memory.
+        let is_small = memory < SMALL_BYTES && (CALLS.free() > 0 || failed.is_some());
         let mut memory = if is_small { CALLS.take(0) } else { reserve(memory, deadline).await? };
         let _turn = if is_small && is_get { SMALL_READS.acquire().await.ok() } else { None };
         let (writes, mut may_be_done) = (may_write(&operation), false);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now()).as_millis();
-            let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
-            let request = v1::Request { timeout_ms, operation: Some(operation.clone()), ..Default::default() };
-            let (response, held) = router::call_holding(&self.shared.admission, &self.visitor, request, memory).await;
-            memory = held;
+            let response = match failed.take() {
+                Some(response) => response,
+                None => {
+                    let left = deadline.saturating_duration_since(Instant::now()).as_millis();
+                    let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
+                    let request = v1::Request { timeout_ms, operation: Some(operation.clone()), ..Default::default() };
+                    let response;
+                    (response, memory) =
+                        router::call_holding(&self.shared.admission, &self.visitor, request, memory).await;
+                    response
+                }
+            };
             let error = match response.result {
                 Some(Outcome::Error(error)) => error,
                 // P29 (honest outcomes): perhaps there was nothing to do because an earlier attempt has done it.

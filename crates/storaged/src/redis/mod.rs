@@ -11,7 +11,9 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | `connection` | the order of commands and replies; `session` is what it remembers |
+//! | `connection` | reads commands and writes replies; `session` is what it remembers |
+//! | `pipeline` | which commands run at the same time, and the order of their replies |
+//! | `direct_command` | the short way for a `single_request` such as `GET` or `SET` |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
 //! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
@@ -26,16 +28,19 @@ mod arguments;
 mod cluster_info;
 mod commands;
 mod connection;
+mod direct_command;
 mod execution;
 mod gateway;
 mod glob;
 mod notifications;
 mod optimistic;
+mod pipeline;
 mod plan;
 mod reply;
 mod request_parser;
 mod server_info;
 mod session;
+mod single_request;
 mod steps;
 mod unknown_commands;
 mod watched_keys;

@@ -15,11 +15,13 @@ pub(super) struct Plan {
     pub(super) steps: Vec<TransactionOperation>,
     /// Whether the steps may be carried out one after the other if there are too many for a transaction.
     pub(super) is_divisible: bool,
-    /// Gets a result for each step.
-    pub(super) reply: Box<dyn FnOnce(Vec<OperationResult>) -> Reply + Send>,
+    pub(super) reply: MakeReply,
     /// For a command that writes what follows from what its steps have read.
     pub(super) rewrite: Option<Rewrite>,
 }
+
+/// Gets a result for each step.
+pub(super) type MakeReply = Box<dyn FnOnce(Vec<OperationResult>) -> Reply + Send>;
 
 /// Gets a result for each step. Returns what to write, and the reply. Nothing is written if a key has changed meanwhile; then the
 /// command begins again.
@@ -56,6 +58,11 @@ impl Plan {
     /// Whether a transaction has to know the command's keys before it can choose the steps.
     pub(super) fn reads_first(&self) -> bool {
         self.rewrite.is_some() || !self.conditions.is_empty()
+    }
+
+    /// The step, if the command does nothing else.
+    pub(super) fn single_step(&self) -> Option<&TransactionOperation> {
+        self.steps.first().filter(|_| self.steps.len() == 1 && !self.reads_first())
     }
 
     /// The steps in parts that are small enough for a transaction.

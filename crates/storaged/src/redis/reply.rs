@@ -139,7 +139,7 @@ fn put_line(out: &mut BytesMut, kind: u8, text: &[u8]) {
 }
 
 fn put_number(out: &mut BytesMut, kind: u8, number: i64) {
-    put_line(out, kind, number.to_string().as_bytes());
+    put_line(out, kind, itoa::Buffer::new().format(number).as_bytes());
 }
 
 #[cfg(test)]

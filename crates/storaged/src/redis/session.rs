@@ -25,7 +25,9 @@ use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 pub(super) enum Begun {
     /// Here is the reply.
     Done(Reply),
-    /// It reads or writes keys. Earlier commands for the same keys come first.
+    /// It reads or writes the keys of its plan. Earlier commands for the same keys come first.
+    Plan(Arc<Gateway>, Plan),
+    /// As `Plan`, for a transaction.
     Keys(Vec<Bytes>, BoxFuture<'static, Answer>),
     /// Earlier commands come first, and later ones wait.
     Alone(BoxFuture<'static, Answer>),
@@ -37,6 +39,20 @@ pub(super) enum Begun {
 pub(super) type Update = Box<dyn FnOnce(&mut Session) -> Reply + Send>;
 
 impl Begun {
+    /// Whether it must be the only command that runs.
+    pub(super) fn is_alone(&self) -> bool {
+        matches!(self, Begun::Alone(_) | Begun::Update(_))
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (steps, keys) = match self {
+            Begun::Plan(_, plan) => (&plan.steps[..], &[][..]),
+            Begun::Keys(keys, _) => (&[][..], &keys[..]),
+            Begun::Done(_) | Begun::Alone(_) | Begun::Update(_) => (&[][..], &[][..]),
+        };
+        steps.iter().map(|step| step.key()).chain(keys)
+    }
+
     fn update<T: Send + 'static>(
         running: impl Future<Output = T> + Send + 'static,
         store: impl FnOnce(&mut Session, T) -> Reply + Send + 'static,
@@ -164,12 +180,7 @@ impl Session {
     }
 
     fn begin_plan(&mut self, plan: Plan) -> Result<Begun, Refusal> {
-        let Some(queue) = &mut self.queue else {
-            let gateway = self.gateway.clone();
-            let keys = plan.steps.iter().map(|step| step.key().clone()).collect();
-            let running = async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) };
-            return Ok(Begun::Keys(keys, running.boxed()));
-        };
+        let Some(queue) = &mut self.queue else { return Ok(Begun::Plan(self.gateway.clone(), plan)) };
         queue.steps += plan.steps.len();
         queue.bytes += plan.steps.iter().map(|step| step.key().len() + step.value_bytes()).sum::<usize>();
         if queue.steps > TRANSACTION_STEPS_MAX || queue.bytes > TRANSACTION_BYTES_MAX {

@@ -2,6 +2,7 @@
 
 use super::gateway::Gateway;
 use super::reply::Reply;
+use super::single_request::{SingleRequest, unexpected};
 use crate::admission::AcceptedNode;
 use crate::outbox::shared_memory::Held;
 use bytes::Bytes;
@@ -10,9 +11,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use std::collections::BTreeMap;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{
-    Condition, Edit, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionId, Transaction, TransactionOperation,
-};
+use types::{Condition, Excerpt, OperationResult, PartitionId, Transaction, TransactionOperation};
 use wire::v1;
 use wire::v1::request::Operation;
 use wire::v1::response::Result as Outcome;
@@ -65,50 +64,10 @@ impl Gateway {
     }
 
     /// Most commands have a single step, and most of those need no transaction.
-    pub(super) async fn carry_out_one(&self, step: TransactionOperation) -> Results {
-        let (operation, length) = match step {
-            // A plain read is cheaper than a transaction, and the whole value can stand in for an excerpt.
-            TransactionOperation::Inspect { key, value: Excerpt::Whole | Excerpt::Fields(_) } => {
-                (Operation::Get(v1::Get { key }), 0)
-            }
-            TransactionOperation::Edit { key, condition, edit: Edit::Delete } => {
-                let condition = (condition != Condition::None).then(|| condition.into());
-                (Operation::Delete(v1::Delete { key, condition, request: self.request_id(), fence: None }), 0)
-            }
-            TransactionOperation::Edit {
-                key,
-                condition,
-                edit:
-                    Edit::Set {
-                        value,
-                        lifetime: lifetime @ (NewLifetime::Unlimited | NewLifetime::Begins(Lifetime::Milliseconds(_))),
-                    },
-            } => {
-                let ttl_ms = match lifetime {
-                    NewLifetime::Begins(Lifetime::Milliseconds(ttl_ms)) => ttl_ms,
-                    _ => 0,
-                };
-                let (length, request) = (value.len() as u64, self.request_id());
-                let condition = (condition != Condition::None).then(|| condition.into());
-                (Operation::Put(v1::Put { key, value, condition, request, fence: None, ttl_ms, lease: 0 }), length)
-            }
-            step => return Box::pin(self.transact_always(vec![step])).await,
-        };
-        let is_delete = matches!(operation, Operation::Delete(_));
-        let (outcome, memory) = self.call(operation).await?;
-        let result = match outcome {
-            Outcome::Found(found) => {
-                let length = found.value.len() as u64;
-                OperationResult::Inspected { length, value: Some(found.value), lifetime: None }
-            }
-            Outcome::Written(_) if is_delete => OperationResult::Deleted { existed: true },
-            Outcome::Written(_) => OperationResult::Edited { length, sum: None },
-            Outcome::NotFound(_) if is_delete => OperationResult::Deleted { existed: false },
-            Outcome::NotFound(_) => OperationResult::NotFound,
-            Outcome::ConditionFailed(_) => OperationResult::Skipped,
-            other => return Err(unexpected(&other)),
-        };
-        Ok((vec![result], vec![memory]))
+    async fn carry_out_one(&self, step: TransactionOperation) -> Results {
+        let Some(request) = SingleRequest::of(&step, self) else { return self.transact_always(vec![step]).await };
+        let (outcome, memory) = self.call(request.operation.clone()).await?;
+        Ok((vec![request.result(outcome)?], vec![memory]))
     }
 
     /// Carries out steps together, whatever their results are.
@@ -217,9 +176,4 @@ pub(super) fn by_partition(node: &AcceptedNode, keys: &[Bytes]) -> BTreeMap<Part
         }
     }
     parts
-}
-
-fn unexpected(outcome: &Outcome) -> Reply {
-    tracing::error!(?outcome, "an answer does not fit its command");
-    Reply::error("UNKNOWN a node gave an answer of another kind; this is a bug")
 }

@@ -8,6 +8,7 @@
 //! - [`scratch`]: a memory of this node alone.
 //! - [`leaders`]: the view, for clients that reach no viewleader.
 
+pub(crate) mod forwarding;
 pub(crate) mod held_answers;
 pub(crate) mod kv;
 pub(crate) mod leaders;

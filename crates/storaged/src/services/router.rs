@@ -8,16 +8,16 @@ use crate::clock::Moment;
 use crate::codec::answers::refusal;
 use crate::outbox::client::{ClientOutbox, PENDING_MAX, answer_bytes};
 use crate::outbox::shared_memory::{CALLS, Held, REQUESTS};
+use crate::services::forwarding::{FORWARDING_MS, forward};
 use crate::shard_inbox::ShardInput;
 use crate::voucher::ViewOnArrival;
-use client::{Unanswered, UnansweredCause};
+use client::PendingReceipt;
 use daemon::gate::Visitor;
 use futures::future::poll_fn;
-use metrics::{Counter, counter};
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::sync::Arc;
+use std::task::Poll;
 use types::limits::{PAGE_BYTES_DEFAULT, TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
-use types::{ErrorCode, NodeId, PartitionId, Term};
+use types::{ErrorCode, NodeId, PartitionId, Term, View};
 use wire::requests::ClientOperation;
 use wire::sender::{from_sender, to_sender};
 use wire::transactions::step_bytes;
@@ -26,8 +26,6 @@ use wire::v1;
 /// For requests without a timeout.
 const TIMEOUT_DEFAULT_MS: u32 = 10_000;
 const TIMEOUT_MAX_MS: u32 = 300_000;
-/// A forwarded request gets this much less time, so that this node can still answer in time.
-const FORWARDING_MS: u32 = 20;
 
 /// Hands out the requests of one client's batch. Waits while a shard's queue is full, which delays only this client.
 pub(crate) async fn dispatch(
@@ -76,10 +74,7 @@ pub(crate) async fn dispatch(
             Route::Refused(partition, code, detail) => {
                 outbox.answer_now(refusal(number, node.identity.node, partition, code, detail, Some(view)));
             }
-            Route::Elsewhere(request, partition, address) => {
-                let (answer, outbox) = (forward(node.clone(), *request, partition, address), outbox.clone());
-                tokio::spawn(async move { outbox.answer_now(answer.await) });
-            }
+            Route::Elsewhere(request, partition) => forward(node, view, partition, request, outbox),
         }
     }
     // A shard sends the receipt together with the answers of its burst.
@@ -134,25 +129,65 @@ pub(crate) async fn call_holding(
 }
 
 async fn answer_one(node: &Arc<AcceptedNode>, visitor: &Visitor, request: v1::Request) -> v1::Response {
-    let (number, bytes, own) = (request.number, request_bytes(&request), node.identity.node);
-    let _request_memory = REQUESTS.take(bytes);
-    let arrival = node.voucher.take_view(&node.view);
-    let request = match route(node, &arrival, &mut visitor.clone(), request, node.clock.now(), false) {
-        Route::Here(request) => request,
-        Route::Elsewhere(request, partition, address) => {
-            return forward(node.clone(), *request, partition, address).await;
-        }
-        Route::Refused(partition, code, detail) => {
-            return refusal(number, own, partition, code, detail, Some(&arrival.view));
-        }
-    };
-    let outbox = Arc::new(ClientOutbox::for_one_call());
-    let shard = node.shards.of(request.partition);
-    shard.send(ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] }).await;
-    let answers = poll_fn(|context| outbox.poll_answers(context)).await;
-    answers.and_then(|mut answers| answers.pop()).unwrap_or_else(|| {
-        refusal(number, own, None, ErrorCode::Internal, Some("a request without an answer".to_owned()), None)
+    let _request_memory = REQUESTS.take(request_bytes(&request));
+    let outbox = Arc::new(ClientOutbox::for_calls());
+    if let Some((request, _)) = route_one(node, visitor, request, &outbox) {
+        let shard = node.shards.of(request.partition);
+        shard.send(ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] }).await;
+    }
+    let mut answers = Vec::new();
+    poll_fn(|context| {
+        outbox.take_answers(context, &mut answers);
+        answers.pop().map_or(Poll::Pending, Poll::Ready)
     })
+    .await
+}
+
+/// A request that [`send_now`] has sent.
+pub(crate) struct Sent {
+    /// P17 (confirmed reads): the answer counts only if this receipt confirms it.
+    pub(crate) receipt: Option<PendingReceipt>,
+    _request_memory: Held,
+}
+
+/// Sends a single request, unless it would have to wait. The answer arrives in `outbox`, and the caller counts its memory.
+///
+/// A node that forwards many requests gets receipts from other nodes anyway. Those confirm its own reads, as they would for a
+/// client.
+pub(crate) fn send_now(
+    admission: &Admission,
+    visitor: &Visitor,
+    request: v1::Request,
+    outbox: &Arc<ClientOutbox>,
+) -> Option<Sent> {
+    let node = accepting(admission, &[]).ok()?;
+    let mut sent = Sent { receipt: None, _request_memory: REQUESTS.take(request_bytes(&request)) };
+    let Some((mut request, view)) = route_one(node, visitor, request, outbox) else { return Some(sent) };
+    let partition = request.partition;
+    if let ClientOperation::Get(_) = request.operation {
+        let asked = node.streams.ask_for_receipt(&view, node.voucher.map_digest(&view), partition);
+        (request.vouched_term, sent.receipt) = asked.unzip();
+    }
+    let input = ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] };
+    node.shards.of(partition).try_send(input).then_some(sent)
+}
+
+/// Forwards or refuses a single request. If this node is its primary, returns it instead, with the view that says so.
+fn route_one(
+    node: &Arc<AcceptedNode>,
+    visitor: &Visitor,
+    request: v1::Request,
+    outbox: &Arc<ClientOutbox>,
+) -> Option<(ClientRequest, Arc<View>)> {
+    let (number, arrival) = (request.number, node.voucher.take_view(&node.view));
+    match route(node, &arrival, &mut visitor.clone(), request, node.clock.now(), false) {
+        Route::Here(request) => return Some((request, arrival.view)),
+        Route::Elsewhere(request, partition) => forward(node, &arrival.view, partition, request, outbox),
+        Route::Refused(partition, code, detail) => {
+            outbox.answer_now(refusal(number, node.identity.node, partition, code, detail, Some(&arrival.view)));
+        }
+    }
+    None
 }
 
 fn own_id(admission: &Admission) -> NodeId {
@@ -242,8 +277,7 @@ fn branch_result_bytes(steps: &[v1::TransactionStep]) -> usize {
 
 enum Route {
     Here(ClientRequest),
-    /// To the node at this address.
-    Elsewhere(Box<v1::Request>, PartitionId, String),
+    Elsewhere(v1::Request, PartitionId),
     Refused(Option<PartitionId>, ErrorCode, Option<String>),
 }
 
@@ -292,14 +326,14 @@ fn route(
         return Route::Here(ClientRequest { number, partition, operation, deadline, vouched_term });
     }
     match view.primary(partition) {
-        Some(primary) if !forwarded => {
+        Some(_) if !forwarded => {
             let timeout_ms = timeout_ms.saturating_sub(FORWARDING_MS).max(1);
             let sender = to_sender(visitor.sender());
             let operation = Some(operation.to_wire());
             let vouched_term = replcore::vouched_term(node.identity.node, configuration).filter(|_| *may_vouch);
             let vouched_term = vouched_term.unwrap_or_default().0;
             let request = v1::Request { number, timeout_ms, forwarded: true, sender, vouched_term, operation };
-            Route::Elsewhere(Box::new(request), partition, primary.address.clone())
+            Route::Elsewhere(request, partition)
         }
         _ => Route::Refused(Some(partition), ErrorCode::NotPrimary, None),
     }
@@ -311,46 +345,4 @@ fn check_sender(visitor: &Visitor, sender: Option<v1::Sender>, operation: &Clien
     let sender = from_sender(sender).map_err(|malformed| malformed.to_string())?;
     let checked = visitor.acting_for(sender).and_then(|mut sender| sender.check(&operation.action()));
     checked.map_err(|denied| denied.to_string())
-}
-
-/// Sends a request to the primary's node. It is not forwarded again. If another node becomes the primary meanwhile, the
-/// client is told to repeat it, because the old one may never answer.
-fn forward(
-    node: Arc<AcceptedNode>,
-    request: v1::Request,
-    partition: PartitionId,
-    address: String,
-) -> impl Future<Output = v1::Response> {
-    static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
-    FORWARDED.increment(1);
-    let number = request.number;
-    use v1::request::Operation::{Collect, Get, Scan};
-    let changes = !matches!(request.operation, Some(Get(_) | Collect(_) | Scan(_)));
-    let answer_max = Duration::from_millis(u64::from(request.timeout_ms + FORWARDING_MS / 2));
-    let sent = node.streams.send(&address, request, answer_max);
-    async move {
-        let mut view = node.view.clone();
-        let moved = view.wait_for(|view| view.primary(partition).is_none_or(|primary| primary.address != address));
-        let answered = tokio::select! {
-            biased;
-            answered = sent.answer() => answered,
-            _ = moved => {
-                let why = "another node is the primary now".to_owned();
-                Err(Unanswered { address: address.clone(), cause: UnansweredCause::Moved, may_have_arrived: true, why })
-            }
-        };
-        match answered {
-            Ok(response) => v1::Response { number, ..response },
-            Err(unanswered) => {
-                // P29 (honest outcomes): a change that may have arrived may still happen.
-                let code = match unanswered.may_have_arrived && changes {
-                    true => ErrorCode::Unknown,
-                    false => ErrorCode::Unavailable,
-                };
-                let view = node.view.borrow().clone();
-                let detail = format!("forwarding the request to its primary failed: {unanswered}");
-                refusal(number, node.identity.node, Some(partition), code, Some(detail), Some(&view))
-            }
-        }
-    }
 }

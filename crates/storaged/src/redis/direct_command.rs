@@ -1,0 +1,84 @@
+//! The short way for the most common commands: a single read or write whose first attempt succeeds.
+//!
+//! Such a command is sent at once, and its answer arrives in the connection's outbox. It needs no future. If anything gets in
+//! its way, it continues like any other command, with [`Gateway::call_again`].
+
+use super::gateway::{ANSWER_MAX, Answer, Gateway, SentCall};
+use super::plan::{MakeReply, Plan};
+use super::single_request::SingleRequest;
+use crate::outbox::client::ClientOutbox;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::time::Instant;
+use wire::v1;
+use wire::v1::response::Result as Outcome;
+
+pub(super) struct DirectCommand {
+    gateway: Arc<Gateway>,
+    request: SingleRequest,
+    reply: MakeReply,
+    deadline: Instant,
+    call: SentCall,
+    response: Option<v1::Response>,
+}
+
+impl DirectCommand {
+    /// Sends the command under this number.
+    ///
+    /// # Errors
+    /// Returns the arguments if the plan is no single read or write, or if it would have to wait. Nothing was sent then.
+    #[allow(clippy::result_large_err, reason = "smaller than the command")]
+    pub(super) fn send(
+        gateway: Arc<Gateway>,
+        plan: Plan,
+        outbox: &Arc<ClientOutbox>,
+        number: u64,
+    ) -> Result<DirectCommand, (Arc<Gateway>, Plan)> {
+        let sent = plan.single_step().and_then(|step| {
+            let request = SingleRequest::of(step, &gateway)?;
+            Some((gateway.send(request.operation.clone(), outbox, number)?, request))
+        });
+        let Some((call, request)) = sent else { return Err((gateway, plan)) };
+        let deadline = Instant::now() + ANSWER_MAX;
+        Ok(DirectCommand { gateway, request, reply: plan.reply, deadline, call, response: None })
+    }
+
+    pub(super) fn answered(&mut self, response: v1::Response) {
+        self.gateway.has_answer(&mut self.call, &response);
+        self.response = Some(response);
+    }
+
+    /// Ready when the first attempt is over.
+    pub(super) fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.response.is_none() {
+            return Poll::Pending;
+        }
+        // P17 (confirmed reads): without the receipt, the value may be an old one.
+        if !ready!(self.call.poll_confirmed(context)) {
+            self.response = None;
+        }
+        Poll::Ready(())
+    }
+
+    /// The answer, after the first attempt.
+    ///
+    /// # Errors
+    /// The further attempts, if the first one has failed.
+    pub(super) fn end(self) -> Result<Answer, BoxFuture<'static, Answer>> {
+        let DirectCommand { gateway, request, reply, deadline, call, response } = self;
+        let failed = match response {
+            Some(v1::Response { result: Some(outcome), .. }) if !matches!(outcome, Outcome::Error(_)) => {
+                let reply = request.result(outcome).map_or_else(|error| error, |result| reply(vec![result]));
+                return Ok(Answer { reply, memory: call.into_answer_memory() });
+            }
+            failed => failed,
+        };
+        let again = async move {
+            let (outcome, memory) = gateway.call_again(request.operation.clone(), deadline, failed).await?;
+            Ok(Answer { reply: reply(vec![request.result(outcome)?]), memory: vec![memory] })
+        };
+        Err(again.map(|answer: Result<_, super::reply::Reply>| answer.unwrap_or_else(Answer::from)).boxed())
+    }
+}
