@@ -5,7 +5,7 @@ use client::{Client, DeleteOutcome, Error, Options, PutOutcome};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use types::{Condition, ErrorCode, View};
+use types::{Condition, ErrorCode, PartitionId, View};
 use wire::v1;
 
 const LONG: Duration = Duration::from_secs(60);
@@ -230,4 +230,18 @@ async fn node_streams_send_a_request_once() {
     assert_eq!(node.requests().len(), 1);
     let unanswered = streams.send(&unused_address(), request, LONG).answer().await.unwrap_err();
     assert!(!unanswered.may_have_arrived);
+}
+
+/// Guards against a forwarded request that waits for a primary that has vanished, and against one that any new view ends.
+#[tokio::test]
+async fn a_request_for_the_primary_ends_when_its_partition_moves() {
+    let silent = storage_node(1, |_| Act::Silence);
+    let streams = client::NodeStreams::new();
+    let (reply, mut replied) = tokio::sync::oneshot::channel();
+    let first = view(1, &[(1, silent.address())]);
+    streams.send_to_primary(&first, PartitionId(0), v1::Request::default(), LONG, |answer| drop(reply.send(answer)));
+    streams.fail_moved(&view(2, &[(1, silent.address())]));
+    assert!(replied.try_recv().is_err());
+    streams.fail_moved(&view(3, &[(2, &unused_address())]));
+    assert_eq!(replied.try_recv().unwrap().unwrap_err().cause, client::UnansweredCause::Moved);
 }

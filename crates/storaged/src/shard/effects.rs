@@ -70,7 +70,6 @@ impl Shard {
     /// Whether the record has a primary's new entries, which its followers can commit without it.
     fn may_wait_for_sync(&mut self, slot: usize, record: &PersistRecord) -> bool {
         matches!(record, PersistRecord::Append { .. })
-            && self.stops_at.is_none()
             && self.hosted(slot).is_some_and(|hosted| hosted.replica.commits_without_own_disk())
     }
 

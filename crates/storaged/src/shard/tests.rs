@@ -23,7 +23,7 @@ use daemon::Environment;
 use engine::{Engine, EngineCall as Call, EngineFault, FaultyEngine, Keyspace, MemoryEngine};
 use futures::FutureExt;
 use futures::future::poll_fn;
-use replcore::MemoryBudget;
+use replcore::{Body, Event, MemoryBudget, Message};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
@@ -31,8 +31,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use types::{
-    ClusterId, Condition, Configuration, Epoch, ErrorCode, Generation, Incarnation, Lifetime, Mutation, MutationKind,
-    NodeId, PartitionCount, PartitionId, RequestId, Seq, Stamp, Term, Transaction, TransactionOperation, View,
+    ClusterId, Condition, Configuration, EntryId, Epoch, ErrorCode, Generation, Incarnation, Lifetime, Mutation,
+    MutationKind, NodeId, PartitionCount, PartitionId, RequestId, Seq, Stamp, Term, Transaction, TransactionOperation,
+    View,
 };
 use wal::{Records, SegmentNumber};
 use wire::requests::ClientOperation;
@@ -116,10 +117,19 @@ impl Bench {
     }
 
     async fn serving_with(budget: MemoryBudget) -> Bench {
+        let bench = Bench::start(budget, vec![ME]);
+        for partition in 0..4 {
+            while !matches!(bench.ask(get(partition, "nothing")).await, Outcome::NotFound(_)) {}
+        }
+        bench
+    }
+
+    /// A shard whose four partitions have these replicas. The test has to speak for the others.
+    fn start(budget: MemoryBudget, replicas: Vec<NodeId>) -> Bench {
         let mut view = View::new(ClusterId(1), PartitionCount::new(4).unwrap(), 1);
         view.epoch = Epoch(5);
-        let alone = Configuration { term: Term(5), replicas: vec![ME], ..Default::default() };
-        view.configurations = std::iter::repeat_n(Arc::new(alone), 4).collect();
+        let configuration = Configuration { term: Term(5), replicas, ..Default::default() };
+        view.configurations = std::iter::repeat_n(Arc::new(configuration), 4).collect();
         let engine = Arc::new(FaultyEngine::new(MemoryEngine::new()));
         let failure = Arc::new(NodeFailure::default());
         let (applier, _thread) = Applier::spawn(engine.clone(), failure.clone(), StoreProgress::default()).unwrap();
@@ -161,11 +171,22 @@ impl Bench {
         };
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));
         let outbox = Arc::new(ClientOutbox::default());
-        let bench = Bench { shard, log, engine, applier, reports, failure, task, outbox, disk_space };
-        for partition in 0..4 {
-            while !matches!(bench.ask(get(partition, "nothing")).await, Outcome::NotFound(_)) {}
+        Bench { shard, log, engine, applier, reports, failure, task, outbox, disk_space }
+    }
+
+    /// Both followers of the first partition say the same.
+    async fn followers_say(&self, body: Body) {
+        for from in [NodeId(2), NodeId(3)] {
+            let messages = vec![(PartitionId(0), Message { term: Term(5), body: body.clone() })];
+            self.shard.send(ShardInput::PeerMessages { from, messages }).await;
         }
-        bench
+    }
+
+    /// Returns when the burst has ended that contains everything sent so far.
+    async fn end_of_burst(&self) {
+        let (answer, answered) = oneshot::channel();
+        self.shard.send(ShardInput::HoldWrites { hold: 0, release: true, answer }).await;
+        answered.await.unwrap();
     }
 
     async fn send(&self, requests: Vec<ClientRequest>) {
@@ -320,6 +341,27 @@ async fn a_burst_is_one_submission() {
         answered += bench.answers().await.len();
     }
     assert_eq!(bench.log.submissions(), before + 1);
+}
+
+/// Guards against an acknowledged write that a count of keys misses, because it still waits for a sync on the primary.
+#[tokio::test]
+async fn entries_that_wait_for_a_sync_are_applied_on_request() {
+    let bench = Bench::start(MemoryBudget { bytes: 1 << 30 }, vec![ME, NodeId(2), NodeId(3)]);
+    bench.end_of_burst().await;
+    bench.followers_say(Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
+    bench.end_of_burst().await;
+    bench.followers_say(Body::Prepared { seq: Seq(1) }).await;
+    // Entries wait for two milliseconds only, so on a busy machine most rounds show nothing.
+    for round in 0..50 {
+        bench.shard.send(ShardInput::ForReplica(PartitionId(0), Box::new(Event::WriteMeta))).await;
+        bench.end_of_burst().await;
+        let numbers = 5 * round..5 * round + 5;
+        bench.send(numbers.map(|number| put(number, 0, "key", "value")).collect()).await;
+        bench.end_of_burst().await;
+        let first = Seq(2 + 5 * round);
+        bench.followers_say(Body::Prepared { seq: first }).await;
+        assert!(bench.apply_committed().await[&PartitionId(0)].1 >= first);
+    }
 }
 
 /// Guards P29 (honest outcomes) against a request that waits forever, and against "not done" where an entry was appended.

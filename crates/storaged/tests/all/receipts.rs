@@ -2,6 +2,7 @@
 
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
+use crate::support::redis::{self, Redis};
 use engine::{FaultyEngine, Keyspace, MemoryEngine};
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,4 +71,27 @@ async fn a_node_with_a_damaged_replica_confirms_no_read() {
     let reply = replies.message().await.unwrap().unwrap();
     assert_eq!(reply.receipt, None);
     assert!(matches!(reply.responses[0].result, Some(v1::response::Result::Error(_))), "{reply:?}");
+}
+
+/// Guards against a Redis client that gets the old value from a deposed primary, whose own reads rely on receipts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_primary_gives_redis_clients_no_old_value() {
+    let (cluster, addresses) = redis::cluster(3, 4).await;
+    let view = cluster.leaders.view();
+    let key_on = |node| {
+        let is_there = |key: &String| view.primary(view.partition_of(key.as_bytes())).unwrap().id == NodeId(node);
+        (0..100).map(|number| number.to_string()).find(is_there).unwrap()
+    };
+    let (own, forwarded) = (key_on(1), key_on(2));
+    let (mut first, mut second) = (Redis::connect(&addresses[0]).await, Redis::connect(&addresses[1]).await);
+    assert_eq!(first.insist(&format!("SET {own} old")).await, "OK");
+    // From now on, the first node expects receipts from the second.
+    for _ in 0..20 {
+        first.insist(&format!("GET {forwarded}")).await;
+    }
+    cluster.leaders.depose_secretly(NodeId(1));
+    while second.ask(&format!("SET {own} new")).await != "OK" {}
+    // The first node learns of the change only if it has to register again.
+    let reply = first.ask(&format!("GET {own}")).await;
+    assert!(reply.starts_with("(LOADING") || reply == "new", "{reply}");
 }

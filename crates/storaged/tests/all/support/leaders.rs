@@ -41,6 +41,8 @@ struct Shared {
     redirect: Mutex<Option<String>>,
     ended_grants: Mutex<v1::GrantsEnded>,
     tokens_issued: AtomicU64,
+    /// This node gets no more views, although its session goes on.
+    uninformed: Mutex<Option<NodeId>>,
     /// Nodes reach each other only with gRPC, like those of an earlier version.
     only_grpc: bool,
     users: watch::Sender<Arc<Users>>,
@@ -64,6 +66,7 @@ impl FakeLeaders {
             redirect: Mutex::default(),
             ended_grants: Mutex::default(),
             tokens_issued: AtomicU64::new(0),
+            uninformed: Mutex::default(),
             only_grpc,
             users: watch::Sender::default(),
         };
@@ -162,6 +165,12 @@ impl FakeLeaders {
         });
     }
 
+    /// As [`FakeLeaders::depose`], but `node` never hears of it.
+    pub(crate) fn depose_secretly(&self, node: NodeId) {
+        *self.shared.uninformed.lock().unwrap() = Some(node);
+        self.depose(node);
+    }
+
     fn change(&self, change: impl FnOnce(&mut View)) -> Epoch {
         let mut epoch = Epoch(0);
         self.shared.view.send_modify(|view| {
@@ -248,6 +257,7 @@ impl FakeLeaders {
         let say = |message| down.send(Ok(v1::LeaderMessage { message: Some(message) }));
         let mut views = self.shared.view.subscribe();
         let mut sent: Option<Arc<View>> = None;
+        let mut node = None;
         loop {
             let answer = tokio::select! {
                 biased;
@@ -258,6 +268,9 @@ impl FakeLeaders {
                 },
                 _ = views.changed(), if sent.is_some() => {
                     let view = views.borrow_and_update().clone();
+                    if node == *self.shared.uninformed.lock().unwrap() {
+                        continue;
+                    }
                     let Some(known) = sent.replace(view.clone()) else { continue };
                     let users = Down::Users(self.shared.users.borrow().as_ref().into());
                     if say(users).await.is_err() {
@@ -267,6 +280,9 @@ impl FakeLeaders {
                     Some(Down::View(v1::ViewUpdate { update: Some(delta) }))
                 }
             };
+            if let Some(Down::Registered(registered)) = &answer {
+                node = Some(NodeId(registered.node));
+            }
             if let Some(answer) = answer
                 && say(answer).await.is_err()
             {
