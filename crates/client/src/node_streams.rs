@@ -155,7 +155,9 @@ impl NodeStreams {
 
     /// Closes the streams to all addresses for which `keep` is false.
     pub fn retain(&self, keep: impl Fn(&str) -> bool) {
-        lock(&self.inner.streams).retain(|address, _| keep(address));
+        let closed: Vec<_> = lock(&self.inner.streams).extract_if(.., |address, _| !keep(address)).collect();
+        // Their requests get their replies now, without the lock.
+        drop(closed);
     }
 
     pub(crate) fn stream(&self, address: &str) -> Arc<NodeStream> {

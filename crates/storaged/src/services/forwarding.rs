@@ -25,6 +25,11 @@ pub(super) fn forward(
 ) {
     use v1::request::Operation::{Collect, Get, Scan};
     static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
+    // A long batch can take a while.
+    if let Some(newer) = moved_since(node, view, partition) {
+        let (own, code) = (node.identity.node, ErrorCode::NotPrimary);
+        return outbox.answer_now(refusal(request.number, own, Some(partition), code, None, Some(&newer)));
+    }
     FORWARDED.increment(1);
     let changes = !matches!(request.operation, Some(Get(_) | Collect(_) | Scan(_)));
     let answer_max = Duration::from_millis(u64::from(request.timeout_ms + FORWARDING_MS / 2));
@@ -42,10 +47,19 @@ pub(super) fn forward(
         });
     });
     // On another thread, `follow_view` may have seen a newer view before this request was there.
-    let newer = Some(node.view.borrow()).filter(|newest| newest.epoch != view.epoch).map(|newest| newest.clone());
-    if let Some(newer) = newer {
+    if let Some(newer) = moved_since(node, view, partition) {
         node.streams.fail_moved(&newer);
     }
+}
+
+/// The node's newest view, if it has another primary for the partition than `view`.
+fn moved_since(node: &AcceptedNode, view: &View, partition: PartitionId) -> Option<Arc<View>> {
+    let newest = node.view.borrow();
+    if newest.epoch == view.epoch {
+        return None;
+    }
+    let [before, now] = [view, &newest].map(|view| view.primary(partition).map(|primary| &primary.address));
+    (before != now).then(|| newest.clone())
 }
 
 /// P29 (honest outcomes): a change that may have arrived may still happen.
@@ -60,5 +74,5 @@ pub(crate) async fn follow_view(streams: NodeStreams, mut views: watch::Receiver
         let view = views.borrow_and_update().clone();
         streams.fail_moved(&view);
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
