@@ -14,6 +14,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Once;
 
 const PAGE: usize = PAGE_BYTES as usize;
 /// A longer write is made in pieces, so that the buffer stays small.
@@ -45,12 +46,18 @@ impl DirectFile {
 #[cfg(target_os = "linux")]
 fn open_direct(path: &Path) -> Option<fs::File> {
     use rustix::fs::{Mode, OFlags, open};
-    open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok().map(fs::File::from)
+    let opened = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty());
+    opened.inspect_err(|error| report_refusal(&(*error).into())).ok().map(fs::File::from)
 }
 
 #[cfg(not(target_os = "linux"))]
 fn open_direct(_: &Path) -> Option<fs::File> {
     None
+}
+
+fn report_refusal(error: &io::Error) {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| tracing::info!(%error, "the log is written through the page cache: direct writes are refused"));
 }
 
 impl DirectWriter {
@@ -103,8 +110,11 @@ impl File for DirectFile {
         if let Some(writer) = direct.as_mut() {
             if (offset + bytes.len() as u64).is_multiple_of(PAGE_BYTES) {
                 match writer.write(&self.cached, bytes, offset) {
-                    // The disk has larger blocks. It has not seen this write, so trying again hides no failure.
-                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => *direct = None,
+                    // The kernel has refused the request, perhaps because the disk has larger blocks. No write has failed.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                        report_refusal(&error);
+                        *direct = None;
+                    }
                     outcome => return outcome,
                 }
             } else {

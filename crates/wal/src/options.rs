@@ -12,7 +12,7 @@ pub struct WalOptions {
     pub first_segment_bytes: u64,
     /// A longer group is split into several frames, each with its own sync. A longer record gets a frame of its own.
     pub frame_bytes_max: usize,
-    /// How many segments are ready before the log needs them. There is always at least one.
+    /// How many segments are ordered once the current one is mostly full. One is always ordered.
     pub segments_ahead: usize,
     /// How many released segments of full size are kept for reuse, besides those that are ready.
     pub spares_max: usize,
