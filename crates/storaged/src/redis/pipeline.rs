@@ -19,6 +19,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use wire::v1;
 
+/// An idle connection keeps room for so many commands.
+const IDLE_CAPACITY: usize = 4;
+
 /// A command that has ended.
 pub(super) enum Ended {
     Answered(Answer),
@@ -160,6 +163,7 @@ impl Pipeline {
         if self.running.is_empty() {
             // The next command then takes the first place again, which is still in the processor's cache.
             self.running.clear();
+            self.running.shrink_to(IDLE_CAPACITY);
         }
         match stage {
             Some(Stage::Ended(ended)) => Some((ended, protocol)),
