@@ -1,6 +1,6 @@
 //! Keeps the write-ahead log short: an entry can go once the engine has it durably and every replica has it.
 //!
-//! Whenever the log begins a new segment:
+//! Whenever the log begins a new segment, unless it is still short:
 //! 1. the shards hand everything committed to the engine, and the engine makes a checkpoint;
 //! 2. the replicas trim their logs in memory, and write their metadata again; the view is written again too;
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.

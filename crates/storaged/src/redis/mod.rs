@@ -1,8 +1,8 @@
 //! The Redis port: `redis-cli` and every client library for Redis can read and write the cluster's keys.
 //!
 //! ```text
-//! bytes ──► request_parser ──► session ──► commands ──► plan ──► gateway ──► router, as for gRPC and HTTP
-//! bytes ◄────────────────────── reply ◄──────────────────┘
+//! bytes ──► request_parser ──► session ──► commands ──► plan ──► pipeline ──► gateway ──► router, as for gRPC and HTTP
+//! bytes ◄────────────────────── reply ◄─────────────────────────────┘
 //! ```
 //!
 //! A command becomes a [`plan`]: steps of a transaction, and a function that makes the reply from their results. Most plans

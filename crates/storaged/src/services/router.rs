@@ -164,6 +164,7 @@ pub(crate) fn send_now(
     let mut sent = Sent { receipt: None, _request_memory: REQUESTS.take(request_bytes(&request)) };
     let Some((mut request, view)) = route_one(node, visitor, request, outbox) else { return Some(sent) };
     let partition = request.partition;
+    // This is safe even without a session with the viewleaders: the node checks the receipt itself.
     if let ClientOperation::Get(_) = request.operation {
         let asked = node.streams.ask_for_receipt(&view, node.voucher.map_digest(&view), partition);
         (request.vouched_term, sent.receipt) = asked.unzip();

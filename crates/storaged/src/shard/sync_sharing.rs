@@ -1,15 +1,14 @@
-//! Lets a primary's new entries share the next sync that the node needs as a follower.
+//! Lets a primary's new entries share the next sync that its shard needs for a follower.
 //!
-//! A busy node syncs its log all the time for other primaries. Its own entries need no sync of their own: they reach the disk
-//! with the next of those, and their followers are syncing them meanwhile. That saves a quarter of all syncs.
+//! A busy shard syncs the log all the time for primaries on other nodes. Its own entries need no extra sync: they reach the
+//! disk with the next of those, and their followers are syncing them meanwhile. That saves a fifth of all syncs.
 //!
-//! Entries wait only while such syncs are frequent and the shard has several requests, and never longer than [`WAIT_MAX_MS`].
-//! Safety doesn't depend on any of this: to a replica, it looks like a slower disk. P9 (commit by majority): an entry counts
-//! only on disks that have it.
+//! Entries wait only while such syncs are frequent and the shard has several requests. Safety doesn't depend on any of this:
+//! to a replica, it looks like a slower disk. P9 (commit by majority): an entry counts only on disks that have it.
 
 use crate::clock::Moment;
 
-/// Entries wait only if the node has needed a sync this recently, and at most this long.
+/// Entries wait only if the shard has needed a sync this recently, and at most this long. The timer may add a millisecond.
 const WAIT_MAX_MS: u64 = 2;
 /// With fewer pending requests, there is too little to gain.
 const REQUESTS_MIN: usize = 4;
