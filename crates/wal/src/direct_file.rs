@@ -19,6 +19,8 @@ use std::sync::Once;
 const PAGE: usize = PAGE_BYTES as usize;
 /// A longer write is made in pieces, so that the buffer stays small.
 const PIECE_BYTES: usize = 256 << 10;
+/// A larger buffer is not kept. Otherwise each segment would hold on to the one that has filled it.
+const KEPT_BYTES_MAX: usize = PIECE_BYTES;
 
 pub(crate) struct DirectFile {
     cached: fs::File,
@@ -82,6 +84,9 @@ impl DirectWriter {
                 self.last_page = Some(start - PAGE_BYTES);
             }
             (bytes, kept) = (rest, 0);
+        }
+        if self.buffer.len() > KEPT_BYTES_MAX {
+            self.buffer = Vec::new();
         }
         Ok(())
     }
