@@ -38,8 +38,10 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     let (replaced, killed) = tokio::join!(replacing, killing);
     replaced.and(killed)?;
     let machine = Error::machine("store the operator's certificate");
-    let stored = leaders.connector().credentials.to_file().map(|file| directory.write(Holder::User, &file));
-    stored.transpose().map_err(|error| machine(std::io::Error::other(error)))?;
+    if let Some(file) = leaders.connector().credentials.to_file() {
+        // With the directory's lock, because the servers renew the host's certificate at the same time.
+        directory.replace(Holder::User, file).await.map_err(|error| machine(std::io::Error::other(error)))?;
+    }
     context.end();
     match outdated.view().await {
         Ok(_) => Err(Error::Cluster("a certificate of the old authority is still accepted".to_owned())),
