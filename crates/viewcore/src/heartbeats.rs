@@ -19,6 +19,8 @@ pub struct Heartbeat {
     pub served_for_ms: u64,
     /// P19 (failover): the nodes that this one watches and that don't answer it.
     pub silent_peers: BTreeSet<NodeId>,
+    /// P19 (failover): for how long the node had been waiting for the answer to an earlier heartbeat.
+    pub unanswered_ms: u64,
     /// Sent about once a second.
     pub traffic: Option<NodeTraffic>,
 }

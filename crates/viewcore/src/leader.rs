@@ -13,6 +13,7 @@ use crate::plan::replica_moves::{MoveQueue, PlannedMove};
 use crate::plan::{self, PartitionIndex};
 use crate::rebalance_progress;
 use std::collections::{BTreeMap, BTreeSet};
+use types::limits::HEARTBEAT_EVERY;
 use types::rebalance::Moves;
 use types::{Epoch, NodeId, PartitionId, Term};
 
@@ -27,6 +28,9 @@ const STEPS_PAUSE_MS: u64 = 100;
 const STUCK_REPORT_VALID_MS: u64 = 5_000;
 /// The time between two probes of a node.
 const PROBE_PAUSE_MS: u64 = 100;
+/// P19 (failover): the heartbeat of a node that has waited longer for an answer is no sign of life. The node may be able to
+/// send, but not to receive.
+const UNANSWERED_MAX_MS: u64 = HEARTBEAT_EVERY.as_millis() as u64 * 3 / 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderSettings {
@@ -200,7 +204,9 @@ impl Leader {
                 let silent_peers = std::mem::take(&mut heartbeat.silent_peers);
                 let is_urgent =
                     !silent_peers.is_empty() || heartbeat.serving.iter().any(|serving| serving.filled.is_some());
-                self.detector.heartbeat(node, silent_peers, now_ms);
+                if heartbeat.unanswered_ms <= UNANSWERED_MAX_MS {
+                    self.detector.heartbeat(node, silent_peers, now_ms);
+                }
                 self.heartbeats.add(node, heartbeat);
                 // Heartbeats are by far the most frequent events. Everything but a silent node and a full learner can
                 // wait for the next tick.

@@ -54,8 +54,10 @@ struct State {
     /// The next batch asks the peer to answer, or answers it.
     ping: bool,
     pong: bool,
-    /// When the peer last sent something. `None` if it has never answered a ping: earlier versions don't.
+    /// When the peer last sent something.
     heard: Option<Instant>,
+    /// When the link last worked in both directions. `None` if the peer has never answered a ping: earlier versions don't.
+    answered: Option<Instant>,
     messages: Vec<v1::PeerMessage>,
     bytes: usize,
     memory: Option<Held>,
@@ -163,9 +165,12 @@ impl PeerOutbox {
 
     /// The peer has sent this batch. A ping is answered at once.
     pub(crate) fn heard(&self, batch: &v1::PeerBatch) {
-        let mut state = self.lock();
-        if state.heard.is_some() || batch.pong {
-            state.heard = Some(Instant::now());
+        let (mut state, now) = (self.lock(), Instant::now());
+        state.heard = Some(now);
+        if state.answered.is_some() || batch.pong {
+            // P19 (failover): a peer that sends, but hears nothing, is of no more use than a dead one.
+            let heard_ago = Duration::from_millis(batch.heard_ago_ms.into());
+            state.answered = state.answered.max(now.checked_sub(heard_ago));
         }
         if batch.ping {
             state.pong = true;
@@ -188,9 +193,9 @@ impl PeerOutbox {
         wake(writer);
     }
 
-    /// The time since the peer last sent something. `None` if it has never answered a ping.
+    /// The time since the link last worked in both directions. `None` if the peer has never answered a ping.
     pub(crate) fn silence(&self) -> Option<Duration> {
-        self.lock().heard.map(|heard| heard.elapsed())
+        self.lock().answered.map(|answered| answered.elapsed())
     }
 
     /// `None` while no stream is up.
@@ -259,6 +264,7 @@ impl PeerOutbox {
             messages,
             ping: std::mem::take(&mut state.ping),
             pong: std::mem::take(&mut state.pong),
+            heard_ago_ms: state.heard.map_or(0, |heard| heard.elapsed().as_millis().try_into().unwrap_or(u32::MAX)),
         }
     }
 
@@ -393,6 +399,22 @@ mod tests {
         assert_eq!((one.silence(), other.silence()), (None, None));
         one.heard(&pong);
         assert!(one.silence().is_some());
+    }
+
+    /// Guards P19 (failover) against a node that counts as healthy because it keeps sending, although it receives nothing.
+    #[tokio::test]
+    async fn a_peer_that_hears_nothing_is_silent() {
+        let (witness, deaf) = (outbox(), outbox());
+        let stream = deaf.attach();
+        deaf.open(stream, Incarnation(1));
+        let (long, pong) = (Duration::from_secs(5), v1::PeerBatch { pong: true, ..Default::default() });
+        let long_ago = Instant::now().checked_sub(long);
+        (witness.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
+        witness.heard(&deaf.empty_batch(stream).unwrap());
+        assert!(witness.silence() >= Some(long / 2));
+        deaf.heard(&pong);
+        witness.heard(&deaf.empty_batch(stream).unwrap());
+        assert!(witness.silence() < Some(long / 2));
     }
 
     /// Guards against an outbox that grows without limit, and against replicas that are never told to repeat messages.

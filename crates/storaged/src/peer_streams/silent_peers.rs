@@ -2,6 +2,8 @@
 //!
 //! A machine that loses power closes no connection. The viewleader misses its heartbeats, but can't know whether only the
 //! way between the two is interrupted. The node's witnesses ([`types::witnesses`]) can tell.
+//!
+//! A node also counts as silent if it keeps sending, but says that nothing reaches it.
 
 use crate::peer_streams::supervisor::PeerStreams;
 use std::collections::BTreeSet;
@@ -12,9 +14,9 @@ use types::NodeId;
 use types::witnesses::watched_by;
 
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// A node that has sent nothing for this long is asked to answer.
+/// A node that has been silent for this long is asked to answer.
 const PING_AFTER: Duration = Duration::from_millis(75);
-/// A node that has sent nothing for this long doesn't answer. Two answers fit into it.
+/// A node that has been silent for this long doesn't answer. Two answers fit into it.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 /// If this task runs so late, answers may be waiting that this node hasn't read.
 const LATE: Duration = Duration::from_millis(75);

@@ -216,8 +216,9 @@ impl Session {
             for message in self.reports.take_messages(up.capacity().saturating_sub(1)) {
                 send(up, message)?;
             }
-            asked.get_or_insert_with(Instant::now);
             let mut heartbeat = self.heartbeat(round_trip_us);
+            let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(heard.elapsed());
+            heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
             if self.reports.wants_ended_grants()
                 && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)
             {

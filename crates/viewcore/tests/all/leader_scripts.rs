@@ -196,17 +196,19 @@ impl goldenscript::Runner for World {
                     _ => {}
                 }
             }
-            // at MS [heard=N/N] [silent=N/N]: time passes until then, in ticks of 50 ms. These nodes send heartbeats, in
-            // which they say that the silent ones don't answer them.
+            // at MS [heard=N/N] [silent=N/N] [deaf=N/N]: time passes until then, in ticks of 50 ms. These nodes send
+            // heartbeats, in which they say that the silent ones don't answer them. The deaf ones wait for an answer.
             "at" => {
                 let until: u64 = args.next_pos().ok_or("no time")?.parse()?;
                 let heard = list(args.take_key("heard").unwrap_or_default())?;
                 let silent = list(args.take_key("silent").unwrap_or_default())?;
+                let deaf = list(args.take_key("deaf").unwrap_or_default())?;
                 args.reject_next()?;
                 while self.now_ms < until {
                     self.now_ms = (self.now_ms + 50).min(until);
                     for node in &heard {
-                        let heartbeat = Heartbeat { silent_peers: silent.clone(), ..self.heartbeat(*node, vec![]) };
+                        let mut heartbeat = Heartbeat { silent_peers: silent.clone(), ..self.heartbeat(*node, vec![]) };
+                        heartbeat.unanswered_ms = if deaf.contains(node) { 100 } else { 0 };
                         self.step(Event::Heartbeat(*node, heartbeat), &mut out);
                     }
                     self.step(Event::Tick, &mut out);

@@ -80,6 +80,7 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         sizes: sizes.collect::<Result<_, Malformed>>()?,
         slow_transactions,
         served_for_ms: heartbeat.served_for_ms.into(),
+        unanswered_ms: heartbeat.unanswered_ms.into(),
         traffic: heartbeat.traffic.map(traffic),
         silent_peers: heartbeat.silent_peers.into_iter().take(SILENT_PEERS_MAX).map(NodeId).collect(),
     })
