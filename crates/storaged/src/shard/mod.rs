@@ -41,6 +41,8 @@ mod slow_requests;
 mod spare_questions;
 mod sync_sharing;
 #[cfg(test)]
+mod test_bench;
+#[cfg(test)]
 mod tests;
 mod ticks;
 mod unconfirmed_tokens;
