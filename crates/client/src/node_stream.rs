@@ -149,11 +149,7 @@ impl NodeStream {
             let mut state = self.shared.lock();
             request.number = state.pending.insert(pending);
             state.outbox.push(request);
-            if !state.is_connected {
-                state.is_connected = true;
-                state.connection += 1;
-                self.connect(state.connection);
-            }
+            self.connect(&mut state);
             state.sender.take()
         };
         if let Some(sender) = sender {
@@ -175,8 +171,32 @@ impl NodeStream {
         Some(PendingReceipt { shared: self.shared.clone(), needed })
     }
 
-    fn connect(&self, connection: u64) {
-        let shared = self.shared.clone();
+    /// As [`NodeStream::ask_for_receipt`], for a storage node's read of its own partition. It connects if that pays.
+    pub(crate) fn ask_for_own_read(&self, node: NodeId, map_digest: u64, now: Instant) -> Option<PendingReceipt> {
+        let (needed, sender) = {
+            let mut state = self.shared.lock();
+            state.receipts.count_own_read(node, map_digest, now);
+            let needed = state.receipts.ask(node, map_digest, now);
+            if !state.receipts.need_batch() {
+                return None;
+            }
+            self.connect(&mut state);
+            (needed, state.sender.take())
+        };
+        if let Some(sender) = sender {
+            sender.wake();
+        }
+        self.shared.context.request_added();
+        Some(PendingReceipt { shared: self.shared.clone(), needed: needed? })
+    }
+
+    /// Connects, unless there is a connection.
+    fn connect(&self, state: &mut State) {
+        if std::mem::replace(&mut state.is_connected, true) {
+            return;
+        }
+        state.connection += 1;
+        let (shared, connection) = (self.shared.clone(), state.connection);
         let task = self.shared.context.runtime.spawn(async move {
             let why = match run_connection(&shared, connection).await {
                 Ok(never) => match never {},

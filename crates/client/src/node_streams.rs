@@ -139,8 +139,8 @@ impl NodeStreams {
         }
     }
 
-    /// P17 (confirmed reads): asks a follower for a receipt that will vouch for the partition's term in `view`, unless that
-    /// would not pay. `map_digest` is that of the view.
+    /// P17 (confirmed reads), for the partition's primary: asks a follower for a receipt that will vouch for the term in
+    /// `view`, unless that would not pay. `map_digest` is that of the view.
     pub fn ask_for_receipt(
         &self,
         view: &View,
@@ -148,9 +148,9 @@ impl NodeStreams {
         partition: PartitionId,
     ) -> Option<(Term, PendingReceipt)> {
         let configuration = view.configuration(partition)?;
-        let follower = view.nodes.get(&confirming_follower(configuration)?)?;
-        let stream = lock(&self.inner.streams).get(&follower.address)?.clone();
-        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Instant::now())?))
+        let follower = view.nodes.get(&confirming_follower(configuration)?).filter(|follower| follower.alive)?;
+        let receipt = self.stream(&follower.address).ask_for_own_read(follower.id, map_digest, Instant::now())?;
+        Some((configuration.term, receipt))
     }
 
     /// Closes the streams to all addresses for which `keep` is false.
