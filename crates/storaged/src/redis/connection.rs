@@ -16,6 +16,7 @@ use futures::FutureExt;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -78,7 +79,8 @@ impl Client {
     async fn serve(mut self) -> io::Result<()> {
         loop {
             let needs_input = self.begin_commands();
-            if self.running.is_empty() {
+            self.running.turns.release();
+            if self.running.is_empty() && !self.running.turns.are_awaited() {
                 self.write().await?;
                 if self.session.is_closing {
                     return self.close().await;
@@ -92,7 +94,10 @@ impl Client {
             // The rest of a large command is left to `read`, which reserves memory for it.
             tokio::select! {
                 biased;
-                () = poll_fn(|context| self.running.poll(context)) => {
+                () = poll_fn(|context| match self.running.poll(context) {
+                    Poll::Pending => self.running.turns.poll(context),
+                    ready => ready,
+                }) => {
                     while self.output.len() < OUTPUT_BYTES
                         && let Some((ended, protocol)) = self.running.pop()
                     {
@@ -116,7 +121,7 @@ impl Client {
                 return false;
             }
             if let Some((command, _)) = &self.next
-                && self.running.delays(command)
+                && self.running.delays(command, !self.input.is_empty())
             {
                 return false;
             }
@@ -183,6 +188,7 @@ impl Client {
             poll_fn(|context| {
                 let sent = sending.as_mut().poll(context);
                 if sent.is_pending() {
+                    self.running.turns.give_up();
                     let _leave_later = self.running.poll(context);
                 }
                 sent

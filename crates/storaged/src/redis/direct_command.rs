@@ -5,6 +5,7 @@
 
 use super::gateway::{ANSWER_MAX, Answer, Gateway, SentCall};
 use super::plan::{MakeReply, Plan};
+use super::read_turns::ReadTurns;
 use super::single_request::SingleRequest;
 use crate::outbox::client::ClientOutbox;
 use futures::FutureExt;
@@ -33,12 +34,13 @@ impl DirectCommand {
     pub(super) fn send(
         gateway: Arc<Gateway>,
         plan: Plan,
+        turns: &mut ReadTurns,
         outbox: &Arc<ClientOutbox>,
         number: u64,
     ) -> Result<DirectCommand, (Arc<Gateway>, Plan)> {
         let sent = plan.single_step().and_then(|step| {
             let request = SingleRequest::of(step, &gateway)?;
-            Some((gateway.send(request.operation.clone(), outbox, number)?, request))
+            Some((gateway.send(request.operation.clone(), turns, outbox, number)?, request))
         });
         let Some((call, request)) = sent else { return Err((gateway, plan)) };
         let deadline = Instant::now() + ANSWER_MAX;

@@ -5,6 +5,7 @@
 //! - `LOADING …`: nothing was done. Libraries know this error from Redis, and repeat the command.
 //! - `UNKNOWN …`: the command may or may not have taken effect. No library knows the word, so none repeats the command.
 
+use super::read_turns::{self, ReadTurns, Turn};
 use super::reply::Reply;
 use crate::admission::{AcceptedNode, Admission};
 use crate::outbox::client::{ClientOutbox, answer_bytes};
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use types::ErrorCode;
 use types::access::Action;
@@ -31,8 +31,6 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(2);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Less is not worth counting.
 const SMALL_BYTES: usize = 16 << 10;
-/// Reads that run at the same time without memory for a large value. If all of them find one, they take 128 MiB.
-static SMALL_READS: Semaphore = Semaphore::const_new(128);
 
 /// A reply with the memory that it takes until it has left.
 pub(super) struct Answer {
@@ -50,7 +48,7 @@ impl From<Reply> for Answer {
 pub(super) struct SentCall {
     sent: router::Sent,
     /// Until a read has its answer.
-    turn: Option<SemaphorePermit<'static>>,
+    turn: Option<Turn>,
     /// For an answer that is worth counting.
     answer_memory: Option<Held>,
 }
@@ -142,11 +140,17 @@ impl Gateway {
 
     /// Makes the first attempt of a read or write with a small answer, unless it would have to wait. The answer arrives in
     /// `outbox`, under `number`.
-    pub(super) fn send(&self, operation: Operation, outbox: &Arc<ClientOutbox>, number: u64) -> Option<SentCall> {
+    pub(super) fn send(
+        &self,
+        operation: Operation,
+        turns: &mut ReadTurns,
+        outbox: &Arc<ClientOutbox>,
+        number: u64,
+    ) -> Option<SentCall> {
         if self.answer_bytes(&operation) >= SMALL_BYTES || CALLS.free() == 0 {
             return None;
         }
-        let turn = if matches!(operation, Operation::Get(_)) { Some(SMALL_READS.try_acquire().ok()?) } else { None };
+        let turn = if matches!(operation, Operation::Get(_)) { Some(turns.take()?) } else { None };
         let timeout_ms = ANSWER_MAX.as_millis() as u32;
         let request = v1::Request { number, timeout_ms, operation: Some(operation), ..Default::default() };
         let sent = router::send_now(&self.shared.admission, &self.visitor, request, outbox)?;
@@ -186,7 +190,7 @@ impl Gateway {
         // P29 (honest outcomes): a write that may have been done must not be refused for lack of memory.
         let is_small = memory < SMALL_BYTES && (CALLS.free() > 0 || failed.is_some());
         let mut memory = if is_small { CALLS.take(0) } else { reserve(memory, deadline).await? };
-        let _turn = if is_small && is_get { SMALL_READS.acquire().await.ok() } else { None };
+        let _turn = if is_small && is_get { read_turns::turn().await } else { None };
         let (writes, mut may_be_done) = (may_write(&operation), false);
         loop {
             let response = match failed.take() {

@@ -14,6 +14,7 @@
 //! | `connection` | reads commands and writes replies; `session` is what it remembers |
 //! | `pipeline` | which commands run at the same time, and the order of their replies |
 //! | `direct_command` | the short way for a `single_request` such as `GET` or `SET` |
+//! | `read_turns` | how many reads run at the same time |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
 //! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
@@ -36,6 +37,7 @@ mod notifications;
 mod optimistic;
 mod pipeline;
 mod plan;
+mod read_turns;
 mod reply;
 mod request_parser;
 mod server_info;

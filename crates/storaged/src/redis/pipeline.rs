@@ -5,8 +5,10 @@
 use super::direct_command::DirectCommand;
 use super::execution;
 use super::gateway::Answer;
+use super::read_turns::ReadTurns;
 use super::reply::Protocol;
 use super::session::{Begun, Update};
+use super::single_request::SingleRequest;
 use crate::outbox::client::ClientOutbox;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -59,6 +61,7 @@ pub(super) struct Pipeline {
     outbox: Arc<ClientOutbox>,
     /// Empty between polls.
     answers: Vec<v1::Response>,
+    pub(super) turns: ReadTurns,
 }
 
 fn hash_of(key: &Bytes) -> u64 {
@@ -75,6 +78,7 @@ impl Pipeline {
             counted: 0,
             outbox: Arc::new(ClientOutbox::for_calls()),
             answers: Vec::new(),
+            turns: ReadTurns::default(),
         }
     }
 
@@ -91,8 +95,13 @@ impl Pipeline {
         self.running.back().is_some_and(|last| last.is_alone)
     }
 
-    /// Whether the command has to wait for earlier ones.
-    pub(super) fn delays(&mut self, command: &Begun) -> bool {
+    /// Whether the command has to wait for earlier ones, or for its turn.
+    pub(super) fn delays(&mut self, command: &Begun, more_follow: bool) -> bool {
+        let is_read = matches!(command, Begun::Plan(_, plan) if plan.single_step().is_some_and(SingleRequest::is_read));
+        self.conflicts_with(command) || is_read && self.turns.delay_read(more_follow)
+    }
+
+    fn conflicts_with(&mut self, command: &Begun) -> bool {
         if self.is_empty() {
             return false;
         }
@@ -108,12 +117,14 @@ impl Pipeline {
         let number = self.first + self.running.len() as u64;
         let stage = match command {
             Begun::Done(reply) => Stage::Ended(Ended::Answered(reply.into())),
-            Begun::Plan(gateway, plan) => match DirectCommand::send(gateway, plan, &self.outbox, number) {
-                Ok(direct) => Stage::Direct(direct),
-                Err((gateway, plan)) => {
-                    answered_by(async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) })
+            Begun::Plan(gateway, plan) => {
+                match DirectCommand::send(gateway, plan, &mut self.turns, &self.outbox, number) {
+                    Ok(direct) => Stage::Direct(direct),
+                    Err((gateway, plan)) => {
+                        answered_by(async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) })
+                    }
                 }
-            },
+            }
             Begun::Keys(_, answer) | Begun::Alone(answer) => answered_by(answer),
             Begun::Update(update) => Stage::Future(update.map(Ended::Update).boxed()),
         };

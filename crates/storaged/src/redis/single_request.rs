@@ -12,14 +12,17 @@ pub(super) struct SingleRequest {
 }
 
 impl SingleRequest {
+    /// Whether the step is a plain read.
+    pub(super) fn is_read(step: &TransactionOperation) -> bool {
+        // The whole value can stand in for an excerpt.
+        matches!(step, TransactionOperation::Inspect { value: Excerpt::Whole | Excerpt::Fields(_), .. })
+    }
+
     /// `None` if the step needs a transaction.
     pub(super) fn of(step: &TransactionOperation, gateway: &Gateway) -> Option<SingleRequest> {
         let to_wire = |condition: &Condition| (*condition != Condition::None).then(|| condition.clone().into());
         let operation = match step {
-            // The whole value can stand in for an excerpt.
-            TransactionOperation::Inspect { key, value: Excerpt::Whole | Excerpt::Fields(_) } => {
-                Operation::Get(v1::Get { key: key.clone() })
-            }
+            read if SingleRequest::is_read(read) => Operation::Get(v1::Get { key: read.key().clone() }),
             TransactionOperation::Edit { key, condition, edit: Edit::Delete } => {
                 let (key, condition, request) = (key.clone(), to_wire(condition), gateway.request_id());
                 Operation::Delete(v1::Delete { key, condition, request, fence: None })
