@@ -1,6 +1,7 @@
 //! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader hears all of it
 //! again within a moment.
 
+use crate::entry_node::Arrivals;
 use crate::traffic::NodeTraffic;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, PartitionId, Term};
@@ -21,8 +22,9 @@ pub struct Heartbeat {
     pub silent_peers: BTreeSet<NodeId>,
     /// P19 (failover): for how long the node had been waiting for the answer to an earlier heartbeat.
     pub unanswered_ms: u64,
-    /// Sent about once a second.
+    /// Both are sent about once a second.
     pub traffic: Option<NodeTraffic>,
+    pub arrivals: Option<Arrivals>,
 }
 
 /// A node's figures about itself.
@@ -102,6 +104,11 @@ impl Heartbeats {
     /// The partition's last reported size.
     pub fn size(&self, partition: PartitionId) -> PartitionSize {
         self.sizes.get(&partition).copied().unwrap_or_default()
+    }
+
+    /// The bytes of all keys and values, as last reported.
+    pub fn data_bytes(&self) -> u64 {
+        self.sizes.values().fold(0, |sum, size| sum.saturating_add(size.bytes))
     }
 
     /// The node's last report; `None` if it has sent none to this leader.

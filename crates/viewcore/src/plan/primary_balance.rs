@@ -21,10 +21,13 @@ const PARTS: u64 = 2520;
 ///
 /// A node's share doesn't depend on which replicas are behind. Under load, some follower is always behind for a moment.
 /// If that changed the shares, primaries would move back and forth in a healthy cluster.
+///
+/// The [`entry_node`](crate::entry_node) gets every partition that it stores. The other nodes share the rest.
 pub fn balance_primaries(
     state: &ClusterState,
     heartbeats: &Heartbeats,
     avoid: &BTreeSet<NodeId>,
+    entry_node: Option<NodeId>,
     moves_max: usize,
 ) -> Option<Change> {
     let view = state.view()?;
@@ -32,6 +35,8 @@ pub fn balance_primaries(
     let is_fit: Vec<bool> = view.nodes.values().map(|info| info.alive && !avoid.contains(&info.id)).collect();
     let mut start = Vec::new();
     let mut candidates = Vec::new();
+    let entry = entry_node.and_then(|node| ids.binary_search(&node).ok());
+    let mut of_entry = Vec::new();
     for (partition, configuration) in state.configurations() {
         let primary = ids.binary_search(&configuration.primary()?).ok()?;
         start.push(primary);
@@ -39,7 +44,13 @@ pub fn balance_primaries(
         let could_lead = |place: &usize| {
             *place == primary || (is_fit[*place] && !state.out_of_service.contains_key(&(partition, ids[*place])))
         };
-        candidates.push(places.filter(could_lead).collect::<Vec<_>>());
+        let mut places: Vec<usize> = places.filter(could_lead).collect();
+        if let Some(entry) = entry.filter(|entry| places.contains(entry)) {
+            of_entry.push((candidates.len(), entry));
+            // It takes no part in the shares.
+            places.clear();
+        }
+        candidates.push(places);
     }
     // Not asked in a balanced cluster: it takes longer than everything else.
     let stays = |partition: usize| {
@@ -48,7 +59,10 @@ pub fn balance_primaries(
         let serves = heartbeats.behind(id, primary, configuration.term).is_some();
         !serves || !configuration.is_activated() || !state.is_usable(id, primary)
     };
-    let target = balanced(&candidates, ids.len(), &start, stays);
+    let mut target = balanced(&candidates, ids.len(), &start, stays);
+    for (partition, entry) in of_entry.into_iter().filter(|(partition, _)| !stays(*partition)) {
+        target[partition] = entry;
+    }
     let is_up_to_date = |partition, configuration: &Configuration, node| {
         let behind = configuration.primary().and_then(|it| heartbeats.behind(partition, it, configuration.term));
         behind.is_some_and(|behind| !behind.contains(&node))

@@ -23,6 +23,8 @@ pub struct Facts {
     pub is_paused: bool,
     /// How long a node must be dead before its replicas are rebuilt on other nodes.
     pub replace_after_ms: u64,
+    /// The node that leads all of its partitions, because nearly all requests arrive there.
+    pub entry_node: Option<NodeId>,
     /// Everything that no case explains better, one line each.
     pub alarms: Vec<String>,
 }

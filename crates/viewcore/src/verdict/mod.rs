@@ -261,7 +261,7 @@ fn all_right(facts: &Facts) -> Verdict {
     let drained = |node: &&Node| node.duty == Duty::Draining && node.replicas == 0;
     let filling = named(facts.nodes.iter().filter(|node| node.arriving > 0));
     let draining = named(facts.nodes.iter().filter(|node| node.duty == Duty::Draining && node.replicas > 0));
-    let meaning = match (filling, draining) {
+    let mut meaning = match (filling, draining) {
         ((names, _), _) if !names.is_empty() => {
             format!("Every key can be read and written. Data is moving to {names}.")
         }
@@ -271,6 +271,9 @@ fn all_right(facts: &Facts) -> Verdict {
         _ if facts.replication == 1 => "Every key can be read and written, and is stored on 1 node.".to_owned(),
         _ => format!("Every key can be read and written, and is stored on {} nodes.", facts.replication),
     };
+    if let Some(node) = facts.entry_node {
+        meaning += &format!(" {node} leads all of its partitions, because the clients connect there.");
+    }
     let advice = match facts.nodes.iter().find(drained) {
         Some(node) => format!("{} is empty and can be stopped.", node.id),
         None => "Nothing to do.".to_owned(),

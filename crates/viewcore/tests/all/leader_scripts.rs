@@ -10,6 +10,7 @@ use std::fmt::Write;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Duty, Epoch, Incarnation, NodeId, Operation, PartitionCount, PartitionId, Term,
 };
+use viewcore::entry_node::Arrivals;
 use viewcore::heartbeats::NodeReport;
 use viewcore::{
     Bootstrap, ClusterState, Command, Done, Effect, Event, Heartbeat, Leader, LeaderSettings, Outcome, Refusal,
@@ -24,6 +25,8 @@ struct World {
     now_ms: u64,
     /// Nodes whose disks are nearly full.
     low_space: BTreeSet<NodeId>,
+    /// Nodes with many Redis clients.
+    with_clients: BTreeSet<NodeId>,
 }
 
 fn list(text: &str) -> Result<BTreeSet<NodeId>, Box<dyn Error>> {
@@ -38,7 +41,14 @@ impl World {
             replication: 3,
             expected_nodes: 3,
         };
-        World { state: ClusterState::default(), leader: None, bootstrap, now_ms: 0, low_space: BTreeSet::new() }
+        World {
+            state: ClusterState::default(),
+            leader: None,
+            bootstrap,
+            now_ms: 0,
+            low_space: BTreeSet::new(),
+            with_clients: BTreeSet::new(),
+        }
     }
 
     fn apply(&mut self, command: &Command) -> (Outcome, String) {
@@ -109,7 +119,8 @@ impl World {
     fn heartbeat(&self, node: NodeId, serving: Vec<Serving>) -> Heartbeat {
         let low_space = self.low_space.contains(&node);
         let report = NodeReport { epoch: self.state.epoch(), low_space, ..NodeReport::default() };
-        Heartbeat { report, serving, ..Heartbeat::default() }
+        let unrouted = if self.with_clients.contains(&node) { 10_000 } else { 0 };
+        Heartbeat { report, serving, arrivals: Some(Arrivals { routed: 0, unrouted }), ..Heartbeat::default() }
     }
 
     fn registration(line: &Line) -> Result<(Registration, DirectoryKey), Box<dyn Error>> {
@@ -172,10 +183,12 @@ impl goldenscript::Runner for World {
             }
             // lead: a new leader is elected. It declares nodes dead after 1000 ms.
             "lead" => {
+                let follow_clients = args.take_key("follow_clients").is_some();
                 args.reject_next()?;
                 let settings = LeaderSettings {
                     node_timeout_ms: 1000,
                     replace_after_ms: 600_000,
+                    follow_clients,
                     bootstrap: self.bootstrap.clone(),
                 };
                 self.leader = Some(Leader::new(settings, self.now_ms));
@@ -217,6 +230,11 @@ impl goldenscript::Runner for World {
             // low_space [N/N]: the disks of these nodes are nearly full, as their next heartbeats say.
             "low_space" => {
                 self.low_space = list(args.next_pos().unwrap_or_default())?;
+                args.reject_next()?;
+            }
+            // clients [N/N]: these nodes have many Redis clients, as their next heartbeats say.
+            "clients" => {
+                self.with_clients = list(args.next_pos().unwrap_or_default())?;
                 args.reject_next()?;
             }
             // sleep MS: the leader's process is suspended for this long.
@@ -336,6 +354,12 @@ fn run(script: &str) {
 fn registration() {
     run("registration");
     run("halted");
+}
+
+/// Guards against primaries that stay away from their clients, and against ones that move back and forth.
+#[test]
+fn entry_node() {
+    run("entry_node");
 }
 
 /// Guards against partitions that keep a dead primary, are moved one by one, or all go to the same surviving node.

@@ -9,7 +9,7 @@ use viewcore::{ClusterState, Command, Heartbeats, Step};
 /// Which partitions get another primary to balance the load, and which one.
 fn balanced(state: &ClusterState, heartbeats: &Heartbeats, avoid: &[u64], moves_max: usize) -> Vec<(u32, u64)> {
     let avoid = avoid.iter().copied().map(NodeId).collect();
-    let change = balance_primaries(state, heartbeats, &avoid, moves_max);
+    let change = balance_primaries(state, heartbeats, &avoid, None, moves_max);
     let placements = change.map(|change| change.placements).unwrap_or_default();
     placements.into_iter().map(|(partition, order)| (partition.0, order[0].0)).collect()
 }
@@ -106,4 +106,37 @@ fn the_prior_members_return_if_only_they_have_the_missing_entries() {
     activate(&mut state, 0);
     let (orders, members) = replaced(&state, &[], Some(3));
     assert_eq!((orders.len(), members), (1, vec![]));
+}
+
+/// Guards against an entry node that gets a partition for which it is behind, and against other partitions that move because
+/// it leads so many.
+#[test]
+fn the_entry_node_gets_the_partitions_that_it_stores() {
+    let mut state = cluster(4);
+    let orders = [[1, 2, 4], [2, 1, 4], [1, 2, 3], [4, 2, 3]];
+    change(&mut state, |change| {
+        change.steps = [0, 1, 3]
+            .map(|partition| {
+                let leaves = if partition == 3 { 1 } else { 3 };
+                (PartitionId(partition), Step::Fill { joins: NodeId(4), leaves: Some(NodeId(leaves)) })
+            })
+            .into();
+    });
+    for partition in [0, 1, 3] {
+        let mut members = orders[partition as usize];
+        members.sort_unstable();
+        change(&mut state, |change| change.steps = vec![(PartitionId(partition), Step::Members(ids(members)))]);
+        activate(&mut state, partition);
+    }
+    change(&mut state, |change| {
+        change.placements = [1, 3].map(|at| (PartitionId(at), ids(orders[at as usize]))).into();
+    });
+    let moved = |heartbeats: &Heartbeats| {
+        let change = balance_primaries(&state, heartbeats, &BTreeSet::new(), Some(NodeId(3)), 10).unwrap();
+        change.placements.into_iter().map(|(partition, order)| (partition.0, order[0].0)).collect::<Vec<_>>()
+    };
+    let mut heartbeats = all_serve(&state);
+    assert_eq!(moved(&heartbeats), [(2, 3), (3, 3)]);
+    report_serving(&mut heartbeats, &state, 2, &[3]);
+    assert_eq!(moved(&heartbeats), [(3, 3)]);
 }

@@ -42,6 +42,7 @@ impl LeadersService {
             tolerates: rebalance_progress::tolerates_now(state),
             is_paused: state.policy().paused,
             replace_after_ms: memory.map_or(0, |memory| memory.leader.replace_after_ms(state)),
+            entry_node: memory.and_then(|memory| memory.leader.entry_node()),
             alarms,
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use types::limits::REPLICATION_MAX;
 use types::{BootNonce, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term};
+use viewcore::entry_node::Arrivals;
 use viewcore::heartbeats::{NodeReport, PartitionSize};
 use viewcore::traffic::NodeTraffic;
 use viewcore::{Heartbeat, Registration, Serving};
@@ -81,6 +82,7 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         slow_transactions,
         served_for_ms: heartbeat.served_for_ms.into(),
         unanswered_ms: heartbeat.unanswered_ms.into(),
+        arrivals: heartbeat.traffic.as_ref().map(|it| Arrivals { routed: it.routed, unrouted: it.unrouted }),
         traffic: heartbeat.traffic.map(traffic),
         silent_peers: heartbeat.silent_peers.into_iter().take(SILENT_PEERS_MAX).map(NodeId).collect(),
     })
@@ -88,6 +90,6 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
 
 /// Only people read it, so what is too much or doesn't fit together is left out.
 fn traffic(traffic: v1::Traffic) -> NodeTraffic {
-    let v1::Traffic { reads, writes, latencies_us, counts } = traffic;
+    let v1::Traffic { reads, writes, latencies_us, counts, .. } = traffic;
     NodeTraffic { reads, writes, latencies_us: latencies_us.into_iter().zip(counts).take(LATENCIES_MAX).collect() }
 }

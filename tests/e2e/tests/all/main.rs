@@ -7,6 +7,7 @@ mod console;
 mod crashes;
 mod encryption;
 mod engines;
+mod entry_node;
 mod exports_and_backups;
 mod floods;
 mod full_disk;
