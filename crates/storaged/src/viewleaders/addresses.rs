@@ -7,6 +7,8 @@ use wire::connection;
 
 /// A viewleader that did not answer is skipped for this long.
 const SKIP_SILENT: Duration = Duration::from_secs(3);
+/// If others still call it the leader after this time, they would have elected another one, had it failed.
+const TRUST_HINT_AFTER: Duration = Duration::from_secs(1);
 /// Most addresses kept beside those given at the start.
 const LEARNED_MAX: usize = 16;
 
@@ -65,7 +67,9 @@ impl ViewleaderAddresses {
     pub(super) fn next(&mut self) -> String {
         self.silent.retain(|_, since| since.elapsed() < SKIP_SILENT);
         let hint = self.leader_hint.take();
-        if let Some(hint) = hint.filter(|hint| !self.silent.contains_key(hint)) {
+        let is_plausible =
+            |hint: &String| self.silent.get(hint).is_none_or(|since| since.elapsed() >= TRUST_HINT_AFTER);
+        if let Some(hint) = hint.filter(is_plausible) {
             return hint;
         }
         let known = self.known.borrow();
@@ -74,5 +78,21 @@ impl ViewleaderAddresses {
         let chosen = self.next + skipped;
         self.next = chosen + 1;
         at(chosen).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against waiting again for a leader that has just vanished, and against avoiding a healthy one after a short cut.
+    #[test]
+    fn a_silent_leader_is_tried_again_if_others_keep_naming_it() {
+        let mut addresses = ViewleaderAddresses::new(vec!["a:1".to_owned(), "b:1".to_owned()]);
+        for (ago, next) in [(Duration::ZERO, "b:1"), (TRUST_HINT_AFTER, "a:1")] {
+            addresses.silent.insert("a:1".to_owned(), Instant::now() - ago);
+            addresses.set_leader("a:1");
+            assert_eq!(addresses.next(), next);
+        }
     }
 }

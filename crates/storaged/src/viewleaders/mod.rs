@@ -2,6 +2,7 @@
 //!
 //! - [`addresses`] chooses the viewleader to try next.
 //! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
+//! - [`silence`] measures for how long the viewleader has said nothing.
 //! - [`reports`] collects what the viewleader should know.
 //! - [`request_counts`] counts the clients' requests, for operators.
 //! - [`storage_report`] counts the data on this node for the heartbeats.
@@ -11,6 +12,7 @@ pub(crate) mod addresses;
 pub(crate) mod reports;
 pub(crate) mod request_counts;
 pub(crate) mod session;
+mod silence;
 pub(crate) mod storage_report;
 pub(crate) mod view_installer;
 

@@ -12,6 +12,7 @@ use crate::user_table::UserTable;
 use crate::viewleaders::ViewleaderEvent;
 use crate::viewleaders::addresses::ViewleaderAddresses;
 use crate::viewleaders::reports::Reports;
+use crate::viewleaders::silence::Silence;
 use crate::viewleaders::storage_report::StorageReport;
 use replcore::Event;
 use std::convert::Infallible;
@@ -186,13 +187,13 @@ impl Session {
         let reports = self.reports.clone();
         let mut store_stalled = self.store_stalled.clone();
         let mut round_trip_us = 0;
-        let mut heard = Instant::now();
+        let mut silence = Silence::begin(Instant::now());
         let mut asked: Option<Instant> = None;
         let mut asked_for_grants: Option<Instant> = None;
         loop {
             tokio::select! {
                 message = next_message(down) => {
-                    heard = Instant::now();
+                    silence = Silence::begin(Instant::now());
                     let message = message?;
                     if matches!(message, Down::Heartbeat(_)) && let Some(asked) = asked.take() {
                         round_trip_us = u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX);
@@ -207,7 +208,8 @@ impl Session {
                 }
             }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
-            if heard.elapsed() > if is_patient { PATIENT_SILENCE_MAX } else { SILENCE_MAX } {
+            let silent_for = silence.length(Instant::now());
+            if silent_for > if is_patient { PATIENT_SILENCE_MAX } else { SILENCE_MAX } {
                 self.last_silence = Some(Instant::now());
                 self.viewleaders.is_silent(address);
                 return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
@@ -217,7 +219,7 @@ impl Session {
                 send(up, message)?;
             }
             let mut heartbeat = self.heartbeat(round_trip_us);
-            let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(heard.elapsed());
+            let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(silent_for);
             heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
             if self.reports.wants_ended_grants()
                 && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)
