@@ -125,6 +125,8 @@ pub struct Leader {
     probed_ms: BTreeMap<NodeId, u64>,
     stuck: BTreeMap<PartitionId, Stuck>,
     held_back: BTreeSet<NodeId>,
+    /// The nodes that were marked alive at the last plan.
+    was_alive: Option<BTreeSet<NodeId>>,
     /// A proposal is on its way. The next one waits for its result.
     proposing: bool,
     /// The last time at which something changed that balancing should wait for.
@@ -152,6 +154,7 @@ impl Leader {
             probed_ms: BTreeMap::new(),
             stuck: BTreeMap::new(),
             held_back: BTreeSet::new(),
+            was_alive: None,
             proposing: false,
             dead_since_ms: BTreeMap::new(),
             partitions: PartitionIndex::default(),
@@ -348,6 +351,7 @@ impl Leader {
     fn next_change(&mut self, now_ms: u64, state: &ClusterState) -> Option<Change> {
         self.partitions.follow(state);
         let alive: BTreeSet<NodeId> = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
+        self.notice_registrations(now_ms, &alive);
         let verdict = self.detector.verdict(&alive, now_ms);
         let returned = self
             .sessions
@@ -389,6 +393,19 @@ impl Leader {
         self.unrest_ms = now_ms;
         let moves_max = if self.entry_node().is_some() { ENTRY_MOVES_MAX } else { BALANCE_MOVES_MAX };
         plan::balance_primaries(state, &self.heartbeats, &avoid, self.entry_node(), moves_max)
+    }
+
+    /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
+    fn notice_registrations(&mut self, now_ms: u64, alive: &BTreeSet<NodeId>) {
+        let was_alive = self.was_alive.get_or_insert_with(|| alive.clone());
+        if was_alive != alive {
+            for node in alive.difference(was_alive) {
+                if !self.detector.answers(*node, now_ms) {
+                    self.detector.registered(*node, now_ms);
+                }
+            }
+            was_alive.clone_from(alive);
+        }
     }
 
     /// Nodes that lead partitions only if no other node can: those that restarted often, and those without room for new

@@ -195,14 +195,20 @@ impl goldenscript::Runner for World {
                 self.step(Event::Tick, &mut out);
             }
             // register [node=N] [incarnation=N] [nonce=N] [key=N] [cluster=N] [zone=Z] [weight=N] [epoch=N] [promised=N]
-            "register" => {
+            // register_slowly: the same, but the leader sees the new state before the node's session begins.
+            "register" | "register_slowly" => {
                 let (registration, key) = World::registration(line)?;
                 let known = registration.node.and_then(|node| self.state.node(node)).map(|info| info.incarnation);
                 let restarted = known.is_some_and(|known| known < registration.incarnation);
                 let (outcome, text) = self.apply(&Command::RegisterWithKey(registration, key));
                 let _ = writeln!(out, "{text}");
                 match outcome {
-                    Ok(Done::Registered { node, .. }) => self.step(Event::Registered { node, restarted }, &mut out),
+                    Ok(Done::Registered { node, .. }) => {
+                        if line.name == "register_slowly" {
+                            self.step(Event::Changed, &mut out);
+                        }
+                        self.step(Event::Registered { node, restarted }, &mut out);
+                    }
                     Err(Refusal::SawLaterEpoch { node, seen, .. }) => {
                         self.step(Event::SawLaterEpoch { node, seen }, &mut out);
                     }
@@ -412,4 +418,10 @@ fn scenario_15() {
 #[test]
 fn low_space() {
     run("low_space");
+}
+
+/// P19 (failover). Guards against declaring a node dead between its registration and the start of its session.
+#[test]
+fn late_session() {
+    run("late_session");
 }
