@@ -3,7 +3,8 @@
 //!
 //! The *recovery time* starts with the fault. It ends when every partition has accepted a write that was sent after the
 //! fault, or when the last slow round before full recovery has ended; a round is slow if it takes longer than
-//! [`SLOW_ROUND`]. A fault that clients do not notice thus has a recovery time of one normal round.
+//! [`SLOW_ROUND`]. It is never shorter than the longest round during the fault, because a fault may take a moment to land.
+//! A fault that clients do not notice thus has the recovery time of a normal round.
 
 use client::Client;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -68,7 +69,8 @@ fn recovery(rounds: &[ProbeRound], began: Instant, whole: Instant) -> Option<Dur
     let meanwhile = |round: &&ProbeRound| round.ended > began && round.began < whole;
     let held_up = rounds.iter().filter(meanwhile).filter(|round| round.ended - round.began > SLOW_ROUND);
     let last = held_up.map(|round| round.ended).max().unwrap_or(first.ended).max(first.ended);
-    Some(last - began)
+    let longest = rounds.iter().filter(meanwhile).map(|round| round.ended - round.began.max(began)).max();
+    Some((last - began).max(longest.unwrap_or_default()))
 }
 
 /// One key per partition.
@@ -121,6 +123,8 @@ mod tests {
         assert_eq!(recovery(&quick, at(1_000), at(2_000)), Some(Duration::from_millis(50)));
         let held_up = rounds(&[(0, 20), (990, 3_000), (3_020, 3_050), (3_060, 3_080)]);
         assert_eq!(recovery(&held_up, at(1_000), at(9_000)), Some(Duration::from_millis(2_050)));
+        let lands_late = rounds(&[(1_010, 1_020), (1_050, 1_650), (1_700, 1_710)]);
+        assert_eq!(recovery(&lands_late, at(1_000), at(9_000)), Some(Duration::from_millis(600)));
         let later = rounds(&[(1_010, 1_050), (1_100, 4_100), (9_500, 19_000)]);
         assert_eq!(recovery(&later, at(1_000), at(9_000)), Some(Duration::from_millis(3_100)));
         assert_eq!(recovery(&later, at(9_800), at(9_900)), None);
