@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "identity",
         "users",
         "diagnosis",
+        "relay",
     ];
     let files = names.map(|name| format!("{name}.proto"));
     let descriptors = protox::compile(files, [&root])?;

@@ -54,6 +54,13 @@ groups:
         annotations:
           summary: A viewleader is missing
           runbook: docs/operations.md#the-viewleaders-have-no-majority
+      - alert: RingleaderNetworkCut
+        expr: storaged_detours > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $value }} servers only through others"
+          runbook: docs/operations.md#some-servers-cant-reach-each-other
       - alert: RingleaderDiskNearlyFull
         expr: storaged_disk_free_bytes < 2 * storaged_disk_reserve_bytes
         for: 5m

@@ -6,6 +6,7 @@
 //! - [`security`], [`identity_directory`] and [`new_authority`]: whether a server encrypts, and where its certificate comes from
 //! - [`Examiner`]: tells operators how the server's machine is
 //! - [`listen`], [`connections`], [`grpc_requests`]: opening ports, and limits on what their clients can hold
+//! - [`relay`]: passes connections on during a partial network cut
 //! - [`gate`]: who sends a request, whether they may, and the audit log
 //! - [`browser_guard`]: keeps web pages away from the HTTP ports
 //! - [`plain_text`]: makes text from elsewhere harmless for terminals and logs
@@ -39,6 +40,7 @@ pub mod new_authority;
 mod places;
 pub mod plain_text;
 mod process_metrics;
+pub mod relay;
 pub mod security;
 pub mod settings;
 pub mod shutdown;

@@ -35,6 +35,7 @@ impl MetricsPage {
         metrics::gauge!("build_info", "program" => program, "version" => version).set(1.0);
         metrics::describe_histogram!("log_sync_duration_seconds", "How long the disk took to sync the write-ahead log");
         metrics::describe_gauge!("certificate_expiry_timestamp_seconds", "When this server's certificate expires");
+        metrics::describe_gauge!("relayed_connections", "Connections that this server passes on for storage nodes");
         metrics::describe_counter!("connections_refused_total", "Connections refused during the TLS handshake");
         metrics::describe_counter!(
             "connections_replaced_total",

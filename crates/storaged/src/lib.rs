@@ -59,6 +59,7 @@ mod clock;
 mod cluster_client;
 mod codec;
 mod config;
+mod detours;
 mod disk;
 mod disk_space;
 mod engine_threads;

@@ -8,6 +8,7 @@
 
 use crate::admission::Admission;
 use crate::config::Config;
+use crate::detours::{Detours, KnownServers};
 use crate::disk::NodeDisk;
 use crate::disk_space::DiskSpace;
 use crate::disk_space::monitor::DiskMonitor;
@@ -36,6 +37,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use types::{ClusterId, PartitionCount, View};
+use wire::routes::Routes;
 
 /// Events that may wait between the session and the view installer.
 const EVENTS_LENGTH: usize = 64;
@@ -111,6 +113,10 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         Servers::start(&admission, known_view, gate, (progress.stalled(), examiner), ports, stop.clone())?;
 
     let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
+    let routes = Routes::default();
+    let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
+    let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
+    let _detours = AbortOnDropHandle::new(tokio::spawn(detours.run()));
     let description = NodeDescription {
         started_by: daemon::started_by(&config.data_dir, &address),
         address,
@@ -133,6 +139,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         description,
         viewleaders,
         certificate: NodeCertificate::new(config.environment.connector(), directory.clone())?,
+        routes: routes.clone(),
         identity: disk.identity,
         view: known,
         users,
@@ -168,6 +175,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         joined,
         view,
         &admission,
+        routes,
         reports,
         storage_report,
         progress,

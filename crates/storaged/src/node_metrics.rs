@@ -46,6 +46,7 @@ pub(crate) fn describe() {
     describe_gauge!("storaged_replication_lag_seconds", "For how long the first of them has lacked changes");
     describe_gauge!("storaged_epoch", "The epoch of the node's view");
     describe_gauge!("storaged_viewleader_connected", "1 while the node has a session with a viewleader");
+    describe_gauge!("storaged_detours", "Servers that this node reaches only through another server");
     describe_histogram!("storaged_log_records_per_burst", "Log records that a shard writes together");
 }
 

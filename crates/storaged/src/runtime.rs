@@ -36,6 +36,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use types::{PartitionId, View};
+use wire::routes::Routes;
 
 /// The log trimmer asks for one rewritten view at a time.
 const REWRITES_LENGTH: usize = 1;
@@ -61,6 +62,7 @@ impl NodeRuntime {
         joined: JoinedDisk,
         durable_view: watch::Sender<Arc<View>>,
         admission: &Admission,
+        routes: Routes,
         reports: Arc<Reports>,
         storage_report: Arc<StorageReport>,
         progress: StoreProgress,
@@ -118,7 +120,7 @@ impl NodeRuntime {
             shard_tasks.spawn(Shard::new(context, recovered).run(inputs));
         }
 
-        let connector = config.environment.connector();
+        let connector = config.environment.connector().following(routes.clone());
         let peers = Arc::new(PeerStreams {
             identity,
             outboxes,
@@ -127,6 +129,7 @@ impl NodeRuntime {
             reports: reports.clone(),
             view: durable_view.subscribe(),
             connector: connector.clone(),
+            routes,
         });
         let streams = NodeStreams::through(connector);
         streams.set_cluster(identity.cluster);

@@ -3,6 +3,7 @@
 
 use crate::admission::Admission;
 use crate::cluster_client::ClusterClient;
+use crate::detours::KnownServers;
 use crate::error::Error;
 use crate::http;
 use crate::redis::{self, RedisPort};
@@ -17,6 +18,7 @@ use daemon::browser_guard::HostNames;
 use daemon::connections;
 use daemon::gate::{Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
+use daemon::relay::RelayService;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -82,6 +84,8 @@ impl Servers {
         let connector = Connector::new(None, credentials.clone());
         let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector.clone());
         let gateway = http::router(admission.clone(), gate.clone(), known_view.viewleaders.clone(), connector)?;
+        let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
+        let relay = RelayService::server(known_view.environment.connector(), move || servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let stop_grpc = stop.clone().cancelled_owned();
         let mut tasks = JoinSet::new();
@@ -110,6 +114,7 @@ impl Servers {
                 .add_service(Guarded(gate.clone(), BoundedRequests(peer_server)))
                 .add_service(Guarded(gate.clone(), BoundedRequests(leaders)))
                 .add_service(Guarded(gate.clone(), BoundedRequests(examiner.service())))
+                .add_service(Guarded(gate.clone(), BoundedRequests(relay)))
                 .add_service(Guarded(gate, BoundedRequests(scratch)))
                 .serve_with_incoming_shutdown(ReceiverStream::new(grpc_connections), stop_grpc)
                 .await

@@ -265,6 +265,7 @@ fn serve_grpc<C: Connection>(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let gate = service.gate().clone();
     let examiner = service.examiner().service();
+    let relay = service.relay();
     let coordination = CoordinationServer::new(CoordinationService::new(service.clone()));
     let certificates = IdentityServer::new(service.clone()).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX);
     let console = ConsoleServer::new(service.clone()).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -285,6 +286,7 @@ fn serve_grpc<C: Connection>(
             .add_service(Guarded(gate.clone(), BoundedRequests(console)))
             .add_service(Guarded(gate.clone(), BoundedRequests(certificates)))
             .add_service(Guarded(gate.clone(), BoundedRequests(raft)))
+            .add_service(Guarded(gate.clone(), BoundedRequests(relay)))
             .add_service(Guarded(gate, BoundedRequests(examiner)))
             .add_service(BoundedRequests(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
             .add_service(BoundedRequests(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))

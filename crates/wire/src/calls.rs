@@ -13,13 +13,14 @@ impl Call {
         match self {
             Call::KvStream | Call::KvCall | Call::KvWatch | Call::CoordinationCoordinate => Needs::Permissions,
             Call::ScratchPrint | Call::ScratchSet | Call::ScratchGet | Call::ScratchList => Needs::Permissions,
+            Call::RelayPing => Needs::User,
             Call::KvSizes | Call::LeadersGetView | Call::LeadersWatchView => Needs::User,
             Call::LeadersStatus | Call::LeadersMoves => Needs::User,
             // A new host proves itself with a join token.
             Call::IdentityEnrol | Call::IdentityFollow => Needs::Permissions,
             Call::IdentitySecure | Call::KvHoldWrites | Call::DiagnosisExamine => Needs::Operate,
             Call::LeadersOperate | Call::LeadersRemoveMember | Call::LeadersListUsers => Needs::Operate,
-            Call::PeerExchange => Needs::Node,
+            Call::PeerExchange | Call::RelayTunnel => Needs::Node,
             Call::LeadersSession => Needs::NewNode,
             Call::RaftAppendEntries | Call::RaftPreVote | Call::RaftVote | Call::RaftInstallSnapshot => {
                 Needs::Viewleader

@@ -3,6 +3,11 @@
 //! Everything that connects to a server of the cluster gets its connection here. [`Connector::connect`] and
 //! [`Connector::connect_lazy`] return channels for gRPC, and [`Connector::stream`] the bare connection.
 
+use crate::connection::{endpoint, is_refused, root_cause, status_text};
+use crate::link::Link;
+use crate::routes::Routes;
+use crate::v1::RelayPing;
+use crate::v1::relay_client::RelayClient;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -10,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll};
 use tls::{Credentials, Expected, Identity, Stream};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tonic::Code;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 
@@ -20,11 +26,27 @@ pub struct Connector {
     pub local_address: Option<IpAddr>,
     pub credentials: Credentials,
     expected: Expected,
+    /// `None`: all connections are direct.
+    routes: Option<Routes>,
+}
+
+/// Why a ping has failed.
+#[derive(Debug)]
+pub struct PingFailure {
+    /// The machine can be reached: it refused the connection, or its server refused the call.
+    pub has_answered: bool,
+    pub why: String,
 }
 
 impl Connector {
     pub fn new(local_address: Option<IpAddr>, credentials: Credentials) -> Connector {
-        Connector { local_address, credentials, expected: Expected::Server }
+        Connector { local_address, credentials, expected: Expected::Server, routes: None }
+    }
+
+    /// Connects through a relay where `routes` say so.
+    #[must_use]
+    pub fn following(&self, routes: Routes) -> Connector {
+        Connector { routes: Some(routes), ..self.clone() }
     }
 
     /// Connects only to the holder of this identity. Without encryption, that can't be checked.
@@ -52,11 +74,29 @@ impl Connector {
         endpoint.connect_with_connector_lazy(self.clone())
     }
 
+    /// Calls `Relay/Ping` on a new connection. Set a time limit around it.
+    ///
+    /// # Errors
+    /// Unless a server of the cluster answers.
+    pub fn ping<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
+        Box::pin(async move {
+            let endpoint = endpoint(address).map_err(|why| PingFailure { has_answered: false, why })?;
+            let channel = self.connect(&endpoint).await;
+            let channel =
+                channel.map_err(|error| PingFailure { has_answered: is_refused(&error), why: root_cause(&error) })?;
+            RelayClient::new(channel).ping(RelayPing {}).await.map(drop).map_err(|status| PingFailure {
+                // Earlier versions don't know the call.
+                has_answered: matches!(status.code(), Code::Unimplemented | Code::PermissionDenied),
+                why: status_text(&status),
+            })
+        })
+    }
+
     /// Connects to `HOST:PORT`.
     ///
     /// # Errors
     /// If nobody answers, or not with the right certificate.
-    pub async fn stream(&self, address: &str) -> io::Result<Stream<TcpStream>> {
+    pub async fn stream(&self, address: &str) -> io::Result<Stream<Link>> {
         self.encrypt(self.dial(address).await?, address).await
     }
 
@@ -64,7 +104,7 @@ impl Connector {
     ///
     /// # Errors
     /// If the handshake fails.
-    pub async fn encrypt(&self, plain: TcpStream, address: &str) -> io::Result<Stream<TcpStream>> {
+    pub async fn encrypt(&self, plain: Link, address: &str) -> io::Result<Stream<Link>> {
         if !self.credentials.are_installed() {
             return Ok(self.credentials.plain(plain));
         }
@@ -82,7 +122,18 @@ impl Connector {
     ///
     /// # Errors
     /// If nobody answers.
-    pub async fn dial(&self, address: &str) -> io::Result<TcpStream> {
+    pub async fn dial(&self, address: &str) -> io::Result<Link> {
+        match &self.routes {
+            Some(routes) => Link::routed(routes, address, self.dial_directly(address)).await,
+            None => self.dial_directly(address).await.map(Link::direct),
+        }
+    }
+
+    /// As [`Connector::dial`], but never through a relay.
+    ///
+    /// # Errors
+    /// If nobody answers.
+    pub async fn dial_directly(&self, address: &str) -> io::Result<TcpStream> {
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for target in lookup_host(address).await? {
             match self.dial_one(target).await {
@@ -105,7 +156,7 @@ impl Connector {
 }
 
 impl Service<http::Uri> for Connector {
-    type Response = TokioIo<Stream<TcpStream>>;
+    type Response = TokioIo<Stream<Link>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 

@@ -6,6 +6,7 @@
 //! - [`convert`]: views, nodes and log entries
 //! - [`connection`]: settings of connections between processes, and readable errors
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
+//! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
 //! - [`users`] and [`sender`]: users, and how requests show whose they are
@@ -20,10 +21,13 @@ pub mod convert;
 pub mod credentials;
 mod edits;
 pub mod lifetimes;
+mod link;
 pub mod operations;
 pub mod requests;
+pub mod routes;
 pub mod sender;
 pub mod transactions;
+pub mod tunnel;
 pub mod users;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
@@ -36,3 +40,4 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 pub use connector::Connector;
 pub use convert::Malformed;
+pub use link::Link;

@@ -54,6 +54,10 @@ struct State {
     /// The next batch asks the peer to answer, or answers it.
     ping: bool,
     pong: bool,
+    /// When the oldest ping was made that has no answer yet.
+    pinged: Option<Instant>,
+    /// Messages were sent since the last ping.
+    was_used: bool,
     /// When the peer last sent something.
     heard: Option<Instant>,
     /// When the link last worked in both directions. `None` if the peer has never answered a ping: earlier versions don't.
@@ -105,6 +109,7 @@ impl PeerOutbox {
             }
             state.set_bytes(bytes);
             state.messages.append(messages);
+            state.was_used = true;
             state.writer.take()
         };
         wake(writer);
@@ -137,6 +142,7 @@ impl PeerOutbox {
         }
         state.up = true;
         state.periods += 1;
+        (state.heard, state.pinged) = (Some(Instant::now()), None);
         state.incarnation = incarnation;
         true
     }
@@ -172,6 +178,9 @@ impl PeerOutbox {
             let heard_ago = Duration::from_millis(batch.heard_ago_ms.into());
             state.answered = state.answered.max(now.checked_sub(heard_ago));
         }
+        if batch.pong {
+            state.pinged = None;
+        }
         if batch.ping {
             state.pong = true;
             let writer = state.writer.take();
@@ -187,10 +196,27 @@ impl PeerOutbox {
             if !state.up {
                 return;
             }
-            state.ping = true;
+            (state.ping, state.was_used) = (true, false);
+            state.pinged.get_or_insert_with(Instant::now);
             state.writer.take()
         };
         wake(writer);
+    }
+
+    /// Pings once if the peer has sent nothing for a while: for `in_use` if messages were sent to it, otherwise for `idle`.
+    pub(crate) fn ping_if_quiet(&self, in_use: Duration, idle: Duration) {
+        let state = self.lock();
+        let quiet_max = if state.was_used { in_use } else { idle };
+        if state.pinged.is_none() && state.heard.is_some_and(|heard| heard.elapsed() > quiet_max) {
+            drop(state);
+            self.ping();
+        }
+    }
+
+    /// For how long a ping on the present stream has had no answer.
+    pub(crate) fn awaits_pong_for(&self) -> Option<Duration> {
+        let state = self.lock();
+        state.pinged.filter(|_| state.up).map(|pinged| pinged.elapsed())
     }
 
     /// The time since the link last worked in both directions. `None` if the peer has never answered a ping.

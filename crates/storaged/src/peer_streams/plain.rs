@@ -18,11 +18,10 @@ use std::io;
 use std::time::Duration;
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::root_cause;
-use wire::{Connector, v1};
+use wire::{Connector, Link, v1};
 
 /// The first bytes of both sides. The last one is the version.
 pub(crate) const PREAMBLE: [u8; 8] = *b"RLpeers\x01";
@@ -46,7 +45,7 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// If nothing answers at this address.
-pub(crate) async fn connect(address: &str, connector: &Connector) -> io::Result<Option<Stream<TcpStream>>> {
+pub(crate) async fn connect(address: &str, connector: &Connector) -> io::Result<Option<Stream<Link>>> {
     let stream = timeout(CONNECT_MAX, connector.dial(address)).await??;
     let mut stream = timeout(PREAMBLE_MAX, connector.encrypt(stream, address)).await??;
     stream.write_all(&PREAMBLE).await?;

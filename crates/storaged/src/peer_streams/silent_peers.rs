@@ -4,6 +4,9 @@
 //! way between the two is interrupted. The node's witnesses ([`types::witnesses`]) can tell.
 //!
 //! A node also counts as silent if it keeps sending, but says that nothing reaches it.
+//!
+//! All other peers are pinged only when their streams fall quiet. If any ping stays unanswered, [`crate::detours`] looks for
+//! another way to the peer.
 
 use crate::peer_streams::supervisor::PeerStreams;
 use std::collections::BTreeSet;
@@ -18,6 +21,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 const PING_AFTER: Duration = Duration::from_millis(75);
 /// A node that has been silent for this long doesn't answer. Two answers fit into it.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
+/// An idle peer sends something once a second. After this time, it is asked even if its stream was not in use.
+const IDLE_PING_AFTER: Duration = Duration::from_millis(1_200);
+/// A ping that is not answered within this time starts the search for a detour.
+const PONG_MAX: Duration = Duration::from_millis(70);
 /// If this task runs so late, answers may be waiting that this node hasn't read.
 const LATE: Duration = Duration::from_millis(75);
 
@@ -45,6 +52,18 @@ impl PeerStreams {
             looked = Instant::now();
             let silent = watched.iter_mut().filter_map(|peer| self.look_after(peer, late).then_some(peer.node));
             self.reports.set_silent_peers(silent.collect::<BTreeSet<NodeId>>());
+            self.suspect_late_peers();
+        }
+    }
+
+    fn suspect_late_peers(&self) {
+        for outbox in self.outboxes.all() {
+            outbox.ping_if_quiet(PING_AFTER, IDLE_PING_AFTER);
+            if outbox.awaits_pong_for().is_some_and(|waited| waited > PONG_MAX)
+                && let Some(address) = self.address(outbox.peer())
+            {
+                self.routes.suspect(&address);
+            }
         }
     }
 

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Incarnation, NodeId, View};
+use wire::routes::Routes;
 use wire::v1::peer_client::PeerClient;
 use wire::{Connector, connection};
 
@@ -41,6 +42,7 @@ pub(crate) struct PeerStreams {
     pub(crate) reports: Arc<Reports>,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) connector: Connector,
+    pub(crate) routes: Routes,
 }
 
 impl PeerStreams {
@@ -95,7 +97,7 @@ impl PeerStreams {
         self.shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
     }
 
-    fn address(&self, peer: NodeId) -> Option<String> {
+    pub(super) fn address(&self, peer: NodeId) -> Option<String> {
         self.view.borrow().nodes.get(&peer).map(|node| node.address.clone())
     }
 

@@ -63,6 +63,11 @@ impl ViewleaderAddresses {
         self.silent.insert(address.to_owned(), Instant::now());
     }
 
+    /// These viewleaders may answer now, because they are reached another way.
+    pub(super) fn forget_silence(&mut self, has_detour: impl Fn(&str) -> bool) {
+        self.silent.retain(|address, _| !has_detour(address));
+    }
+
     /// Where the leader was said to be, else the next of the list. Silent ones come last.
     pub(super) fn next(&mut self) -> String {
         self.silent.retain(|_, since| since.elapsed() < SKIP_SILENT);

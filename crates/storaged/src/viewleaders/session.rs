@@ -26,6 +26,7 @@ use types::limits::{HEARTBEAT_EVERY, MESSAGE_BYTES_MAX};
 use types::{ClusterId, Epoch, ErrorCode, FencingToken, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
 use wire::connection;
 use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, required};
+use wire::routes::Routes;
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_client::LeadersClient;
@@ -69,6 +70,7 @@ pub(crate) struct Session {
     pub(crate) description: NodeDescription,
     pub(crate) viewleaders: ViewleaderAddresses,
     pub(crate) certificate: NodeCertificate,
+    pub(crate) routes: Routes,
     pub(crate) identity: Identity,
     /// The newest view that the node has heard of.
     pub(crate) view: Option<Arc<View>>,
@@ -105,11 +107,17 @@ impl Session {
         let mut failed_attempts = 0;
         while !self.events.is_closed() {
             self.wait_for_store().await;
+            self.viewleaders.forget_silence(|address| self.routes.relay_to(address).is_some());
             let address = self.viewleaders.next();
+            let relay = self.routes.relay_to(&address);
             let failed_before = failed_attempts;
             failed_attempts += 1;
             let Err(end) = self.hold(&address, &mut failed_attempts).await;
             self.reports.end_session();
+            if self.routes.relay_to(&address) != relay {
+                // Only the way to it has changed.
+                self.viewleaders.set_leader(&address);
+            }
             metrics::gauge!("storaged_viewleader_connected").set(0.0);
             let count = self.viewleaders.count();
             match end {
@@ -141,7 +149,7 @@ impl Session {
     /// One session at one address. Sets `failed_attempts` to 0 once the node is accepted.
     async fn hold(&mut self, address: &str, failed_attempts: &mut usize) -> Result<Infallible, SessionEnd> {
         let endpoint = connection::endpoint(address)?;
-        let connector = self.certificate.connector.expecting_viewleader();
+        let connector = self.certificate.connector.following(self.routes.clone()).expecting_viewleader();
         let channel = tokio::time::timeout(CONNECT_MAX, connector.connect(&endpoint))
             .await
             .map_err(|_| "no connection in time".to_owned())?
@@ -220,6 +228,9 @@ impl Session {
             }
             let mut heartbeat = self.heartbeat(round_trip_us);
             let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(silent_for);
+            if unanswered > HEARTBEAT_EVERY * 3 / 4 {
+                self.routes.suspect(address);
+            }
             heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
             if self.reports.wants_ended_grants()
                 && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)

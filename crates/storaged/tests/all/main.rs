@@ -7,6 +7,7 @@ mod fencing;
 mod http;
 mod known_view;
 mod message_limits;
+mod partial_cut;
 mod peer_certificates;
 mod permissions;
 mod receipts;

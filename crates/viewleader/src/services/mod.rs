@@ -47,6 +47,7 @@ use crate::raft::{Group, NotDone};
 use crate::recent_views::RecentViews;
 use activation_batcher::ActivationBatcher;
 use daemon::gate::{Gate, Visitor};
+use daemon::relay::RelayService;
 use daemon::{Environment, Examiner};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -63,6 +64,7 @@ use viewcore::{ClusterState, Command, Done, Outcome};
 use wire::convert::error;
 use wire::v1;
 use wire::v1::leaders_server::Leaders;
+use wire::v1::relay_server::RelayServer;
 
 /// How long a request waits until a member that has just been elected starts to lead.
 const LEADERSHIP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -128,6 +130,14 @@ impl LeadersService {
 
     pub(crate) fn introductions(&self) -> &Introductions {
         &self.introductions
+    }
+
+    pub(crate) fn relay(&self) -> RelayServer<RelayService> {
+        let group = self.group.clone();
+        RelayService::server(self.environment.connector(), move || {
+            let state = group.state().borrow().clone();
+            state.nodes().map(|node| node.address.clone()).chain(group.addresses().into_values()).collect()
+        })
     }
 
     pub(crate) fn examiner(&self) -> &Examiner {

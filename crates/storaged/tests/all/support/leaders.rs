@@ -1,5 +1,6 @@
 //! A viewleader that keeps registrations and the view in memory.
 
+use daemon::relay::RelayService;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,6 +86,7 @@ impl FakeLeaders {
         let stopped = stop.clone();
         let server = tonic::transport::Server::builder()
             .add_service(LeadersServer::new(FakeLeaders { shared: self.shared.clone(), stop: stop.clone() }))
+            .add_service(RelayService::server(wire::Connector::default(), Vec::new))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(async move {
             tokio::select! {

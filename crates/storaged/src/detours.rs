@@ -1,0 +1,275 @@
+//! Finds a way around a partial network cut. P19 (failover).
+//!
+//! If two servers can't reach each other, a third one often reaches both. A new primary doesn't help then, because the
+//! same replicas still can't talk. So the node connects through the third server, its *relay*:
+//!
+//! 1. A stream, the session or a new connection reports that a server is late ([`Routes::suspect`]).
+//! 2. The node pings that server. If no answer comes at once, it also asks some other servers for a tunnel.
+//! 3. If only a tunnel works, all connections to the server end, and are opened again through it.
+//! 4. When direct pings succeed again, they return to the direct way.
+//!
+//! A wrong decision costs a reconnection, and nothing else.
+
+use futures::future::{BoxFuture, select_ok};
+use futures::{FutureExt, TryFutureExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use types::View;
+use wire::routes::{Relay, Routes};
+use wire::{Connector, connection, tunnel};
+
+/// Each kind of way starts this much later than the one that is preferred to it. The direct way also gets this much more time
+/// after a relay has answered.
+const HEAD_START: Duration = Duration::from_millis(40);
+const SEARCH_MAX: Duration = Duration::from_secs(1);
+/// One search asks at most so many relays of each kind.
+const ASKED_MAX: usize = 4;
+/// When a whole zone is lost, a node suspects many servers at once.
+const SEARCHES_MAX: usize = 4;
+/// While a server stays suspected, the pause between two searches doubles from the first value to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A server that was not suspected for this long answers again.
+const CALM_AFTER: Duration = Duration::from_millis(500);
+/// A detour ends after so many direct pings in a row, with this pause before each.
+const PINGS_TO_RETURN: u32 = 3;
+const PING_PAUSE: Duration = Duration::from_secs(1);
+
+/// The servers of the cluster, as far as this node knows them.
+#[derive(Clone)]
+pub(crate) struct KnownServers {
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) viewleaders: watch::Receiver<Vec<String>>,
+}
+
+impl KnownServers {
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        let mut all = self.viewleaders.borrow().clone();
+        all.extend(self.view.borrow().nodes.values().map(|node| node.address.clone()));
+        all
+    }
+}
+
+pub(crate) struct Detours {
+    routes: Routes,
+    /// Always connects directly.
+    connector: Connector,
+    own_address: String,
+    servers: KnownServers,
+    searches: Semaphore,
+}
+
+impl Detours {
+    pub(crate) fn new(routes: Routes, connector: Connector, own_address: String, servers: KnownServers) -> Detours {
+        Detours { routes, connector, own_address, servers, searches: Semaphore::new(SEARCHES_MAX) }
+    }
+
+    /// Gives each suspected server a task. Runs until the node ends.
+    pub(crate) async fn run(self) {
+        let detours = Arc::new(self);
+        let mut tasks: BTreeMap<String, (Arc<Notify>, AbortOnDropHandle<()>)> = BTreeMap::new();
+        loop {
+            let suspects = detours.routes.suspects().await;
+            tasks.retain(|_, (_, task)| !task.is_finished());
+            for target in suspects {
+                let (suspected, _) = tasks.entry(target).or_insert_with_key(|target| {
+                    let suspected = Arc::new(Notify::new());
+                    let task = tokio::spawn(detours.clone().look_after(target.clone(), suspected.clone()));
+                    (suspected, AbortOnDropHandle::new(task))
+                });
+                suspected.notify_one();
+            }
+        }
+    }
+
+    /// Ends when the server is reached directly and no longer suspected.
+    async fn look_after(self: Arc<Self>, target: String, suspected: Arc<Notify>) {
+        loop {
+            self.search_while_suspected(&target, &suspected).await;
+            tokio::select! {
+                () = suspected.notified() => {}
+                () = self.wait_for_direct_way(&target) => return self.choose(&target, None),
+            }
+        }
+    }
+
+    async fn search_while_suspected(&self, target: &str, suspected: &Notify) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            let relay = self.search(target).await;
+            self.choose(target, relay);
+            let next_search = Instant::now() + pause;
+            pause = (pause * 2).min(PAUSE_MAX);
+            while Instant::now() < next_search {
+                if timeout(CALM_AFTER, suspected.notified()).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn wait_for_direct_way(&self, target: &String) {
+        let mut answers = 0;
+        let is_needed = || self.routes.relay_to(target).is_some() && self.servers.addresses().contains(target);
+        while answers < PINGS_TO_RETURN && is_needed() {
+            sleep(PING_PAUSE).await;
+            answers = if timeout(SEARCH_MAX, self.answers_directly(target)).await.is_ok() { answers + 1 } else { 0 };
+        }
+    }
+
+    fn choose(&self, target: &str, relay: Option<Relay>) {
+        let through = relay.as_ref().map(|relay| relay.address.clone());
+        if !self.routes.set(target, relay) {
+            return;
+        }
+        metrics::gauge!("storaged_detours").set(self.routes.relays().len() as f64);
+        match through {
+            Some(relay) => tracing::warn!(target, relay, "a server is only reached through another; check the network"),
+            None => tracing::info!(target, "connections to a server are direct again"),
+        }
+    }
+
+    /// A relay that reaches the target. `None` if the direct way works, or none does.
+    async fn search(&self, target: &str) -> Option<Relay> {
+        // The semaphore is never closed.
+        let _turn = self.searches.acquire().await.ok()?;
+        let relayed = async {
+            let Some(relay) = self.find_relay(target).await else { return std::future::pending().await };
+            sleep(HEAD_START).await;
+            relay
+        };
+        tokio::select! {
+            biased;
+            () = self.answers_directly(target) => None,
+            relay = relayed => Some(relay),
+            () = sleep(SEARCH_MAX) => None,
+        }
+    }
+
+    /// Resolves only if the target's machine answers. A refusal counts: no relay helps if the process has ended.
+    async fn answers_directly(&self, target: &str) {
+        if self.connector.ping(target).await.is_err_and(|failure| !failure.has_answered) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn find_relay(&self, target: &str) -> Option<Relay> {
+        let mut asked: Vec<BoxFuture<'_, Result<Relay, String>>> = Vec::new();
+        for (rank, addresses) in (1..).zip(self.candidates(target)) {
+            asked.extend(addresses.into_iter().map(|address| self.ask(address, target, HEAD_START * rank).boxed()));
+        }
+        if asked.is_empty() {
+            return None;
+        }
+        let found = select_ok(asked).inspect_err(|why| tracing::debug!(target, why, "found no relay")).await;
+        found.ok().map(|(relay, _)| relay)
+    }
+
+    async fn ask(&self, address: String, target: &str, after: Duration) -> Result<Relay, String> {
+        sleep(after).await;
+        let channel = self.connector.connect_lazy(&connection::endpoint(&address)?);
+        tunnel::open(channel.clone(), target).await.map_err(|error| error.to_string())?;
+        Ok(Relay { address, channel })
+    }
+
+    /// The relays to ask, the preferred kind first: the present one, storage nodes, viewleaders. Those that already relay for
+    /// this node are always among them. The others are chosen at random, so that each gets its turn.
+    fn candidates(&self, target: &str) -> Vec<Vec<String>> {
+        let present = self.routes.relay_to(target);
+        let proven: BTreeSet<String> = self.routes.relays().into_iter().collect();
+        let nodes = self.servers.view.borrow().nodes.values().map(|node| node.address.clone()).collect();
+        let viewleaders = self.servers.viewleaders.borrow().clone();
+        let random = RandomState::new();
+        let others = [nodes, viewleaders].map(|mut addresses: Vec<String>| {
+            addresses.retain(|other| other != target && *other != self.own_address && Some(other) != present.as_ref());
+            addresses.sort_by_cached_key(|address| (!proven.contains(address), random.hash_one(address)));
+            addresses.truncate(ASKED_MAX);
+            addresses
+        });
+        present.map(|present| vec![present]).into_iter().chain(others).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use daemon::relay::RelayService;
+    use futures::StreamExt;
+    use std::net::IpAddr;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use tokio::net::TcpListener;
+    use tokio_stream::wrappers::TcpListenerStream;
+    use types::{ClusterId, PartitionCount};
+
+    const NODE: [u8; 4] = [127, 0, 0, 2];
+
+    /// A node and three viewleaders. The node's connections to the first two get no answer while `is_cut`.
+    struct Bench {
+        detours: Detours,
+        target: String,
+        bridge: String,
+        is_cut: Arc<AtomicBool>,
+    }
+
+    async fn server(all: &watch::Sender<Vec<String>>, is_cut: Arc<AtomicBool>) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        all.send_modify(|all| all.push(address.clone()));
+        let mut unanswered = Vec::new();
+        let incoming = TcpListenerStream::new(listener).filter_map(move |connection| {
+            let is_node =
+                |stream: &tokio::net::TcpStream| stream.peer_addr().is_ok_and(|from| from.ip() == IpAddr::from(NODE));
+            if is_cut.load(Ordering::Relaxed) && connection.as_ref().is_ok_and(is_node) {
+                unanswered.push(connection);
+                return std::future::ready(None);
+            }
+            std::future::ready(Some(connection))
+        });
+        let all = all.subscribe();
+        let service = RelayService::server(Connector::default(), move || all.borrow().clone());
+        tokio::spawn(connection::server().serve_with_incoming(service, incoming));
+        address
+    }
+
+    async fn bench() -> Bench {
+        let (all, is_cut) = (watch::Sender::new(Vec::new()), Arc::new(AtomicBool::new(true)));
+        let target = server(&all, is_cut.clone()).await;
+        server(&all, is_cut.clone()).await;
+        let bridge = server(&all, Arc::default()).await;
+        let view = View::new(ClusterId(7), PartitionCount::new(1).unwrap(), 1);
+        let servers = KnownServers { view: watch::channel(Arc::new(view)).1, viewleaders: all.subscribe() };
+        let connector = Connector::new(Some(NODE.into()), tls::Credentials::default());
+        Bench { detours: Detours::new(Routes::default(), connector, String::new(), servers), target, bridge, is_cut }
+    }
+
+    /// Guards against connections that wait for the end of a partial cut, and against a detour that outlasts the cut.
+    #[tokio::test]
+    async fn a_detour_lasts_as_long_as_the_cut() {
+        let Bench { detours, target, bridge, is_cut } = bench().await;
+        let routes = detours.routes.clone();
+        let connector = detours.connector.following(routes.clone());
+        tokio::spawn(detours.run());
+        let story = async {
+            while connector.ping(&target).await.is_err() {}
+            assert_eq!(routes.relay_to(&target), Some(bridge));
+            is_cut.store(false, Ordering::Relaxed);
+            while routes.relay_to(&target).is_some() {
+                sleep(PAUSE_MIN).await;
+            }
+        };
+        timeout(Duration::from_secs(30), story).await.unwrap();
+    }
+
+    /// Guards against a detour to a server that was only slow.
+    #[tokio::test]
+    async fn the_direct_way_is_preferred() {
+        let Bench { detours, target, is_cut, .. } = bench().await;
+        is_cut.store(false, Ordering::Relaxed);
+        assert!(detours.search(&target).await.is_none());
+    }
+}

@@ -1,0 +1,123 @@
+//! An open connection to a server, before any encryption: direct, or through a relay.
+
+use crate::routes::Routes;
+use crate::tunnel;
+use futures::FutureExt;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+use tokio_util::either::Either;
+
+/// A server that has not sent its first byte after this time is suspected.
+const FIRST_BYTE_MAX: Duration = Duration::from_millis(150);
+
+/// If it was opened with [`Routes`], it fails as soon as the way to its server changes.
+#[derive(Debug)]
+pub struct Link {
+    io: Either<TcpStream, DuplexStream>,
+    /// Dropped when the first byte arrives.
+    unanswered: Option<oneshot::Sender<()>>,
+    rerouted: Option<oneshot::Receiver<()>>,
+}
+
+impl Link {
+    pub(crate) fn direct(stream: TcpStream) -> Link {
+        Link { io: Either::Left(stream), unanswered: None, rerouted: None }
+    }
+
+    /// Connects the way that `routes` say. `direct` is only run if there is no relay.
+    pub(crate) async fn routed(
+        routes: &Routes,
+        address: &str,
+        direct: impl Future<Output = io::Result<TcpStream>>,
+    ) -> io::Result<Link> {
+        let (relay, mut rerouted) = routes.begin(address);
+        let (unanswered, answered) = oneshot::channel();
+        tokio::spawn(suspect_until(answered, routes.clone(), address.to_owned()));
+        let opening = async {
+            let Some(relay) = relay else { return direct.await.map(Either::Left) };
+            tunnel::open(relay.channel, address).boxed().await.map(Either::Right)
+        };
+        let suspect_unless_refused = |error: &io::Error| {
+            if error.kind() != io::ErrorKind::ConnectionRefused {
+                routes.suspect(address);
+            }
+        };
+        let io = tokio::select! {
+            io = opening => io.inspect_err(suspect_unless_refused)?,
+            _ = &mut rerouted => return Err(rerouted_error()),
+        };
+        Ok(Link { io, unanswered: Some(unanswered), rerouted: Some(rerouted) })
+    }
+
+    /// Only reading notices a new way. All users of a connection keep reading while they write.
+    fn is_rerouted(&mut self, context: &mut Context<'_>) -> bool {
+        // Without a budget, because a receiver that is not polled wakes no task.
+        let has_ended = |rerouted: &mut oneshot::Receiver<()>| {
+            rerouted.is_terminated() || unconstrained(rerouted).poll_unpin(context).is_ready()
+        };
+        self.rerouted.as_mut().is_some_and(has_ended)
+    }
+}
+
+async fn suspect_until(mut answered: oneshot::Receiver<()>, routes: Routes, address: String) {
+    while timeout(FIRST_BYTE_MAX, &mut answered).await.is_err() {
+        routes.suspect(&address);
+    }
+}
+
+fn rerouted_error() -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the server is reached another way now")
+}
+
+impl AsyncRead for Link {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match Pin::new(&mut self.io).poll_read(context, buffer) {
+            Poll::Pending if self.is_rerouted(context) => Poll::Ready(Err(rerouted_error())),
+            Poll::Pending => Poll::Pending,
+            ready => {
+                self.unanswered = None;
+                ready
+            }
+        }
+    }
+}
+
+impl AsyncWrite for Link {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match &mut self.io {
+            Either::Left(direct) => Pin::new(direct).poll_write_vectored(context, pieces),
+            Either::Right(tunnel) => Pin::new(tunnel).poll_write_vectored(context, pieces),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
