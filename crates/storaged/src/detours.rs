@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use types::View;
 use wire::routes::{Relay, Routes};
@@ -153,8 +153,13 @@ impl Detours {
 
     /// Resolves only if the target's machine answers. A refusal counts: no relay helps if the process has ended.
     async fn answers_directly(&self, target: &str) {
-        if self.connector.ping(target).await.is_err_and(|failure| !failure.has_answered) {
-            std::future::pending::<()>().await;
+        loop {
+            // A server that was only paused may answer a relay just after the first ping has timed out.
+            let again = Instant::now() + SEARCH_MAX / 4;
+            match self.connector.ping(target).await {
+                Err(failure) if !failure.has_answered => sleep_until(again).await,
+                _ => return,
+            }
         }
     }
 
