@@ -45,6 +45,9 @@ pub struct Flags {
     /// Let Redis clients delete all keys of the cluster with FLUSHALL.
     #[arg(long, requires = "redis")]
     pub redis_flushall: bool,
+    /// Connect through a third server if another one can't be reached. The search adds load when servers are overloaded.
+    #[arg(long)]
+    pub detours: bool,
     /// The node's zone: replicas of a partition are placed in different zones where possible.
     #[arg(long, default_value = "")]
     pub zone: String,
@@ -109,6 +112,7 @@ impl Flags {
             http: self.http.clone(),
             redis: self.redis.clone(),
             redis_flushall: self.redis_flushall,
+            detours: self.detours,
             http_allow_hosts: self.common.http_allow_host.clone(),
             zone: self.zone.clone(),
             weight: self.weight,

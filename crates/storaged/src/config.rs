@@ -31,6 +31,8 @@ pub struct Config {
     pub redis: Option<String>,
     /// Whether `FLUSHALL` deletes all keys of the cluster.
     pub redis_flushall: bool,
+    /// Whether the node goes around partial network cuts.
+    pub detours: bool,
     /// Names under which people ask for HTTP, besides IP addresses, `localhost` and the names above.
     pub http_allow_hosts: Vec<String>,
     /// The replicas of a partition are placed in different zones where possible.
@@ -70,6 +72,7 @@ impl Config {
             http: "127.0.0.1:13800".to_owned(),
             redis: None,
             redis_flushall: false,
+            detours: false,
             http_allow_hosts: Vec::new(),
             zone: String::new(),
             weight: 100,

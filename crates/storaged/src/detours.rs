@@ -8,7 +8,8 @@
 //! 3. If only a tunnel works, all connections to the server end, and are opened again through it.
 //! 4. When direct pings succeed again, they return to the direct way.
 //!
-//! A wrong decision costs a reconnection, and nothing else.
+//! A wrong decision never loses data. But an overloaded server is late too, and each search costs several TLS handshakes. These
+//! can make the overload last. So a node only searches with `--detours`.
 
 use futures::future::{BoxFuture, select_ok};
 use futures::{FutureExt, TryFutureExt};

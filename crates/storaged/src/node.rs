@@ -116,7 +116,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let routes = Routes::default();
     let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
     let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
-    let _detours = AbortOnDropHandle::new(tokio::spawn(detours.run()));
+    let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));
     let description = NodeDescription {
         started_by: daemon::started_by(&config.data_dir, &address),
         address,
