@@ -95,7 +95,7 @@ impl Connector {
     /// Connects to `HOST:PORT`.
     ///
     /// # Errors
-    /// If nobody answers, or not with the right certificate.
+    /// If the server can't be reached, or shows the wrong certificate.
     pub async fn stream(&self, address: &str) -> io::Result<Stream<Link>> {
         self.encrypt(self.dial(address).await?, address).await
     }
@@ -121,7 +121,7 @@ impl Connector {
     /// A connection on which nothing was said yet.
     ///
     /// # Errors
-    /// If nobody answers.
+    /// If the server can't be reached.
     pub async fn dial(&self, address: &str) -> io::Result<Link> {
         match &self.routes {
             Some(routes) => Link::routed(routes, address, self.dial_directly(address)).await,
@@ -132,7 +132,7 @@ impl Connector {
     /// As [`Connector::dial`], but never through a relay.
     ///
     /// # Errors
-    /// If nobody answers.
+    /// If the server can't be reached.
     pub async fn dial_directly(&self, address: &str) -> io::Result<TcpStream> {
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for target in lookup_host(address).await? {
