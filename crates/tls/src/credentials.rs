@@ -284,6 +284,8 @@ fn provider() -> Arc<CryptoProvider> {
         let mut provider = rustls::crypto::ring::default_provider();
         // The fastest cipher comes first. It is as strong as the keys of the certificates.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        // The same for the key exchange. rustls would prefer P-384, which takes several times as long as the rest of a handshake.
+        provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
         Arc::new(provider)
     };
     PROVIDER.get_or_init(create).clone()
@@ -328,4 +330,13 @@ fn server_config(
         Protocol::Http2 => b"h2".to_vec(),
     }];
     Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    /// Guards against a new default of rustls that makes reconnections so expensive that they prolong an overload.
+    #[test]
+    fn the_fastest_key_exchange_comes_first() {
+        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
 }
