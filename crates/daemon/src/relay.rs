@@ -8,11 +8,12 @@ use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 use wire::connection::root_cause;
+use wire::pinger::Pinger;
 use wire::v1::relay_server::{Relay, RelayServer};
 use wire::{Connector, tunnel, v1};
 
@@ -24,6 +25,7 @@ const OPENING_MAX: Duration = Duration::from_secs(1);
 /// The relay of one server.
 pub struct RelayService {
     connector: Connector,
+    pinger: Pinger,
     /// The addresses of all servers of the cluster.
     servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     places: Arc<Semaphore>,
@@ -36,22 +38,35 @@ impl RelayService {
         servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> RelayServer<RelayService> {
         let places = Arc::new(Semaphore::new(TUNNELS_MAX));
-        let service = RelayService { connector, servers: Box::new(servers), places };
+        let service =
+            RelayService { pinger: Pinger::new(connector.clone()), connector, servers: Box::new(servers), places };
         RelayServer::new(service).max_decoding_message_size(tunnel::PIECE_BYTES_MAX)
+    }
+
+    fn take_place(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let place = self.places.clone().try_acquire_owned();
+        place.map_err(|_| Status::resource_exhausted("this server relays enough connections already"))
+    }
+
+    fn check_target(&self, target: &String) -> Result<(), Status> {
+        let is_known = (self.servers)().contains(target);
+        if is_known { Ok(()) } else { Err(Status::not_found("no server of this cluster has the target's address")) }
     }
 
     async fn connect(&self, inbound: &mut Streaming<v1::TunnelPiece>) -> Result<TcpStream, Status> {
         let target = inbound.message().await?.unwrap_or_default().target;
-        if !(self.servers)().contains(&target) {
-            return Err(Status::not_found("no server of this cluster has the tunnel's address"));
-        }
-        let unreachable = |why: String| Status::unavailable(format!("cannot reach {target}: {why}"));
-        let stream = self.connector.dial_directly(&target).await.map_err(|error| unreachable(root_cause(&error)))?;
+        self.check_target(&target)?;
+        let failed = |error| unreachable(&target, &root_cause(&error));
+        let stream = self.connector.dial_directly(&target).await.map_err(failed)?;
         // Not the name, which might lead to another machine the second time.
-        let address = stream.peer_addr().map_err(|error| unreachable(root_cause(&error)))?;
-        self.connector.ping(&address.to_string()).await.map_err(|failure| unreachable(failure.why))?;
+        let address = stream.peer_addr().map_err(failed)?;
+        self.pinger.ping(&address.to_string()).await.map_err(|failure| unreachable(&target, &failure.why))?;
         Ok(stream)
     }
+}
+
+fn unreachable(target: &str, why: &str) -> Status {
+    Status::unavailable(format!("cannot reach {target}: {why}"))
 }
 
 #[tonic::async_trait]
@@ -62,12 +77,21 @@ impl Relay for RelayService {
         Ok(Response::new(v1::RelayPong {}))
     }
 
+    async fn reach(&self, request: Request<v1::RelayTarget>) -> Result<Response<v1::RelayPong>, Status> {
+        let target = request.into_inner().address;
+        self.check_target(&target)?;
+        drop(self.take_place()?);
+        let answer = timeout(OPENING_MAX, self.pinger.ping(&target)).await;
+        let answer = answer.map_err(|_| unreachable(&target, "it did not answer in time"))?;
+        answer.map_err(|failure| unreachable(&target, &failure.why))?;
+        Ok(Response::new(v1::RelayPong {}))
+    }
+
     async fn tunnel(
         &self,
         request: Request<Streaming<v1::TunnelPiece>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let place = self.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Status::resource_exhausted("this server relays enough connections already"))?;
+        let place = self.take_place()?;
         let mut inbound = request.into_inner();
         let connected = timeout(OPENING_MAX, self.connect(&mut inbound)).await;
         let stream = connected.map_err(|_| Status::unavailable("the tunnel's target did not answer in time"))??;
@@ -135,7 +159,10 @@ mod tests {
         let (member, stranger) = (server(&[]).await, server(&[]).await);
         let relay = server(&[&member.address, &claimed]).await;
         assert!(tunnel::open(relay.channel.clone(), &member.address).await.is_ok());
+        let pinger = Pinger::new(Connector::default());
+        assert!(pinger.ping_through(&relay.address, &member.address).await.is_ok());
         for target in [&stranger.address, &claimed] {
+            assert!(pinger.ping_through(&relay.address, target).await.is_err(), "{target}");
             assert!(tunnel::open(relay.channel.clone(), target).await.is_err(), "{target}");
         }
     }
@@ -167,8 +194,27 @@ mod tests {
             assert!(routes.set(&target.address, way.clone()));
             let ended = timeout(Duration::from_secs(10), old.read_to_end(&mut Vec::new())).await.unwrap();
             assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::ConnectionAborted);
-            assert!(connector.ping(&target.address).await.is_ok());
+            assert!(Pinger::new(connector.clone()).ping(&target.address).await.is_ok());
             assert!(!routes.set(&target.address, way));
         }
+    }
+
+    /// Guards against a handshake for each ping: searches for a detour would then keep an overloaded server overloaded.
+    #[tokio::test]
+    async fn pings_share_a_connection_even_if_their_callers_give_up() {
+        let (listener, target) = listener().await;
+        let relay = server(&[&target]).await;
+        let pinger = Pinger::new(Connector::default());
+        for _ in 0..5 {
+            let both = futures::future::join(pinger.ping(&target), pinger.ping_through(&relay.address, &target));
+            assert!(timeout(Duration::from_millis(10), both).await.is_err());
+        }
+        let (accepted, count) = tokio::sync::watch::channel(0);
+        let incoming = TcpIncoming::from(listener).inspect(move |_| accepted.send_modify(|count| *count += 1));
+        let service = RelayService::server(Connector::default(), Vec::new);
+        tokio::spawn(connection::server().serve_with_incoming(service, incoming));
+        pinger.ping(&target).await.unwrap();
+        pinger.ping_through(&relay.address, &target).await.unwrap();
+        assert_eq!(*count.borrow(), 2, "one from the caller, and one from the relay");
     }
 }

@@ -45,8 +45,9 @@ pub struct Flags {
     /// Let Redis clients delete all keys of the cluster with FLUSHALL.
     #[arg(long, requires = "redis")]
     pub redis_flushall: bool,
-    /// Connect through a third server if another one can't be reached. The search adds load when servers are overloaded.
-    #[arg(long)]
+    /// Connect through a third server if another one can't be reached.
+    #[arg(long, value_name = "true|false", default_value_t = true, num_args = 0..=1, default_missing_value = "true")]
+    #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     pub detours: bool,
     /// The node's zone: replicas of a partition are placed in different zones where possible.
     #[arg(long, default_value = "")]

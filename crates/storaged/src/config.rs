@@ -72,7 +72,7 @@ impl Config {
             http: "127.0.0.1:13800".to_owned(),
             redis: None,
             redis_flushall: false,
-            detours: false,
+            detours: true,
             http_allow_hosts: Vec::new(),
             zone: String::new(),
             weight: 100,

@@ -4,12 +4,13 @@
 //! same replicas still can't talk. So the node connects through the third server, its *relay*:
 //!
 //! 1. A stream, the session or a new connection reports that a server is late ([`Routes::suspect`]).
-//! 2. The node pings that server. If no answer comes at once, it also asks some other servers for a tunnel.
-//! 3. If only a tunnel works, all connections to the server end, and are opened again through it.
+//! 2. The node pings that server. If no answer comes at once, it also asks some other servers to ping it.
+//! 3. If the server answers a relay several times in a row, but not the node, all connections to it end. They are opened again
+//!    through the relay.
 //! 4. When direct pings succeed again, they return to the direct way.
 //!
-//! A wrong decision never loses data. But an overloaded server is late too, and each search costs several TLS handshakes. These
-//! can make the overload last. So a node only searches with `--detours`.
+//! A wrong decision never loses data, but new connections would make an overload worse. An overloaded server is late on every
+//! way. So step 3 counts answers instead of measuring time, and the pings share their connections ([`Pinger`]).
 
 use futures::future::{BoxFuture, select_ok};
 use futures::{FutureExt, TryFutureExt};
@@ -21,12 +22,16 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use types::View;
+use wire::pinger::{PingFailure, Pinger};
 use wire::routes::{Relay, Routes};
-use wire::{Connector, connection, tunnel};
+use wire::{Connector, connection};
 
-/// Each kind of way starts this much later than the one that is preferred to it. The direct way also gets this much more time
-/// after a relay has answered.
+/// Each kind of way starts this much later than the one that is preferred to it.
 const HEAD_START: Duration = Duration::from_millis(40);
+/// A new relay has to get so many answers, one after the other, while the direct way gets none. That is twice as many round trips
+/// as a direct ping needs on a new connection.
+const ANSWERS_TO_LEAVE: u32 = 8;
+const ANSWER_PAUSE: Duration = Duration::from_millis(3);
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 /// One search asks at most so many relays of each kind.
 const ASKED_MAX: usize = 4;
@@ -60,6 +65,7 @@ pub(crate) struct Detours {
     routes: Routes,
     /// Always connects directly.
     connector: Connector,
+    pinger: Pinger,
     own_address: String,
     servers: KnownServers,
     searches: Semaphore,
@@ -67,7 +73,8 @@ pub(crate) struct Detours {
 
 impl Detours {
     pub(crate) fn new(routes: Routes, connector: Connector, own_address: String, servers: KnownServers) -> Detours {
-        Detours { routes, connector, own_address, servers, searches: Semaphore::new(SEARCHES_MAX) }
+        let pinger = Pinger::new(connector.clone());
+        Detours { routes, connector, pinger, own_address, servers, searches: Semaphore::new(SEARCHES_MAX) }
     }
 
     /// Gives each suspected server a task. Runs until the node ends.
@@ -139,15 +146,10 @@ impl Detours {
     async fn search(&self, target: &str) -> Option<Relay> {
         // The semaphore is never closed.
         let _turn = self.searches.acquire().await.ok()?;
-        let relayed = async {
-            let Some(relay) = self.find_relay(target).await else { return std::future::pending().await };
-            sleep(HEAD_START).await;
-            relay
-        };
         tokio::select! {
             biased;
             () = self.answers_directly(target) => None,
-            relay = relayed => Some(relay),
+            Some(relay) = self.find_relay(target) => Some(relay),
             () = sleep(SEARCH_MAX) => None,
         }
     }
@@ -157,7 +159,7 @@ impl Detours {
         loop {
             // A server that was only paused may answer a relay just after the first ping has timed out.
             let again = Instant::now() + SEARCH_MAX / 4;
-            match self.connector.ping(target).await {
+            match self.pinger.ping(target).await {
                 Err(failure) if !failure.has_answered => sleep_until(again).await,
                 _ => return,
             }
@@ -165,22 +167,29 @@ impl Detours {
     }
 
     async fn find_relay(&self, target: &str) -> Option<Relay> {
-        let mut asked: Vec<BoxFuture<'_, Result<Relay, String>>> = Vec::new();
+        let mut asked: Vec<BoxFuture<'_, Result<String, PingFailure>>> = Vec::new();
         for (rank, addresses) in (1..).zip(self.candidates(target)) {
             asked.extend(addresses.into_iter().map(|address| self.ask(address, target, HEAD_START * rank).boxed()));
         }
         if asked.is_empty() {
             return None;
         }
-        let found = select_ok(asked).inspect_err(|why| tracing::debug!(target, why, "found no relay")).await;
-        found.ok().map(|(relay, _)| relay)
+        let found = select_ok(asked).inspect_err(|failure| tracing::debug!(target, failure.why, "found no relay"));
+        let (address, _) = found.await.ok()?;
+        // Not the connection of the pings: a target that doesn't read must not hold up those.
+        let channel = self.connector.connect_lazy(&connection::endpoint(&address).ok()?);
+        Some(Relay { address, channel })
     }
 
-    async fn ask(&self, address: String, target: &str, after: Duration) -> Result<Relay, String> {
+    /// Returns `relay` if the target answers through it often enough.
+    async fn ask(&self, relay: String, target: &str, after: Duration) -> Result<String, PingFailure> {
         sleep(after).await;
-        let channel = self.connector.connect_lazy(&connection::endpoint(&address)?);
-        tunnel::open(channel.clone(), target).await.map_err(|error| error.to_string())?;
-        Ok(Relay { address, channel })
+        let is_present = self.routes.relay_to(target).as_ref() == Some(&relay);
+        for _ in 0..if is_present { 1 } else { ANSWERS_TO_LEAVE } {
+            self.pinger.ping_through(&relay, target).await?;
+            sleep(ANSWER_PAUSE).await;
+        }
+        Ok(relay)
     }
 
     /// The relays to ask, the preferred kind first: the present one, storage nodes, viewleaders. Those that already relay for
@@ -220,6 +229,7 @@ mod tests {
         target: String,
         bridge: String,
         is_cut: Arc<AtomicBool>,
+        all: watch::Sender<Vec<String>>,
     }
 
     async fn server(all: &watch::Sender<Vec<String>>, is_cut: Arc<AtomicBool>) -> String {
@@ -250,18 +260,19 @@ mod tests {
         let view = View::new(ClusterId(7), PartitionCount::new(1).unwrap(), 1);
         let servers = KnownServers { view: watch::channel(Arc::new(view)).1, viewleaders: all.subscribe() };
         let connector = Connector::new(Some(NODE.into()), tls::Credentials::default());
-        Bench { detours: Detours::new(Routes::default(), connector, String::new(), servers), target, bridge, is_cut }
+        let detours = Detours::new(Routes::default(), connector, String::new(), servers);
+        Bench { detours, target, bridge, is_cut, all }
     }
 
     /// Guards against connections that wait for the end of a partial cut, and against a detour that outlasts the cut.
     #[tokio::test]
     async fn a_detour_lasts_as_long_as_the_cut() {
-        let Bench { detours, target, bridge, is_cut } = bench().await;
+        let Bench { detours, target, bridge, is_cut, .. } = bench().await;
         let routes = detours.routes.clone();
         let connector = detours.connector.following(routes.clone());
         tokio::spawn(detours.run());
         let story = async {
-            while connector.ping(&target).await.is_err() {}
+            while Pinger::new(connector.clone()).ping(&target).await.is_err() {}
             assert_eq!(routes.relay_to(&target), Some(bridge));
             is_cut.store(false, Ordering::Relaxed);
             while routes.relay_to(&target).is_some() {
@@ -271,11 +282,22 @@ mod tests {
         timeout(Duration::from_secs(30), story).await.unwrap();
     }
 
-    /// Guards against a detour to a server that was only slow.
+    /// Guards against a detour to an overloaded server: a relay's open connection is faster than a new direct one.
     #[tokio::test]
-    async fn the_direct_way_is_preferred() {
-        let Bench { detours, target, is_cut, .. } = bench().await;
-        is_cut.store(false, Ordering::Relaxed);
+    async fn a_server_that_is_slow_on_every_way_gets_no_detour() {
+        let Bench { detours, bridge, all, .. } = bench().await;
+        let (started, mut address) = tokio::sync::mpsc::unbounded_channel();
+        std::thread::spawn(move || {
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+                started.send(server(&all, Arc::default()).await).unwrap();
+                while !started.is_closed() {
+                    std::thread::sleep(HEAD_START * 2);
+                    tokio::task::yield_now().await;
+                }
+            });
+        });
+        let target = address.recv().await.unwrap();
+        while detours.pinger.ping_through(&bridge, &target).await.is_err() {}
         assert!(detours.search(&target).await.is_none());
     }
 }

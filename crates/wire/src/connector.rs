@@ -3,11 +3,8 @@
 //! Everything that connects to a server of the cluster gets its connection here. [`Connector::connect`] and
 //! [`Connector::connect_lazy`] return channels for gRPC, and [`Connector::stream`] the bare connection.
 
-use crate::connection::{endpoint, is_refused, root_cause, status_text};
 use crate::link::Link;
 use crate::routes::Routes;
-use crate::v1::RelayPing;
-use crate::v1::relay_client::RelayClient;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -15,7 +12,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll};
 use tls::{Credentials, Expected, Identity, Stream};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
-use tonic::Code;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 
@@ -28,14 +24,6 @@ pub struct Connector {
     expected: Expected,
     /// `None`: all connections are direct.
     routes: Option<Routes>,
-}
-
-/// Why a ping has failed.
-#[derive(Debug)]
-pub struct PingFailure {
-    /// The machine can be reached: it refused the connection, or its server refused the call.
-    pub has_answered: bool,
-    pub why: String,
 }
 
 impl Connector {
@@ -72,24 +60,6 @@ impl Connector {
     /// A channel that connects when it is first used, and again after a failure.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self.clone())
-    }
-
-    /// Calls `Relay/Ping` on a new connection. Set a time limit around it.
-    ///
-    /// # Errors
-    /// Unless a server of the cluster answers.
-    pub fn ping<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
-        Box::pin(async move {
-            let endpoint = endpoint(address).map_err(|why| PingFailure { has_answered: false, why })?;
-            let channel = self.connect(&endpoint).await;
-            let channel =
-                channel.map_err(|error| PingFailure { has_answered: is_refused(&error), why: root_cause(&error) })?;
-            RelayClient::new(channel).ping(RelayPing {}).await.map(drop).map_err(|status| PingFailure {
-                // Earlier versions don't know the call.
-                has_answered: matches!(status.code(), Code::Unimplemented | Code::PermissionDenied),
-                why: status_text(&status),
-            })
-        })
     }
 
     /// Connects to `HOST:PORT`.

@@ -7,6 +7,7 @@
 //! - [`connection`]: settings of connections between processes, and readable errors
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
+//! - [`pinger`]: finds out whether a server answers
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
 //! - [`users`] and [`sender`]: users, and how requests show whose they are
@@ -23,6 +24,7 @@ mod edits;
 pub mod lifetimes;
 mod link;
 pub mod operations;
+pub mod pinger;
 pub mod requests;
 pub mod routes;
 pub mod sender;

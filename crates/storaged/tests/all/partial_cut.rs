@@ -62,7 +62,7 @@ async fn a_node_goes_around_a_partial_cut() {
     let cluster = TestCluster::start_with(leaders, 3, move |index, mut config| {
         config.environment.local_address = Some(machine(index));
         let (public, listen) = addresses[index].clone();
-        Config { detours: true, listen, advertise: Some(public), leaders: vec![addresses[3].0.clone()], ..config }
+        Config { listen, advertise: Some(public), leaders: vec![addresses[3].0.clone()], ..config }
     })
     .await;
     cluster.leaders.depose(NodeId(3));

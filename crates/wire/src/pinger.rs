@@ -1,0 +1,102 @@
+//! Finds out whether a server answers, directly or through a relay.
+//!
+//! Pings are sent when a server is late, and often it is only overloaded. A TLS handshake for each ping would make that worse.
+//! So all pings to a server share one connection, and opening it goes on when a caller stops waiting.
+
+use crate::Connector;
+use crate::connection::{endpoint, is_refused, root_cause, status_text};
+use crate::v1::relay_client::RelayClient;
+use crate::v1::{RelayPing, RelayTarget};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// Longer than usual, so that a slow handshake is finished instead of repeated.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// A connection is given up at this age. A healthy cluster then has none.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+type Connection = Shared<BoxFuture<'static, Result<Channel, PingFailure>>>;
+
+/// Why a ping has failed.
+#[derive(Clone, Debug)]
+pub struct PingFailure {
+    /// The machine can be reached: it refused the connection, or its server refused the call.
+    pub has_answered: bool,
+    pub why: String,
+}
+
+impl From<Status> for PingFailure {
+    fn from(status: Status) -> PingFailure {
+        // Earlier versions don't know the call.
+        let has_refused = matches!(status.code(), Code::Unimplemented | Code::PermissionDenied);
+        PingFailure { has_answered: has_refused || is_refused(&status), why: status_text(&status) }
+    }
+}
+
+/// Clones share the connections.
+#[derive(Clone)]
+pub struct Pinger {
+    connector: Connector,
+    /// By address.
+    connections: Arc<Mutex<BTreeMap<String, Connection>>>,
+}
+
+impl Pinger {
+    pub fn new(connector: Connector) -> Pinger {
+        Pinger { connector, connections: Arc::default() }
+    }
+
+    /// Set a time limit around it.
+    ///
+    /// # Errors
+    /// Unless a server of the cluster answers.
+    pub fn ping<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
+        Box::pin(async move {
+            RelayClient::new(self.connection(address).await?).ping(RelayPing {}).await?;
+            Ok(())
+        })
+    }
+
+    /// Lets the server at `relay` ping the one at `target`. Set a time limit around it.
+    ///
+    /// # Errors
+    /// Unless both answer.
+    pub fn ping_through<'a>(&'a self, relay: &'a str, target: &'a str) -> BoxFuture<'a, Result<(), PingFailure>> {
+        Box::pin(async move {
+            RelayClient::new(self.connection(relay).await?).reach(RelayTarget { address: target.to_owned() }).await?;
+            Ok(())
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
+        // Nothing that runs under the lock leaves the map half-changed.
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn connection(&self, address: &str) -> Connection {
+        let open = |address: &String| {
+            let connection = connect(self.connector.clone(), address.clone()).boxed().shared();
+            tokio::spawn(self.clone().keep(address.clone(), connection.clone()));
+            connection
+        };
+        self.lock().entry(address.to_owned()).or_insert_with_key(open).clone()
+    }
+
+    async fn keep(self, address: String, connection: Connection) {
+        if connection.await.is_ok() {
+            tokio::time::sleep(AGE_MAX).await;
+        }
+        self.lock().remove(&address);
+    }
+}
+
+async fn connect(connector: Connector, address: String) -> Result<Channel, PingFailure> {
+    let endpoint = endpoint(&address).map_err(|why| PingFailure { has_answered: false, why })?;
+    let channel = connector.connect(&endpoint.connect_timeout(CONNECT_MAX)).await;
+    channel.map_err(|error| PingFailure { has_answered: is_refused(&error), why: root_cause(&error) })
+}
