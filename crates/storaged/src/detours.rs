@@ -27,11 +27,10 @@ use wire::routes::{Relay, Routes};
 use wire::{Connector, connection};
 
 /// Each kind of way starts this much later than the one that is preferred to it.
-const HEAD_START: Duration = Duration::from_millis(40);
+const HEAD_START: Duration = Duration::from_millis(15);
 /// A new relay has to get so many answers, one after the other, while the direct way gets none. That is twice as many round trips
 /// as a direct ping needs on a new connection.
 const ANSWERS_TO_LEAVE: u32 = 8;
-const ANSWER_PAUSE: Duration = Duration::from_millis(3);
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 /// One search asks at most so many relays of each kind.
 const ASKED_MAX: usize = 4;
@@ -187,7 +186,6 @@ impl Detours {
         let is_present = self.routes.relay_to(target).as_ref() == Some(&relay);
         for _ in 0..if is_present { 1 } else { ANSWERS_TO_LEAVE } {
             self.pinger.ping_through(&relay, target).await?;
-            sleep(ANSWER_PAUSE).await;
         }
         Ok(relay)
     }
@@ -291,7 +289,7 @@ mod tests {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
                 started.send(server(&all, Arc::default()).await).unwrap();
                 while !started.is_closed() {
-                    std::thread::sleep(HEAD_START * 2);
+                    std::thread::sleep(HEAD_START * 4);
                     tokio::task::yield_now().await;
                 }
             });
