@@ -63,6 +63,9 @@ pub(crate) struct BenchFlags {
     /// How many different keys to use.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
+    /// Don't write the keys before reading them: an earlier run has done that.
+    #[arg(long)]
+    pub(crate) reuse_keys: bool,
     /// How long to measure.
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seconds: u64,

@@ -7,6 +7,7 @@ use client::{Client, Error};
 use daemon::Failure;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,8 +18,10 @@ use types::{Condition, PartitionId};
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// Each of up to ten thousand clients has a histogram, so they must be small.
 const LATENCY_DIGITS: u8 = 2;
-/// How many keys are written at a time before they are read.
-const FILLING_WRITERS: usize = 64;
+/// How many keys are written at a time before they are read: as many as fit into these bytes, within these limits.
+const FILLING_BYTES: usize = 256 << 10;
+const FILLING_WRITERS_MIN: usize = 64;
+const FILLING_WRITERS_MAX: usize = 1024;
 
 /// What all clients share.
 pub(super) struct Load {
@@ -111,10 +114,11 @@ impl Load {
 
     pub(super) async fn write_all_keys(self: &Arc<Load>) -> Result<(), Error> {
         let mut writers = JoinSet::new();
-        for writer in 0..FILLING_WRITERS {
+        let count = (FILLING_BYTES / self.value.len().max(1)).clamp(FILLING_WRITERS_MIN, FILLING_WRITERS_MAX);
+        for writer in 0..count {
             let load = self.clone();
             writers.spawn(async move {
-                for key in load.keys.iter().skip(writer).step_by(FILLING_WRITERS) {
+                for key in load.keys.iter().skip(writer).step_by(count) {
                     load.client.put(key.clone(), load.value.clone(), Condition::None).await?;
                 }
                 Ok(())
@@ -190,7 +194,8 @@ fn partners(client: &Client, keys: &[Bytes], workload: Workload) -> Vec<Bytes> {
 
 async fn run_client(load: Arc<Load>, number: u32, until: Instant) -> Results {
     let mut results = Results::new();
-    let mut random = u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    // Each run chooses other keys. Otherwise it would find those of the run before it in the caches.
+    let mut random = RandomState::new().hash_one(number) | 1;
     let mut sent_at = Instant::now();
     let mut last_success = sent_at;
     while sent_at < until {

@@ -20,7 +20,7 @@ use std::time::Duration;
 pub(crate) async fn run(globals: &GlobalFlags, flags: BenchFlags) -> Result<Exit, Failure> {
     let client = globals.connect(&flags.cluster).await?;
     let load = Arc::new(Load::new(client, &flags));
-    if flags.workload.reads() {
+    if flags.workload.reads() && !flags.reuse_keys {
         load.write_all_keys().await.map_err(to_failure)?;
     }
     let cpu_time = flags.cluster_file.as_deref().map(CpuTime::start).transpose()?;

@@ -115,6 +115,7 @@ mod tests {
             clients: 64,
             value_bytes: 256,
             keys: 10_000,
+            reuse_keys: false,
             seconds: 2,
             cluster_file: None,
             cluster: Default::default(),
