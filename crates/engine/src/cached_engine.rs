@@ -100,6 +100,11 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.stripe(keyspace).records.get((keyspace, key)).is_some()
     }
 
+    fn warm(&self, keyspace: Keyspace, key: &RecordKey) {
+        // Past the cache: a cached record says nothing about its pages, and most of these records are never read here.
+        self.inner.warm(keyspace, key);
+    }
+
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
         // Backwards, so that a record that changes several times is taken out for its last change.
         let mut taken_out = Vec::new();

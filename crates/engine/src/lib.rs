@@ -130,6 +130,11 @@ pub trait Engine: Send + Sync {
         false
     }
 
+    /// Reads the pages that a change of this record will need. Errors are left to that change.
+    fn warm(&self, keyspace: Keyspace, key: &RecordKey) {
+        let _failed = self.get(keyspace, key);
+    }
+
     /// The last entry whose changes the keyspace contains. [`EntryId::ZERO`] if the keyspace doesn't exist.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //! Shards hand over rarely and much, with rewrites of one key merged, because a put costs the engine more than everything
 //! before it. Reads of the engine may have to wait for the write under way, so each call is short.
 
+use super::read_ahead::read_ahead;
 use super::{ReplyTo, reply, report_damage, spawn, store_progress::StoreProgress};
 use crate::error::Error;
 use crate::failure::NodeFailure;
@@ -19,6 +20,11 @@ use types::{EntryId, PartitionId, Record, RecordKey};
 
 /// Snapshots that are complete wait for others, so that one checkpoint serves all; after this many jobs they wait no more.
 const JOBS_PER_CHECKPOINT: usize = 32;
+
+/// So many changes are read ahead at a time. Their pages must stay in memory until they are applied.
+const CHANGES_PER_READ_AHEAD: usize = 1024;
+/// Reading a record takes a slow disk about as long as writing this many bytes.
+const BYTES_PER_READ: usize = 4096;
 
 /// While other jobs are waiting, a deletion makes one step after this many of them.
 const JOBS_PER_DELETION_STEP: usize = 16;
@@ -99,6 +105,13 @@ impl Store<'_> {
         let changes = batches.iter().flat_map(|batch| &batch.changes);
         let bytes = changes.map(|change| change.key.name.len() + change.value.as_ref().map_or(0, |value| value.len()));
         self.progress.write(bytes.sum(), || self.engine.apply(batches))
+    }
+
+    fn read_ahead(&self, batches: &[ApplyBatch]) {
+        if self.engine.reads_slowly() {
+            let changes: usize = batches.iter().map(|batch| batch.changes.len()).sum();
+            self.progress.write(changes * BYTES_PER_READ, || read_ahead(self.engine, batches));
+        }
     }
 
     /// Adds a part of a snapshot. Only the last part moves `applied`.
@@ -233,21 +246,36 @@ impl InstalledSnapshots {
 /// Applies the batches in calls of about [`CHANGES_PER_CALL`], unless one partition brings more. P1 (committed state only):
 /// those must be applied at once.
 fn apply(store: &Store<'_>, batches: Vec<(PartitionId, Apply)>, reply_to: &ReplyTo) -> Result<(), EngineError> {
-    let mut group: Vec<ApplyBatch> = Vec::new();
-    let (mut changes, mut bytes) = (0, 0);
     let mut applied: Vec<(Keyspace, EntryId)> = Vec::with_capacity(batches.len());
-    for (partition, apply) in batches {
-        changes += apply.changes.len();
-        bytes += apply.changes.iter().map(|(_, value, _)| value.as_ref().map_or(0, |value| value.len())).sum::<usize>();
-        group.push(to_batch(partition, apply));
-        if changes >= CHANGES_PER_CALL || bytes >= BYTES_PER_CALL {
+    let batches = batches.into_iter().map(|(partition, apply)| to_batch(partition, apply));
+    for stretch in groups(batches, CHANGES_PER_READ_AHEAD, usize::MAX) {
+        store.read_ahead(&stretch);
+        for mut group in groups(stretch.into_iter(), CHANGES_PER_CALL, BYTES_PER_CALL) {
             apply_group(store, &mut group, &mut applied, reply_to)?;
-            (changes, bytes) = (0, 0);
         }
     }
-    apply_group(store, &mut group, &mut applied, reply_to)?;
     reply(reply_to, Completion::Applied(applied));
     Ok(())
+}
+
+/// Ends each group with the batch that brings it to so many changes, or so many bytes of values.
+fn groups(
+    mut batches: impl Iterator<Item = ApplyBatch>,
+    changes_max: usize,
+    bytes_max: usize,
+) -> impl Iterator<Item = Vec<ApplyBatch>> {
+    std::iter::from_fn(move || {
+        let (mut group, mut changes, mut bytes) = (Vec::new(), 0, 0);
+        while changes < changes_max
+            && bytes < bytes_max
+            && let Some(batch) = batches.next()
+        {
+            changes += batch.changes.len();
+            bytes += batch.changes.iter().flat_map(|change| &change.value).map(|value| value.len()).sum::<usize>();
+            group.push(batch);
+        }
+        (!group.is_empty()).then_some(group)
+    })
 }
 
 /// Applies the group in one call. P3 (damage): leaves out a partition whose data is damaged, and tells its replica.
@@ -359,6 +387,31 @@ mod tests {
         };
         assert_eq!(answered(3), (3, true), "the thread ends without the deletion");
         assert_eq!(answered(40), (JOBS_PER_DELETION_STEP - 1, false), "the deletion's first step comes, and fails");
+    }
+
+    /// Guards against an applier that waits for one read after the other. The first read hangs, and all others pass it.
+    #[test]
+    fn slow_reads_are_made_ahead_and_side_by_side() {
+        let engine = FaultyEngine::new(MemoryEngine::default());
+        engine.claim_slow_reads();
+        engine.fail(EngineCall::Get, 0, EngineFault::Hang);
+        engine.fail(EngineCall::Get, 62, EngineFault::Corrupt);
+        let changes = (0..64u8).map(|name| (RecordKey::user(Bytes::from(vec![name])), None, Seq(1)));
+        let through = EntryId { term: Term(1), seq: Seq(1) };
+        let batch = Apply { generation: KEYSPACE.generation, through, changes: changes.collect() };
+        let store = Store { engine: &engine, progress: StoreProgress::default() };
+        std::thread::scope(|scope| {
+            let applier = scope.spawn(|| apply(&store, vec![(KEYSPACE.partition, batch)], &unbounded_channel().0));
+            let began = Instant::now();
+            while engine.applied(KEYSPACE).is_ok() && began.elapsed() < Duration::from_secs(10) {
+                std::thread::yield_now();
+            }
+            let has_read_all = engine.applied(KEYSPACE).is_err();
+            while !applier.is_finished() {
+                engine.end_hanging();
+            }
+            assert!(has_read_all);
+        });
     }
 
     /// Guards against one long call that all readers wait for, and against a state that claims to reach `start` before all

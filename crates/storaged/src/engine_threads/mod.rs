@@ -8,6 +8,7 @@
 //! A failure of the whole store ends the node. P3 (damage): a damaged partition is its replica's business.
 
 pub(crate) mod applier;
+mod read_ahead;
 pub(crate) mod scan_reader;
 pub(crate) mod snapshot_reader;
 pub(crate) mod store_progress;
