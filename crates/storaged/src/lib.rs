@@ -30,6 +30,7 @@
 //! | `disk`, `log_trimmer` | the data directory: identity, write-ahead log, recovery |
 //! | `disk_space` | what the node does when its disk is nearly full |
 //! | `memory_account` | how much memory the replicas use; [`replcore::MemoryBudget`] decides what they may keep |
+//! | `write_pace` | how fast writes may fill that memory while the engine is behind |
 //! | `engine_threads` | the engine's writer and its readers |
 //!
 //! # The path of a write
@@ -86,6 +87,7 @@ mod shard_inbox;
 mod user_table;
 mod viewleaders;
 mod voucher;
+mod write_pace;
 
 pub use config::Config;
 pub use engine::EngineKind;

@@ -75,6 +75,7 @@ impl LogTrimmer {
 
     /// Returns the first segment that is still needed, or `None` if the node is ending.
     async fn trim(&self, reached: SegmentNumber) -> Option<SegmentNumber> {
+        self.memory.trim_begins();
         let checkpointed = self.shards.apply_committed().await?;
         if !self.applier.checkpoint().await {
             return None;

@@ -3,9 +3,11 @@
 //! [`MemoryBudget`] decides what they may keep. Shards report what they use after each burst, and the log trimmer works when
 //! the log has grown too much.
 
+use crate::write_pace::WritePace;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// How often to trim the log again while it takes room that writes need.
@@ -20,6 +22,7 @@ pub(crate) struct MemoryAccount {
     /// The log trimmer is told once when the log takes this much.
     trims_at: AtomicUsize,
     log_is_long: Notify,
+    pace: Mutex<WritePace>,
 }
 
 impl MemoryAccount {
@@ -31,6 +34,7 @@ impl MemoryAccount {
             history: AtomicUsize::new(0),
             trims_at: AtomicUsize::new(budget.trims_at(0)),
             log_is_long: Notify::new(),
+            pace: Mutex::default(),
         }
     }
 
@@ -66,8 +70,27 @@ impl MemoryAccount {
         }
     }
 
+    fn pace(&self) -> MutexGuard<'_, WritePace> {
+        // Nothing that runs under the lock leaves it half-changed.
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn free(&self) -> usize {
+        self.budget.replicas().saturating_sub(self.used().needed())
+    }
+
+    /// Whether new writes should wait for a moment, so that the memory lasts until the present trim ends.
+    pub(crate) fn fills_too_fast(&self) -> bool {
+        self.pace().is_too_fast(Instant::now(), self.free())
+    }
+
+    pub(crate) fn trim_begins(&self) {
+        self.pace().trim_begins(Instant::now(), self.used().log, self.free());
+    }
+
     /// The log was trimmed.
     pub(crate) fn log_trimmed(&self) {
+        self.pace().trim_ends(Instant::now());
         self.trims_at.store(self.budget.trims_at(self.used().log), Ordering::Relaxed);
     }
 }

@@ -29,6 +29,10 @@ pub(crate) fn describe() {
     );
     describe_counter!("storaged_applied_changes_total", "Changes given to the engine, rewrites of a key merged");
     describe_gauge!("storaged_unapplied_bytes", "Bytes that the engine does not have yet, by shard");
+    describe_counter!(
+        "storaged_paced_writes_total",
+        "Writes that waited because the engine is slower than the clients"
+    );
     describe_counter!("storaged_scanned_records_total", "Records read from the engine for clients' scans");
     describe_counter!("storaged_snapshot_read_bytes_total", "Bytes read from the engine to fill other nodes");
     describe_counter!(

@@ -13,8 +13,8 @@
 //! [`worker`] holds the shard's state and its loop. What it does for clients is in `requests`, for peers in `messages`, for
 //! replicas in `effects`, for the engine and the log in `checkpoints`, for full disks in `disk_room`, for the node's memory in
 //! `memory`, and by the clock in `ticks`. `unconfirmed_tokens` holds writes back until the viewleaders confirm their fencing tokens,
-//! and `prefetching` holds requests back until their records are in memory. With `sync_sharing`, records for the log can wait
-//! for a later burst.
+//! `paced_writes` while the engine is behind, and `prefetching` until their records are in memory. With `sync_sharing`, records
+//! for the log can wait for a later burst.
 //!
 //! Invariants:
 //! - Only the shard's own task touches its replicas.
@@ -32,6 +32,7 @@ mod held_writes;
 mod hosted_replica;
 mod memory;
 mod messages;
+mod paced_writes;
 mod partition_state;
 mod pending_requests;
 mod prefetch_queue;

@@ -21,8 +21,7 @@ use wire::requests::ClientOperation;
 const WAIT_MAX_MS: u64 = 500;
 
 impl Shard {
-    /// A request has arrived from a client.
-    pub(super) fn on_new_request(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
+    pub(super) fn prefetch_or_begin(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
         let Some(prefetch) = self.records_on_disk(&request) else { return self.on_request(outbox, request) };
         metrics::counter!("storaged_prefetches_total").increment(1);
         let until = self.now.after_ms(WAIT_MAX_MS);

@@ -96,6 +96,7 @@ pub(super) struct Bench {
     pub(super) log: Arc<HeldLog>,
     pub(super) engine: Arc<FaultyEngine<MemoryEngine>>,
     pub(super) applier: Applier,
+    pub(super) memory: Arc<MemoryAccount>,
     pub(super) reports: Arc<Reports>,
     pub(super) failure: Arc<NodeFailure>,
     pub(super) task: JoinHandle<()>,
@@ -134,6 +135,7 @@ impl Bench {
         let reports = Arc::new(Reports::default());
         let (shard, inputs) = ShardHandle::channel();
         let disk_space = watch::Sender::new(DiskSpace::default());
+        let memory = Arc::new(MemoryAccount::new(budget));
         let context = ShardContext {
             identity: AcceptedIdentity {
                 cluster: ClusterId(1),
@@ -144,7 +146,7 @@ impl Bench {
             index: 0,
             count: 1,
             settings: budget.settings(),
-            memory: Arc::new(MemoryAccount::new(budget)),
+            memory: memory.clone(),
             unapplied_bytes_max: 1 << 20,
             slow_request: Duration::ZERO,
             view: Arc::new(view),
@@ -164,7 +166,7 @@ impl Bench {
         };
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));
         let outbox = Arc::new(ClientOutbox::default());
-        Bench { shard, log, engine, applier, reports, failure, task, outbox, disk_space }
+        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space }
     }
 
     /// Both followers of the first partition say the same.

@@ -11,7 +11,7 @@ use daemon::Environment;
 use engine::{Engine, EngineCall as Call, EngineFault, Keyspace};
 use futures::FutureExt;
 use futures::future::poll_fn;
-use replcore::{Body, Event, MemoryBudget};
+use replcore::{Body, Event, MemoryBudget, MemoryUse};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +79,24 @@ async fn writes_are_refused_while_the_memory_is_full() {
     assert!(matches!(bench.ask(get(0, "key")).await, Outcome::Found(_)));
     bench.trim().await;
     assert!(matches!(bench.ask(put(written)).await, Outcome::Written(_)));
+}
+
+/// Guards against writes that fill the memory while the engine is behind, against reads that wait with them, and against writes
+/// that are forgotten while they wait.
+#[tokio::test]
+async fn writes_wait_while_they_outrun_a_trim() {
+    let bench = Bench::serving().await;
+    let nearly_all = MemoryUse { log: bench.memory.budget.replicas() - (1 << 20), ..MemoryUse::default() };
+    bench.memory.trim_begins();
+    bench.memory.change(MemoryUse::default(), nearly_all);
+    bench.log.let_through(false);
+    bench.send(vec![put(1, 0, "key", "value"), get(1, "other")]).await;
+    bench.end_of_burst().await;
+    assert!(bench.log.held.lock().unwrap().waiting.is_empty(), "the write has reached the log");
+    bench.log.let_through(true);
+    assert!(matches!(bench.answers().await[0].result, Some(Outcome::NotFound(_))));
+    bench.memory.log_trimmed();
+    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Written(_))));
 }
 
 /// Guards against a client that fills the node's memory: a small request can have a large answer, and thousands of them

@@ -20,6 +20,7 @@ impl Shard {
         let any_request = !self.pending.is_empty()
             || !self.unconfirmed.is_empty()
             || !self.prefetches.is_empty()
+            || !self.paced.is_empty()
             || self.held.is_some();
         !self.ticking.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
     }

@@ -19,7 +19,7 @@ use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
-use crate::shard::prefetch_queue::PrefetchQueue;
+use crate::shard::prefetch_queue::{PrefetchQueue, WaitingRequest};
 use crate::shard::slow_requests::SlowRequests;
 use crate::shard::spare_questions::SpareQuestions;
 use crate::shard::sync_sharing::SyncSharing;
@@ -31,7 +31,7 @@ use crate::viewleaders::request_counts::Answered;
 use crate::voucher::Voucher;
 use engine::{Engine, Keyspace};
 use replcore::{Effect, Event, MemoryUse, NodeRounds, Replica, Settings, TransactionMessage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ pub(super) const TICK_MS: u64 = 20;
 /// A burst ends after this many inputs, so that its answers leave.
 const BURST_INPUTS_MAX: usize = 256;
 /// Or after events with about this many bytes: they become one submission to the log.
-const BURST_BYTES_MAX: usize = 4 << 20;
+pub(super) const BURST_BYTES_MAX: usize = 4 << 20;
 /// When the node stops, pending requests may still be answered for this long.
 const STOP_MAX_MS: u64 = 500;
 /// How often old requests are forgotten, and the memory for them is divided again.
@@ -100,6 +100,8 @@ pub(crate) struct Shard {
     pub(super) pending: PendingRequests,
     pub(super) unconfirmed: Vec<UnconfirmedWrite>,
     pub(super) prefetches: PrefetchQueue,
+    /// Writes that wait for the engine to catch up.
+    pub(super) paced: VecDeque<WaitingRequest>,
     /// Writes wait for a backup.
     pub(super) held: Option<WaitingWrites>,
     pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
@@ -159,6 +161,7 @@ impl Shard {
             pending: PendingRequests::default(),
             unconfirmed: Vec::new(),
             prefetches: PrefetchQueue::default(),
+            paced: VecDeque::new(),
             held: None,
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
             feeds: WatchFeeds::default(),
@@ -253,6 +256,7 @@ impl Shard {
             if self.now >= self.last_tick.after_ms(TICK_MS) && self.wants_ticks() {
                 self.on_tick();
             }
+            self.continue_paced_writes();
             self.propose_expired();
             self.end_burst();
             self.slow_requests.worked_since(began);
@@ -277,7 +281,8 @@ impl Shard {
     }
 
     fn is_finished(&self) -> bool {
-        self.stops_at.is_some_and(|latest| self.pending.is_empty() && self.prefetches.is_empty() || self.now >= latest)
+        let is_idle = self.pending.is_empty() && self.prefetches.is_empty() && self.paced.is_empty();
+        self.stops_at.is_some_and(|latest| is_idle || self.now >= latest)
     }
 
     fn on_input(&mut self, input: ShardInput) {
