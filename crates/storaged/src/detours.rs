@@ -244,6 +244,13 @@ mod tests {
             }
             std::future::ready(Some(connection))
         });
+        // Like a TLS handshake, a new connection takes a few turns of the event loop.
+        let incoming = incoming.then(|connection| async {
+            for _ in 0..3 {
+                tokio::task::yield_now().await;
+            }
+            connection
+        });
         let all = all.subscribe();
         let service = RelayService::server(Connector::default(), move || all.borrow().clone());
         tokio::spawn(connection::server().serve_with_incoming(service, incoming));
