@@ -156,8 +156,7 @@ impl Credentials {
     /// Whether to connect without encryption if the other side can't encrypt. Only servers do that, and only while their
     /// cluster is moved to TLS. Clients would fall for anyone who disturbs the handshake.
     pub fn connect_plain(&self) -> bool {
-        let identity = self.certificate().and_then(|certificate| certificate.identity);
-        self.accepts_plain() && identity.is_some_and(|identity| identity.may_serve())
+        self.accepts_plain() && self.identity().is_some_and(|identity| identity.may_serve())
     }
 
     /// The generation of the trust; 0 without credentials.
@@ -168,6 +167,12 @@ impl Credentials {
     /// The own certificate.
     pub fn certificate(&self) -> Option<Certificate> {
         self.current()?.own.as_ref().map(|own| own.certificate.clone())
+    }
+
+    /// Who the own certificate says that this process is. A new server begins as a host, and its open connections remain those of
+    /// a host.
+    pub fn identity(&self) -> Option<Identity> {
+        self.current()?.own.as_ref()?.certificate.identity.clone()
     }
 
     /// The fingerprint of an authority by which others recognise this cluster.

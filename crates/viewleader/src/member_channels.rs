@@ -3,18 +3,26 @@
 use crate::Network;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use tls::Identity;
 use tonic::transport::Channel;
 
 /// Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct MemberChannels {
     network: Arc<dyn Network>,
-    channels: Arc<Mutex<HashMap<String, Channel>>>,
+    open: Arc<Mutex<Open>>,
+}
+
+#[derive(Default)]
+struct Open {
+    /// Who this member was when it opened them.
+    identity: Option<Identity>,
+    channels: HashMap<String, Channel>,
 }
 
 impl MemberChannels {
     pub(crate) fn new(network: Arc<dyn Network>) -> MemberChannels {
-        MemberChannels { network, channels: Arc::default() }
+        MemberChannels { network, open: Arc::default() }
     }
 
     pub(crate) fn network(&self) -> &Arc<dyn Network> {
@@ -23,18 +31,62 @@ impl MemberChannels {
 
     /// The next call to this address gets a new connection.
     pub(crate) fn forget(&self, address: &str) {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(address);
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).channels.remove(address);
     }
 
     /// # Errors
     /// One line that names the invalid address.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, String> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(address) {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        // A new member is a host until it has its own certificate, and a host may not pass on the requests of users.
+        let identity = self.network.identity();
+        if open.identity != identity {
+            *open = Open { identity, channels: HashMap::new() };
+        }
+        if let Some(channel) = open.channels.get(address) {
             return Ok(channel.clone());
         }
         let channel = self.network.channel(address)?;
-        channels.insert(address.to_owned(), channel.clone());
+        open.channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::HostNetwork;
+
+    /// Notes as whom each channel was opened.
+    struct Recorder {
+        identity: Mutex<Identity>,
+        opened: Mutex<Vec<Identity>>,
+    }
+
+    impl Network for Recorder {
+        fn channel(&self, address: &str) -> Result<Channel, String> {
+            self.opened.lock().unwrap().extend(self.identity());
+            HostNetwork::default().channel(address)
+        }
+
+        fn identity(&self) -> Option<Identity> {
+            Some(self.identity.lock().unwrap().clone())
+        }
+    }
+
+    /// Guards against a new member that forwards a request before it has its certificate. The leader would refuse all later
+    /// requests on that connection.
+    #[tokio::test]
+    async fn a_new_identity_gets_new_connections() {
+        let identities = [Identity::Host("new".to_owned()), Identity::Viewleader(4)];
+        let network = Arc::new(Recorder { identity: Mutex::new(identities[0].clone()), opened: Mutex::default() });
+        let channels = MemberChannels::new(network.clone());
+        for identity in &identities {
+            *network.identity.lock().unwrap() = identity.clone();
+            for _ in 0..2 {
+                channels.channel("127.0.0.1:1").unwrap();
+            }
+        }
+        assert_eq!(*network.opened.lock().unwrap(), identities);
     }
 }

@@ -7,6 +7,7 @@ use crate::Error;
 use futures::future::BoxFuture;
 use std::io;
 use std::time::Duration;
+use tls::Identity;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use wire::Connector;
@@ -30,6 +31,11 @@ pub trait Network: Send + Sync + 'static {
     /// As there.
     fn node_channel(&self, address: &str) -> Result<Channel, String> {
         self.channel(address)
+    }
+
+    /// As whom this member opens connections now. `None` without encryption.
+    fn identity(&self) -> Option<Identity> {
+        None
     }
 
     /// Opens a connection to `address` and closes it at once, to see whether a server listens there.
@@ -65,6 +71,10 @@ impl Network for HostNetwork {
 
     fn node_channel(&self, address: &str) -> Result<Channel, String> {
         Ok(self.connector.connect_lazy(&endpoint(address)?))
+    }
+
+    fn identity(&self) -> Option<Identity> {
+        self.connector.credentials.identity()
     }
 }
 

@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, Shared};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tls::Identity;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -20,6 +21,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// A connection is given up at this age. A healthy cluster then has none.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
+/// A server's address, and who this process was when it connected. A host may not do what the node that it becomes may.
+type Ends = (String, Option<Identity>);
 type Connection = Shared<BoxFuture<'static, Result<Channel, PingFailure>>>;
 
 /// Why a ping has failed.
@@ -42,8 +45,7 @@ impl From<Status> for PingFailure {
 #[derive(Clone)]
 pub struct Pinger {
     connector: Connector,
-    /// By address.
-    connections: Arc<Mutex<BTreeMap<String, Connection>>>,
+    connections: Arc<Mutex<BTreeMap<Ends, Connection>>>,
 }
 
 impl Pinger {
@@ -73,25 +75,26 @@ impl Pinger {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ends, Connection>> {
         // Nothing that runs under the lock leaves the map half-changed.
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn connection(&self, address: &str) -> Connection {
-        let open = |address: &String| {
-            let connection = connect(self.connector.clone(), address.clone()).boxed().shared();
-            tokio::spawn(self.clone().keep(address.clone(), connection.clone()));
+        let open = |ends: &Ends| {
+            let connection = connect(self.connector.clone(), address.to_owned()).boxed().shared();
+            tokio::spawn(self.clone().keep(ends.clone(), connection.clone()));
             connection
         };
-        self.lock().entry(address.to_owned()).or_insert_with_key(open).clone()
+        let ends = (address.to_owned(), self.connector.credentials.identity());
+        self.lock().entry(ends).or_insert_with_key(open).clone()
     }
 
-    async fn keep(self, address: String, connection: Connection) {
+    async fn keep(self, ends: Ends, connection: Connection) {
         if connection.await.is_ok() {
             tokio::time::sleep(AGE_MAX).await;
         }
-        self.lock().remove(&address);
+        self.lock().remove(&ends);
     }
 }
 
