@@ -9,12 +9,12 @@
 //! - A read adds what it has found only if no write to the same stripe ran at the same time.
 
 use crate::read_speed::ReadSpeed;
-use crate::record_cache::{Name, RecordCache};
+use crate::record_cache::{CachedRecord, Known, Name, RecordCache};
 use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use bytes::Bytes;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-use types::{EntryId, Record, RecordKey, RecordKind};
+use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 /// Partitions are spread over this many locks.
 const STRIPES: usize = 16;
@@ -51,22 +51,37 @@ impl<E: Engine> CachedEngine<E> {
         name: Name<'_>,
         read: impl FnOnce() -> Result<Option<Record>, EngineError>,
     ) -> Result<Option<Record>, EngineError> {
+        self.look_up(name, CachedRecord::to_record, read, |record| {
+            Known::Whole(record.as_ref().map(|record| (record.seq, &record.value[..])))
+        })
+    }
+
+    /// Asks `cached` for an answer. Without one, calls `read`, and remembers what `known` learns from its result.
+    fn look_up<T>(
+        &self,
+        name: Name<'_>,
+        cached: impl FnOnce(&CachedRecord) -> Option<T>,
+        read: impl FnOnce() -> Result<T, EngineError>,
+        known: impl FnOnce(&T) -> Known<'_>,
+    ) -> Result<T, EngineError> {
         let writes_before = {
             let mut stripe = self.stripe(name.0);
-            if let Some(record) = stripe.records.get(name) {
+            if let Some(answer) = stripe.records.get(name).and_then(cached) {
                 self.read_speed.count_hit();
-                return Ok(record.to_record());
+                return Ok(answer);
             }
             stripe.writes_ended
         };
         let began = Instant::now();
-        let record = read()?;
-        self.read_speed.count(began.elapsed(), record.as_ref().map_or(0, |record| record.value.len()));
+        let answer = read()?;
+        let known = known(&answer);
+        let value_bytes = if let Known::Whole(Some((_, value))) = known { value.len() } else { 0 };
+        self.read_speed.count(began.elapsed(), value_bytes);
         let mut stripe = self.stripe(name.0);
         if stripe.writes_begun == writes_before {
-            stripe.records.replace(name, record.as_ref().map(|record| (record.seq, &record.value[..])));
+            stripe.records.replace(name, known);
         }
-        Ok(record)
+        Ok(answer)
     }
 
     /// Runs a write that may change any record of the keyspace.
@@ -92,12 +107,17 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.get_or((keyspace, key), || self.inner.get(keyspace, key))
     }
 
+    fn version(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Seq>, EngineError> {
+        let read = || self.inner.version(keyspace, key);
+        self.look_up((keyspace, key), |record| Some(record.version()), read, |version| Known::Version(*version))
+    }
+
     fn reads_slowly(&self) -> bool {
         self.read_speed.is_slow()
     }
 
     fn has_cached(&self, keyspace: Keyspace, key: &RecordKey) -> bool {
-        self.stripe(keyspace).records.get((keyspace, key)).is_some()
+        self.stripe(keyspace).records.get((keyspace, key)).is_some_and(CachedRecord::is_whole)
     }
 
     fn warm(&self, keyspace: Keyspace, key: &RecordKey) {
@@ -111,14 +131,19 @@ impl<E: Engine> Engine for CachedEngine<E> {
         for batch in batches.iter().rev() {
             let mut stripe = self.stripe(batch.keyspace);
             stripe.writes_begun += 1;
-            let changes = batch.changes.iter().rev().map(|change| ((batch.keyspace, &change.key), change));
-            taken_out.extend(changes.filter(|(name, _)| stripe.records.remove(*name)));
+            for change in batch.changes.iter().rev() {
+                let name = (batch.keyspace, &change.key);
+                let record = change.value.as_deref().map(|value| (change.seq, value));
+                taken_out.extend(stripe.records.remove(name).map(|cached| match cached.is_whole() {
+                    true => (name, Known::Whole(record)),
+                    false => (name, Known::Version(record.map(|(seq, _)| seq))),
+                }));
+            }
         }
         let outcome = self.inner.apply(batches);
         if outcome.is_ok() {
-            for (name, change) in taken_out {
-                let record = change.value.as_deref().map(|value| (change.seq, value));
-                self.stripe(name.0).records.replace(name, record);
+            for (name, known) in taken_out {
+                self.stripe(name.0).records.replace(name, known);
             }
         }
         batches.iter().for_each(|batch| self.stripe(batch.keyspace).writes_ended += 1);
@@ -167,7 +192,7 @@ impl<E: Engine> Engine for CachedEngine<E> {
 mod tests {
     use super::*;
     use crate::{MemoryEngine, VersionedChange};
-    use types::{Generation, PartitionId, Seq, Term};
+    use types::{Generation, PartitionId, Term};
 
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
 
@@ -212,6 +237,23 @@ mod tests {
         assert_eq!(version(&engine, &key(0)), Some(4));
         engine.delete(KEYSPACE).unwrap();
         assert_eq!(version(&engine, &key(0)), None);
+    }
+
+    /// Guards against a version that passes for a record with an empty value, against a stale version, and against values
+    /// that take the cache although only their versions are asked for.
+    #[test]
+    fn a_version_is_cached_without_its_value() {
+        let engine = CachedEngine::new(MemoryEngine::new(), 1 << 20);
+        let cached =
+            || engine.stripe(KEYSPACE).records.get((KEYSPACE, &key(0))).map(|it| (it.version(), it.is_whole()));
+        assert_eq!(engine.version(KEYSPACE, &key(0)).unwrap(), None);
+        write(&engine, &key(0), &[1, 2]);
+        assert_eq!(cached(), Some((Some(Seq(2)), false)));
+        assert!(!engine.has_cached(KEYSPACE, &key(0)));
+        assert_eq!(engine.get(KEYSPACE, &key(0)).unwrap().unwrap().value, "v");
+        write(&engine, &key(0), &[3]);
+        assert_eq!(engine.version(KEYSPACE, &key(0)).unwrap(), Some(Seq(3)));
+        assert_eq!(cached(), Some((Some(Seq(3)), true)));
     }
 
     /// Guards against a cache that grows with the data.

@@ -79,7 +79,11 @@ fn done<T>(result: Result<T, EngineError>, what: &str) -> T {
 }
 
 fn read(engine: &impl Engine, keyspace: Keyspace, name: &[u8]) -> Option<Record> {
-    done(engine.get(keyspace, &RecordKey::user(Bytes::copy_from_slice(name))), "get")
+    let key = RecordKey::user(Bytes::copy_from_slice(name));
+    let version = done(engine.version(keyspace, &key), "version");
+    let record = done(engine.get(keyspace, &key), "get");
+    same(&version, &record.as_ref().map(|record| record.seq), "the version");
+    record
 }
 
 fn page(
@@ -357,7 +361,8 @@ fn readers_see_whole_batches(engine: &impl Engine) {
             let both = page(engine, A, None, 10, usize::MAX);
             same(&both.len(), &2, "records in a page");
             same(&both[0].1, &both[1].1, "two records that always change together");
-            let Some(one) = read(engine, A, b"first") else { panic!("a record that is always there is not") };
+            let one = done(engine.get(A, &RecordKey::user("first".into())), "get");
+            let Some(one) = one else { panic!("a record that is always there is not") };
             assert!(one.seq >= both[0].1.seq && both[0].1.seq >= last, "a reader went back in time");
             let length = lengths[(one.seq.0 % 3) as usize];
             same(&one.value, &value(length, one.seq.0), "a value read while it is rewritten");

@@ -120,6 +120,14 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::Corrupt`] if the stored data can't be trusted.
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError>;
 
+    /// The version of a record, which is all that most writes need to know. It can be much cheaper than [`Engine::get`].
+    ///
+    /// # Errors
+    /// As [`Engine::get`], but damage to the value may go unnoticed.
+    fn version(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Seq>, EngineError> {
+        Ok(self.get(keyspace, key)?.map(|record| record.seq))
+    }
+
     /// Whether recent calls of [`Engine::get`] had to wait for the disk. This is only a hint.
     fn reads_slowly(&self) -> bool {
         false

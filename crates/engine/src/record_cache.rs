@@ -2,6 +2,8 @@
 //!
 //! A record's name and value are copied into one allocation. So a hit reads few places in memory, and no record keeps a large
 //! buffer alive of which it was a part.
+//!
+//! Of a record that is only written, the version is enough. Several times as many of those fit.
 
 use crate::Keyspace;
 use bytes::Bytes;
@@ -10,12 +12,21 @@ use rustc_hash::FxBuildHasher;
 use std::hash::BuildHasher;
 use types::{Record, RecordKey, RecordKind, Seq};
 
-/// Longer values are not cached. Copying them takes longer than finding them.
+/// Of longer values, only the version is cached. Copying them takes longer than finding them.
 const VALUE_BYTES_MAX: usize = 2 << 10;
 /// What a record takes besides its name and value, about.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 
 pub(crate) type Name<'a> = (Keyspace, &'a RecordKey);
+
+/// What is known about a record.
+#[derive(Clone, Copy)]
+pub(crate) enum Known<'a> {
+    /// Its version and value, or that it doesn't exist.
+    Whole(Option<(Seq, &'a [u8])>),
+    /// Its version, or that it doesn't exist.
+    Version(Option<Seq>),
+}
 
 /// Records enter `recent`. When that is full, it replaces `earlier`, so records that were not used since then are gone.
 pub(crate) struct RecordCache {
@@ -35,6 +46,7 @@ pub(crate) struct CachedRecord {
     kind: RecordKind,
     /// `None` if the record doesn't exist. That is cached, too.
     seq: Option<Seq>,
+    is_whole: bool,
     name_bytes: u32,
     name_and_value: Box<[u8]>,
 }
@@ -60,9 +72,19 @@ impl CachedRecord {
         RECORD_OVERHEAD_BYTES + self.name_and_value.len()
     }
 
-    pub(crate) fn to_record(&self) -> Option<Record> {
+    pub(crate) fn version(&self) -> Option<Seq> {
+        self.seq
+    }
+
+    /// Whether [`CachedRecord::to_record`] has an answer.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
+    /// The outer `None` means that only the version is here.
+    pub(crate) fn to_record(&self) -> Option<Option<Record>> {
         let value = &self.name_and_value[self.name_bytes as usize..];
-        self.seq.map(|seq| Record { seq, value: Bytes::copy_from_slice(value) })
+        self.is_whole.then(|| self.seq.map(|seq| Record { seq, value: Bytes::copy_from_slice(value) }))
     }
 }
 
@@ -90,9 +112,8 @@ impl RecordCache {
         }
     }
 
-    /// Returns whether the record was here.
-    pub(crate) fn remove(&mut self, name: Name<'_>) -> bool {
-        self.recent.remove(name).or_else(|| self.earlier.remove(name)).is_some()
+    pub(crate) fn remove(&mut self, name: Name<'_>) -> Option<CachedRecord> {
+        self.recent.remove(name).or_else(|| self.earlier.remove(name))
     }
 
     pub(crate) fn remove_all(&mut self, keyspace: Keyspace) {
@@ -102,16 +123,17 @@ impl RecordCache {
         }
     }
 
-    /// `found` is the record's seq and value, or `None` if it doesn't exist.
-    pub(crate) fn replace(&mut self, name: Name<'_>, found: Option<(Seq, &[u8])>) {
+    pub(crate) fn replace(&mut self, name: Name<'_>, known: Known<'_>) {
         self.remove(name);
-        let ((keyspace, key), (seq, value)) = (name, found.unzip());
-        let value = value.unwrap_or_default();
-        if value.len() <= VALUE_BYTES_MAX
-            && let Ok(name_bytes) = u32::try_from(key.name.len())
-        {
-            let name_and_value = [&key.name, value].concat().into();
-            self.insert(CachedRecord { keyspace, kind: key.kind, seq, name_bytes, name_and_value });
+        let (seq, value) = match known {
+            Known::Whole(Some((seq, value))) => (Some(seq), Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)),
+            Known::Whole(None) => (None, Some(&[][..])),
+            Known::Version(seq) => (seq, None),
+        };
+        let (keyspace, key) = name;
+        if let Ok(name_bytes) = u32::try_from(key.name.len()) {
+            let (is_whole, name_and_value) = (value.is_some(), [&key.name, value.unwrap_or_default()].concat().into());
+            self.insert(CachedRecord { keyspace, kind: key.kind, seq, is_whole, name_bytes, name_and_value });
         }
     }
 

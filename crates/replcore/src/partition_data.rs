@@ -137,6 +137,18 @@ impl PartitionData {
         Ok((state.get(self.generation, key)?, Seq(0)))
     }
 
+    /// As [`PartitionData::newest`], but only the record's version.
+    pub(crate) fn newest_version(
+        &self,
+        key: &RecordKey,
+        state: &dyn State,
+    ) -> Result<(Option<Seq>, Seq), StateDamaged> {
+        match self.overlay.newest(key) {
+            Some(version) => Ok((version.value.is_some().then_some(version.seq), version.seq)),
+            None => Ok((state.version(self.generation, key)?, Seq(0))),
+        }
+    }
+
     /// The record as of the last committed entry.
     pub(crate) fn committed_record(&self, key: &RecordKey, state: &dyn State) -> Result<Option<Record>, StateDamaged> {
         match self.overlay.newest_at(key, self.committed) {

@@ -2,7 +2,7 @@
 
 use crate::effect::Token;
 use bytes::Bytes;
-use types::{Generation, Record, RecordKey, RecordKind};
+use types::{Generation, Record, RecordKey, RecordKind, Seq};
 
 /// The records that result from the applied entries.
 ///
@@ -13,6 +13,14 @@ pub trait State {
     /// # Errors
     /// [`StateDamaged`]: the replica goes out of service.
     fn get(&self, generation: Generation, key: &RecordKey) -> Result<Option<Record>, StateDamaged>;
+
+    /// The version of that record. A driver may find it without reading the value.
+    ///
+    /// # Errors
+    /// [`StateDamaged`]: the replica goes out of service.
+    fn version(&self, generation: Generation, key: &RecordKey) -> Result<Option<Seq>, StateDamaged> {
+        Ok(self.get(generation, key)?.map(|record| record.seq))
+    }
 
     /// Whether the client of this request can take a value now. If not, nothing is read for it, and it is answered as
     /// overloaded. So a driver can bound the memory of answers although it does not know the size of a value before.

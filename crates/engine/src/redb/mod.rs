@@ -38,7 +38,7 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
-use types::{EntryId, Record, RecordKey, RecordKind};
+use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 static FORMAT: StoreFormat =
     StoreFormat { engine: EngineKind::Redb, name: "ringleader engine redb 1", files: &["pages", "checksums"] };
@@ -125,6 +125,23 @@ impl RedbEngine {
         Ok(keyspaces.get(&keyspace).copied().filter(|header| !header.deleting))
     }
 
+    /// Finds a record without its parts. `read` gets the key and the value of its row.
+    fn find<T>(
+        &self,
+        keyspace: Keyspace,
+        key: &RecordKey,
+        read: impl FnOnce(&Snapshot, &[u8], &[u8]) -> Result<T, Error>,
+    ) -> Result<Option<T>, EngineError> {
+        if self.header(keyspace)?.is_none() {
+            return Ok(None);
+        }
+        let record_key = layout::record_key(keyspace, key.kind, &key.name);
+        self.read(|snapshot| {
+            let row = snapshot.records.get(record_key.as_slice())?;
+            row.map(|row| read(snapshot, &record_key, row.value())).transpose()
+        })
+    }
+
     fn read<T>(&self, read: impl FnOnce(&Snapshot) -> Result<T, Error>) -> Result<T, EngineError> {
         let done = Snapshot::take(&self.database).and_then(|snapshot| read(&snapshot));
         done.map_err(|error| self.fail("read", error))
@@ -172,13 +189,12 @@ fn read_headers(database: &Database) -> Result<BTreeMap<Keyspace, KeyspaceHeader
 
 impl Engine for RedbEngine {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
-        if self.header(keyspace)?.is_none() {
-            return Ok(None);
-        }
-        let record_key = layout::record_key(keyspace, key.kind, &key.name);
-        self.read(|snapshot| match snapshot.records.get(record_key.as_slice())? {
-            Some(row) => snapshot.record(&record_key, row.value()).map(Some),
-            None => Ok(None),
+        self.find(keyspace, key, Snapshot::record)
+    }
+
+    fn version(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Seq>, EngineError> {
+        self.find(keyspace, key, |_, record_key, row| {
+            Ok(StoredRecord::decode(row).ok_or_else(|| unknown_row(record_key))?.seq)
         })
     }
 

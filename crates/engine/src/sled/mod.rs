@@ -68,7 +68,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLockReadGuard};
 use std::time::{Duration, Instant};
-use types::{EntryId, Record, RecordKey, RecordKind};
+use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 use watchdog::Watchdog;
 
 /// Sled writes and reuses its file in units of this size. It is stored with the data and can't be changed later.
@@ -176,6 +176,23 @@ impl SledEngine {
         }
     }
 
+    /// Finds a record without its chunks. Nothing changes while `read` runs.
+    fn find<T>(
+        &self,
+        keyspace: Keyspace,
+        key: &RecordKey,
+        read: impl FnOnce(&StoredRecord<'_>) -> Result<T, EngineError>,
+    ) -> Result<Option<T>, EngineError> {
+        let Some((_reading, _)) = self.reading(keyspace)? else { return Ok(None) };
+        let stored_key = layout::record_key(keyspace, key);
+        let Some(stored) = self.db.get(&stored_key).map_err(|error| self.read_error(keyspace, error))? else {
+            return Ok(None);
+        };
+        let decoded = StoredRecord::decode(&stored_key, &stored)
+            .map_err(|what| corrupt_record(keyspace, (key.kind, &key.name), what))?;
+        read(&decoded).map(Some)
+    }
+
     fn record(
         &self,
         keyspace: Keyspace,
@@ -197,15 +214,11 @@ type Reading<'a> = RwLockReadGuard<'a, KeyspaceStates>;
 
 impl Engine for SledEngine {
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
-        let Some((_reading, _)) = self.reading(keyspace)? else { return Ok(None) };
-        let stored_key = layout::record_key(keyspace, key);
-        let Some(stored) = self.db.get(&stored_key).map_err(|error| self.read_error(keyspace, error))? else {
-            return Ok(None);
-        };
-        let name = (key.kind, &key.name[..]);
-        let decoded =
-            StoredRecord::decode(&stored_key, &stored).map_err(|what| corrupt_record(keyspace, name, what))?;
-        self.record(keyspace, name, &decoded).map(Some)
+        self.find(keyspace, key, |stored| self.record(keyspace, (key.kind, &key.name), stored))
+    }
+
+    fn version(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Seq>, EngineError> {
+        self.find(keyspace, key, |stored| Ok(stored.seq))
     }
 
     fn applied(&self, keyspace: Keyspace) -> Result<EntryId, EngineError> {

@@ -2,7 +2,7 @@
 
 use super::fencing::TokenCheck;
 use super::read_queue::{ReadKind, WaitingRead};
-use super::transactions::{Conflict, LockWaiter, holds};
+use super::transactions::{Conflict, LockWaiter, holds, holds_at};
 use super::{Outcome, PendingWrite, Primary, key_expiry};
 use crate::effect::{Answer, Token};
 use crate::event::Proposal;
@@ -63,14 +63,16 @@ impl Primary {
         }
         let key = RecordKey::user(mutation.key.clone());
         // P12 (conditions see appended entries).
-        let (current, seen) = local.data.newest(&key, state)?;
-        let holds = holds(&mutation.condition, current.as_ref());
+        let (version, seen) = local.data.newest_version(&key, state)?;
+        let holds = match holds_at(&mutation.condition, version) {
+            Some(holds) => holds,
+            None => holds(&mutation.condition, local.data.newest(&key, state)?.0.as_ref()),
+        };
         let is_delete = mutation.kind == MutationKind::Delete;
-        if !holds || is_delete && current.is_none() {
+        if !holds || is_delete && version.is_none() {
             // Nothing changes, except that a newer fencing token must be kept.
             let token_seq =
                 new_token.map(|change| self.append(local, Batch { changes: vec![change], ..Batch::default() }));
-            let version = current.map(|record| record.seq);
             let answer = if holds { Answer::NotFound } else { Answer::ConditionFailed { version } };
             self.answer_as_read(token, answer, token_seq.unwrap_or(seen));
             return Ok(());
@@ -83,7 +85,7 @@ impl Primary {
             MutationKind::Put(value) | MutationKind::PutExpiring { value, .. } => Some(value.clone()),
             MutationKind::Delete => None,
         };
-        let outcome = WriteOutcome { version: local.data.log.last().seq.next(), replaced: current.is_some() };
+        let outcome = WriteOutcome { version: local.data.log.last().seq.next(), replaced: version.is_some() };
         let expiry = match &mutation.kind {
             MutationKind::PutExpiring { lifetime, .. } => Some(key_expiry::hidden_change(&mutation.key, *lifetime)),
             _ => None,

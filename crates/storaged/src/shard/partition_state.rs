@@ -5,7 +5,7 @@ use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
 use replcore::{State, StateDamaged, Token};
 use std::cell::{Cell, RefCell};
-use types::{Generation, PartitionId, Record, RecordKey, RecordKind};
+use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq};
 
 /// Page sizes for reading hidden records when a term begins. The shard serves nothing else meanwhile.
 const PAGE_RECORDS: usize = 1024;
@@ -53,6 +53,11 @@ impl State for PartitionState<'_> {
         let record = self.engine.get(keyspace, key).map_err(|error| self.failed(error))?;
         self.read_bytes.update(|bytes| bytes + record.as_ref().map_or(0, |record| record.value.len()));
         Ok(record)
+    }
+
+    fn version(&self, generation: Generation, key: &RecordKey) -> Result<Option<Seq>, StateDamaged> {
+        let keyspace = Keyspace { partition: self.partition, generation };
+        self.engine.version(keyspace, key).map_err(|error| self.failed(error))
     }
 
     fn has_room_for_answer(&self, token: Token) -> bool {

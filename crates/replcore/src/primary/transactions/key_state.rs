@@ -11,11 +11,19 @@ use types::{
 /// Whether a condition holds for a key with this record, in a transaction or in a write of one key.
 pub(crate) fn holds(condition: &Condition, current: Option<&Record>) -> bool {
     match condition {
-        Condition::None => true,
-        Condition::Absent => current.is_none(),
-        Condition::Present => current.is_some(),
-        Condition::Version(seq) => current.is_some_and(|record| record.seq == *seq),
         Condition::Value(value) => current.is_some_and(|record| record.value == *value),
+        _ => holds_at(condition, current.map(|record| record.seq)) == Some(true),
+    }
+}
+
+/// Whether a condition holds for a key with this version. `None` if that depends on the value.
+pub(crate) fn holds_at(condition: &Condition, version: Option<Seq>) -> Option<bool> {
+    match condition {
+        Condition::None => Some(true),
+        Condition::Absent => Some(version.is_none()),
+        Condition::Present => Some(version.is_some()),
+        Condition::Version(seq) => Some(version == Some(*seq)),
+        Condition::Value(_) => None,
     }
 }
 

@@ -68,7 +68,7 @@ mod sums;
 mod table;
 
 pub use key_state::KeyState;
-pub(super) use key_state::holds;
+pub(super) use key_state::{holds, holds_at};
 pub(super) use lock_table::{Conflict, LockTable};
 pub use table::{DoubtStage, InDoubt};
 pub(super) use table::{LockWaiter, Transactions};
