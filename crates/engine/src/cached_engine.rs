@@ -8,7 +8,7 @@
 //! - A write first takes its records out of the cache, and puts their new values in after the engine has them.
 //! - A read adds what it has found only if no write to the same stripe ran at the same time.
 
-use crate::read_speed::ReadSpeed;
+use crate::read_speed::{ReadSpeed, disk_bytes};
 use crate::record_cache::{CachedRecord, Known, Name, RecordCache};
 use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl<E: Engine> CachedEngine<E> {
         let answer = read()?;
         let known = known(&answer);
         let value_bytes = if let Known::Whole(Some((_, value))) = known { value.len() } else { 0 };
-        self.read_speed.count(began.elapsed(), value_bytes);
+        self.read_speed.count(began.elapsed(), value_bytes, disk_bytes);
         let mut stripe = self.stripe(name.0);
         if stripe.writes_begun == writes_before {
             stripe.records.replace(name, known);
