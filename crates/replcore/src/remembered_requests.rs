@@ -142,6 +142,15 @@ impl RememberedRequests {
         self.transactions.get(&id).cloned()
     }
 
+    /// Makes [`RememberedRequests::outcome`] fast, at the cost of memory and of time for each request.
+    pub(crate) fn build_index(&mut self) {
+        self.requests.build_index();
+    }
+
+    pub(crate) fn drop_index(&mut self) {
+        self.requests.drop_index();
+    }
+
     /// The outcome of a remembered request.
     pub(crate) fn outcome(&self, id: RequestId) -> Option<WriteOutcome> {
         self.requests.get(id).map(|request| request.outcome)

@@ -2,7 +2,8 @@
 //!
 //! A node that carries out 16,000 writes per second remembers a million requests, so each byte counts. Requests are
 //! kept in *blocks*: a block has the seq and the timestamp of its first request, and each request says only how far it
-//! is from these. An index finds a request's place by the hash of its ID.
+//! is from these. An index finds a request's place by the hash of its ID. Only a primary looks for requests all the time, so
+//! other replicas have no index.
 
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
@@ -23,8 +24,9 @@ pub(crate) struct RequestList {
     blocks: Blocks,
     /// The number of requests that were removed from the front of the first block.
     removed: usize,
-    /// The place of each request.
-    index: HashTable<u32>,
+    len: usize,
+    /// The place of each request. It only makes [`RequestList::get`] faster.
+    index: Option<HashTable<u32>>,
 }
 
 /// The blocks, none of them empty. A place is the number of a block and the position in it.
@@ -116,7 +118,26 @@ impl RequestList {
         let last = blocks.queue.len() - 1;
         let place = blocks.place(last, blocks.queue[last].requests.len());
         blocks.queue[last].push(seq, request);
-        index.insert_unique(hash_of(request.id), place, |place| hash_of(blocks.at(*place).1.id));
+        if let Some(index) = index {
+            index.insert_unique(hash_of(request.id), place, |place| hash_of(blocks.at(*place).1.id));
+        }
+        self.len += 1;
+    }
+
+    pub(crate) fn build_index(&mut self) {
+        let (blocks, mut index) = (&self.blocks, HashTable::with_capacity(self.len));
+        for (number, block) in blocks.queue.iter().enumerate() {
+            let removed = if number == 0 { self.removed } else { 0 };
+            for (position, packed) in block.requests.iter().enumerate().skip(removed) {
+                let place = blocks.place(number, position);
+                index.insert_unique(hash_of(packed.id), place, |place| hash_of(blocks.at(*place).1.id));
+            }
+        }
+        self.index = Some(index);
+    }
+
+    pub(crate) fn drop_index(&mut self) {
+        self.index = None;
     }
 
     pub(crate) fn first(&self) -> Option<(Seq, Remembered)> {
@@ -154,7 +175,8 @@ impl RequestList {
     }
 
     fn forget_place(&mut self, id: RequestId, place: u32) {
-        let RequestList { blocks, index, .. } = self;
+        self.len -= 1;
+        let RequestList { blocks, index: Some(index), .. } = self else { return };
         if let Ok(found) = index.find_entry(hash_of(id), |other| *other == place) {
             found.remove();
         }
@@ -165,7 +187,10 @@ impl RequestList {
 
     /// The request with this ID.
     pub(crate) fn get(&self, id: RequestId) -> Option<Remembered> {
-        let place = self.index.find(hash_of(id), |place| self.blocks.at(*place).1.id == id)?;
+        let Some(index) = &self.index else {
+            return self.between(Seq(0), Seq(u64::MAX)).map(|(_, request)| request).find(|request| request.id == id);
+        };
+        let place = index.find(hash_of(id), |place| self.blocks.at(*place).1.id == id)?;
         let (block, packed) = self.blocks.at(*place);
         Some(block.unpack(packed).1)
     }
@@ -181,7 +206,7 @@ impl RequestList {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.index.len()
+        self.len
     }
 }
 
@@ -195,6 +220,8 @@ mod tests {
         Push { after: u64, stamp: u64, replaced: bool },
         PopFirst(usize),
         PopLast,
+        BuildIndex,
+        DropIndex,
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -204,6 +231,7 @@ mod tests {
         let push = (after, stamp, any::<bool>());
         let push = push.prop_map(|(after, stamp, replaced)| Step::Push { after, stamp, replaced });
         let step = prop_oneof![8 => push, 1 => (1..20usize).prop_map(Step::PopFirst), 1 => Just(Step::PopLast)];
+        let step = prop_oneof![200 => step, 2 => Just(Step::BuildIndex), 1 => Just(Step::DropIndex)];
         proptest::collection::vec(step, 0..1_500)
     }
 
@@ -234,10 +262,13 @@ mod tests {
                         list.pop_last();
                         expected.pop_back();
                     }
+                    Step::BuildIndex => list.build_index(),
+                    Step::DropIndex => list.drop_index(),
                 }
                 prop_assert_eq!((list.first(), list.last()), (expected.front().copied(), expected.back().copied()));
             }
             prop_assert_eq!(list.len(), expected.len());
+            prop_assert!(list.index.as_ref().is_none_or(|index| index.len() == expected.len()));
             prop_assert!(list.between(Seq(0), Seq(u64::MAX)).eq(expected.iter().copied()));
             for (_, request) in &expected {
                 prop_assert_eq!(list.get(request.id), Some(*request));
@@ -254,6 +285,7 @@ mod tests {
     #[test]
     fn forgotten_requests_give_their_memory_back() {
         let mut list = RequestList::default();
+        list.build_index();
         for counter in 1..=10_000 {
             let outcome = WriteOutcome { version: Seq(counter), replaced: false };
             let request = Remembered { id: RequestId { client: 1, counter }, stamp: Stamp(counter), outcome };
@@ -261,6 +293,7 @@ mod tests {
         }
         (0..9_999).for_each(|_| list.pop_first());
         assert_eq!((list.len(), list.blocks.queue.len()), (1, 1));
-        assert!(list.index.capacity() < 100, "room for {} requests", list.index.capacity());
+        let capacity = list.index.unwrap().capacity();
+        assert!(capacity < 100, "room for {capacity} requests");
     }
 }

@@ -98,6 +98,7 @@ impl Primary {
             fence_records: FenceRecords::new(local.settings.fence_records_max),
             stuck_ticks: 0,
         };
+        local.data.requests.build_index();
         primary.append(local, Batch::default());
         primary.flush(local);
         primary
@@ -202,6 +203,7 @@ impl Primary {
     /// P8 (the primary obeys its own promise): the term is over.
     pub(crate) fn end(self, local: &mut LocalReplica) {
         let refusal = Answer::Error(ErrorCode::NotPrimary);
+        local.data.requests.drop_index();
         if local.data.log.last().seq > self.flushed {
             local.truncate(self.flushed.next());
         }

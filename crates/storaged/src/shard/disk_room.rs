@@ -26,14 +26,14 @@ impl Shard {
         if self.disk_space.is_plentiful() || !operation.changes() {
             return None;
         }
-        let hosted = self.replicas.get(slot)?.as_deref()?;
+        let hosted = self.replicas.get(slot)?.as_deref().filter(|hosted| hosted.serving.is_some())?;
         // P28 (request IDs): a retry may have been done already, and then it must get that answer. A replica that does not
         // serve yet can't know.
         let is_done = match operation {
             ClientOperation::Mutate(_, id, _) | ClientOperation::Transact(_, id, _) => hosted.replica.remembers(*id),
             _ => false,
         };
-        if is_done || hosted.serving.is_none() {
+        if is_done {
             return None;
         }
         if self.disk_space.here == Room::NoneLeft {
