@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
+use wire::routes::Routes;
 use wire::v1;
 use wire::v1::diagnosis_server::{Diagnosis, DiagnosisServer};
 
@@ -26,12 +27,20 @@ pub struct Examiner {
     version: &'static str,
     data_dir: PathBuf,
     environment: Environment,
+    routes: Routes,
     last: Arc<Mutex<Option<(Instant, v1::Examination)>>>,
 }
 
 impl Examiner {
     pub fn new(program: &'static str, version: &'static str, data_dir: &Path, environment: Environment) -> Examiner {
-        Examiner { program, version, data_dir: data_dir.to_owned(), environment, last: Arc::default() }
+        let data_dir = data_dir.to_owned();
+        Examiner { program, version, data_dir, environment, routes: Routes::default(), last: Arc::default() }
+    }
+
+    /// Also reports the detours in this table.
+    #[must_use]
+    pub fn with_routes(self, routes: Routes) -> Examiner {
+        Examiner { routes, ..self }
     }
 
     /// The gRPC service.
@@ -58,6 +67,7 @@ impl Examiner {
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
             certificate_issued_s: certificate.as_ref().map_or(0, |certificate| certificate.issued_s),
             certificate_expires_s: certificate.as_ref().map_or(0, |certificate| certificate.expires_s),
+            detours: self.routes.relays().into_iter().map(|(target, relay)| v1::Detour { target, relay }).collect(),
             time_ms: 0,
         }
     }

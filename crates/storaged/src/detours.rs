@@ -194,7 +194,7 @@ impl Detours {
     /// this node are always among them. The others are chosen at random, so that each gets its turn.
     fn candidates(&self, target: &str) -> Vec<Vec<String>> {
         let present = self.routes.relay_to(target);
-        let proven: BTreeSet<String> = self.routes.relays().into_iter().collect();
+        let proven: BTreeSet<String> = self.routes.relays().into_values().collect();
         let nodes = self.servers.view.borrow().nodes.values().map(|node| node.address.clone()).collect();
         let viewleaders = self.servers.viewleaders.borrow().clone();
         let random = RandomState::new();

@@ -107,13 +107,14 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         environment: config.environment.clone(),
     };
     let version = env!("CARGO_PKG_VERSION");
+    let routes = Routes::default();
     let examiner = Examiner::new("storaged", version, &config.data_dir, config.environment.clone());
+    let examiner = examiner.with_routes(routes.clone());
     let ports = Ports { grpc, http, host_names: config.host_names(), redis };
     let mut servers =
         Servers::start(&admission, known_view, gate, (progress.stalled(), examiner), ports, stop.clone())?;
 
     let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
-    let routes = Routes::default();
     let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
     let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
     let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));

@@ -57,9 +57,9 @@ impl Routes {
         self.lock().relays.get(target).map(|relay| relay.address.clone())
     }
 
-    /// The address of the relay for each server that needs one.
-    pub fn relays(&self) -> Vec<String> {
-        self.lock().relays.values().map(|relay| relay.address.clone()).collect()
+    /// For each server that needs a relay: its address, and that of the relay.
+    pub fn relays(&self) -> BTreeMap<String, String> {
+        self.lock().relays.iter().map(|(target, relay)| (target.clone(), relay.address.clone())).collect()
     }
 
     /// Changes the way to `target`. All connections that took another way end, so that their owners connect again.

@@ -8,6 +8,8 @@ use storaged::Config;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
+use wire::v1;
+use wire::v1::diagnosis_client::DiagnosisClient;
 
 /// The address of a node's machine. Nodes are counted from 0.
 fn machine(index: usize) -> IpAddr {
@@ -59,6 +61,7 @@ async fn a_node_goes_around_a_partial_cut() {
         addresses.push((public.to_string(), server.to_string()));
         tokio::spawn(proxy(listener, server, blocks, cut.clone()));
     }
+    let public_leader = addresses[3].0.clone();
     let cluster = TestCluster::start_with(leaders, 3, move |index, mut config| {
         config.environment.local_address = Some(machine(index));
         let (public, listen) = addresses[index].clone();
@@ -85,6 +88,11 @@ async fn a_node_goes_around_a_partial_cut() {
         while asker.sizes().await.iter().map(|size| size.keys).sum::<u64>() < 40 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        // `dhtctl doctor` learns of it.
+        let address = cluster.leaders.view().nodes[&NodeId(1)].address.clone();
+        let mut diagnosis = DiagnosisClient::connect(format!("http://{address}")).await.unwrap();
+        let detours = diagnosis.examine(v1::ExamineRequest {}).await.unwrap().into_inner().detours;
+        assert!(detours.iter().any(|detour| detour.target == public_leader), "{detours:?}");
     };
     tokio::time::timeout(Duration::from_secs(60), story).await.unwrap();
 }

@@ -77,6 +77,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
             findings: facts.servers.iter().filter_map(unanswered).collect(),
         },
         cluster(&facts.status),
+        detours(&facts.servers, &answers),
         clocks(&answers),
         Check {
             name: "disk-space",
@@ -135,6 +136,26 @@ fn cluster(status: &Result<ClusterStatus, String>) -> Check {
         }
     };
     Check { name: "cluster", summary, findings }
+}
+
+/// Clients don't notice a partial network cut with a detour, so nothing else would make anyone repair it.
+fn detours(servers: &[Server], answers: &[(&Server, &Examined)]) -> Check {
+    let name = |address: &str| match servers.iter().find(|server| server.address == address) {
+        Some(server) => format!("{} at {address}", server.name),
+        None => address.to_owned(),
+    };
+    let mut findings = Vec::new();
+    for (server, examined) in answers {
+        findings.extend(examined.examination.detours.iter().map(|detour| {
+            let what = format!("{} reaches {} only through {}", server.name, name(&detour.target), name(&detour.relay));
+            wrong(what, "repair the network or the firewall between the first two")
+        }));
+    }
+    let summary = match findings.len() {
+        0 => "no connection takes a detour".to_owned(),
+        count => format!("{} around a network cut", counted(count, "detour")),
+    };
+    Check { name: "detours", summary, findings }
 }
 
 fn clocks(answers: &[(&Server, &Examined)]) -> Check {
@@ -284,6 +305,7 @@ mod tests {
         assert_eq!(one(|it| it.disk_free_bytes = 4), ["disk-space"]);
         assert_eq!(one(|it| it.fsync_us = 600_000), ["disk-speed"]);
         assert_eq!(one(|it| it.fsync_error = "no space".into()), ["disk-speed"]);
+        assert_eq!(one(|it| it.detours.push(Default::default())), ["detours"]);
         assert_eq!(one(|it| it.open_files = 60_000), ["open-files"]);
         assert_eq!(one(|it| it.version = "1.1.0".into()), [""; 0], "an upgrade is nothing wrong");
         assert_eq!(wrong_checks(vec![server("n1", healthy(), 0)], 80 * DAY_S), ["certificates"]);
