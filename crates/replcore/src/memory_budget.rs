@@ -79,6 +79,16 @@ impl MemoryBudget {
         kept + self.replicas() / 5
     }
 
+    /// The same if only one of four groups of partitions was trimmed the last time.
+    pub fn takes_turn_at(self, kept: usize) -> usize {
+        kept + self.replicas() / 12
+    }
+
+    /// Whether there is time to trim the partitions group by group.
+    pub fn allows_turns(self, used: MemoryUse) -> bool {
+        used.log <= self.replicas() / 5 * 2 && !self.needs_trim(used)
+    }
+
     /// Whether writes may soon be refused because of the log.
     pub fn needs_trim(self, used: MemoryUse) -> bool {
         used.needed() > self.replicas() / 5 * 4 && used.log > self.replicas() / 5
@@ -170,5 +180,7 @@ mod tests {
         // Between two trims the log grows by less than what was left free.
         let kept = BUDGET.log_max(used(30, 0));
         assert!(30 * MIB + BUDGET.trims_at(kept) < BUDGET.replicas());
+        assert!(BUDGET.allows_turns(used(40, 35)) && !BUDGET.allows_turns(used(0, 60)));
+        assert!(!BUDGET.allows_turns(used(80, 30)), "little is free");
     }
 }

@@ -28,6 +28,7 @@
 //! | `user_table` | the cluster's users, for the gate in front of `services` and `http` |
 //! | `several_nodes` | `--count`: several nodes from one command |
 //! | `disk`, `log_trimmer` | the data directory: identity, write-ahead log, recovery |
+//! | `portion` | which partitions hand their changes to the engine next |
 //! | `disk_space` | what the node does when its disk is nearly full |
 //! | `memory_account` | how much memory the replicas use; [`replcore::MemoryBudget`] decides what they may keep |
 //! | `write_pace` | how fast writes may fill that memory while the engine is behind |
@@ -76,6 +77,7 @@ mod node_certificate;
 mod node_metrics;
 mod outbox;
 mod peer_streams;
+mod portion;
 mod promise_counter;
 mod redis;
 mod runtime;

@@ -5,13 +5,14 @@
 //! 2. the replicas trim their logs in memory, and write their metadata again; the view is written again too;
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.
 //!
-//! The same happens when the log takes much memory. It also happens when the disk is nearly full, and then nothing is kept for
-//! other nodes.
+//! The same happens when the log takes much memory, and then groups of partitions take turns: see [`Portion`]. It also happens
+//! when the disk is nearly full, and then nothing is kept for other nodes.
 
 use crate::disk::shared_log::WalSharedLog;
 use crate::disk_space::{DiskSpace, Room};
 use crate::engine_threads::applier::Applier;
 use crate::memory_account::MemoryAccount;
+use crate::portion::Portion;
 use crate::shard_inbox::{ShardInput, Shards};
 use crate::viewleaders::view_installer::RewriteView;
 use std::sync::Arc;
@@ -45,26 +46,37 @@ impl LogTrimmer {
         let mut reached = self.log.reached();
         let mut disk_space = self.disk_space.clone();
         let mut had_room = true;
+        // The number of the last turn, now and when the last segment began.
+        let (mut turn, mut turn_before) = (0_u32, 0);
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let mut portion = Portion::All;
             // From how many segments on it is worth it.
             let segments_min = tokio::select! {
                 changed = reached.changed() => match changed {
                     // A new log begins with small segments. Each trim costs the engine a checkpoint.
                     Ok(()) if self.log.writer().counters().retained_bytes < self.segment_bytes / 2 => continue,
+                    // The next turns will probably free the last segment.
+                    Ok(()) if std::mem::replace(&mut turn_before, turn) != turn => SEGMENTS_MANY,
                     Ok(()) => 2,
                     Err(_) => return std::future::pending().await,
                 },
                 _ = looks.tick() => SEGMENTS_MANY,
                 () = room_changed(&mut disk_space, &mut had_room) => if had_room { SEGMENTS_MANY } else { 2 },
-                () = self.memory.log_is_long() => 1,
+                () = self.memory.log_is_long() => {
+                    if had_room && self.memory.budget.allows_turns(self.memory.used()) {
+                        turn = turn.wrapping_add(1);
+                        portion = Portion::Turn(turn);
+                    }
+                    1
+                }
             };
             let counters = self.log.writer().counters();
             let segments = counters.current_segment.0 - counters.first_segment.0 + 1;
             if segments >= segments_min {
                 let before = *reached.borrow_and_update();
-                match self.trim(before).await {
+                match self.trim(before, portion).await {
                     Some(first) => tracing::debug!(%first, current = %before, "trimmed the write-ahead log"),
                     // The log or the engine failed, which ends the node.
                     None => return std::future::pending().await,
@@ -74,9 +86,9 @@ impl LogTrimmer {
     }
 
     /// Returns the first segment that is still needed, or `None` if the node is ending.
-    async fn trim(&self, reached: SegmentNumber) -> Option<SegmentNumber> {
-        self.memory.trim_begins();
-        let checkpointed = self.shards.apply_committed().await?;
+    async fn trim(&self, reached: SegmentNumber, portion: Portion) -> Option<SegmentNumber> {
+        self.memory.trim_begins(portion);
+        let checkpointed = self.shards.apply_committed(portion).await?;
         if !self.applier.checkpoint().await {
             return None;
         }
@@ -87,7 +99,7 @@ impl LogTrimmer {
         };
         let trim = |done| ShardInput::TrimLog { checkpointed: checkpointed.clone(), room_before, done };
         let needed = self.shards.ask_all(trim).await?;
-        self.memory.log_trimmed();
+        self.memory.log_trimmed(portion);
         let (ask, written) = oneshot::channel();
         self.rewrites.send(ask).await.ok()?;
         let view_segment = written.await.ok()?;

@@ -3,6 +3,7 @@
 //! [`MemoryBudget`] decides what they may keep. Shards report what they use after each burst, and the log trimmer works when
 //! the log has grown too much.
 
+use crate::portion::Portion;
 use crate::write_pace::WritePace;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -84,14 +85,18 @@ impl MemoryAccount {
         self.pace().is_too_fast(Instant::now(), self.free())
     }
 
-    pub(crate) fn trim_begins(&self) {
-        self.pace().trim_begins(Instant::now(), self.used().log, self.free());
+    pub(crate) fn trim_begins(&self, portion: Portion) {
+        self.pace().trim_begins(Instant::now(), portion.share_of(self.used().log), self.free());
     }
 
     /// The log was trimmed.
-    pub(crate) fn log_trimmed(&self) {
+    pub(crate) fn log_trimmed(&self, portion: Portion) {
         self.pace().trim_ends(Instant::now());
-        self.trims_at.store(self.budget.trims_at(self.used().log), Ordering::Relaxed);
+        let trims_at = match portion {
+            Portion::All => self.budget.trims_at(self.used().log),
+            Portion::Turn(_) => self.budget.takes_turn_at(self.used().log),
+        };
+        self.trims_at.store(trims_at, Ordering::Relaxed);
     }
 }
 
@@ -112,12 +117,12 @@ mod tests {
         account.change(log(21), log(22));
         assert!(account.log_is_long().now_or_never().is_none(), "it is at work already");
         account.change(log(22), log(5));
-        account.log_trimmed();
+        account.log_trimmed(Portion::All);
         account.change(log(5), log(24));
         assert!(account.log_is_long().now_or_never().is_none());
         account.change(log(24), log(95));
         account.log_is_long().await;
-        account.log_trimmed();
+        account.log_trimmed(Portion::All);
         assert!(account.log_is_long().now_or_never().is_none(), "not at once");
         account.log_is_long().await;
         assert_eq!(account.used(), log(95));

@@ -3,6 +3,7 @@
 use crate::client_request::ClientRequest;
 use crate::outbox::client::ClientOutbox;
 use crate::outbox::watcher::{Subscription, WatcherOutbox};
+use crate::portion::Portion;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
 use std::collections::BTreeMap;
@@ -40,8 +41,8 @@ pub(crate) enum ShardInput {
     GrantsEnded(Arc<EndedGrants>),
     /// The viewleaders have issued more fencing tokens. Writes may wait for that.
     TokensIssued,
-    /// Hand every entry committed so far to the engine, and answer when the engine has them.
-    ApplyCommitted(oneshot::Sender<AppliedPositions>),
+    /// Hand the entries that these partitions have committed so far to the engine, and answer when the engine has them.
+    ApplyCommitted(Portion, oneshot::Sender<AppliedPositions>),
     /// Everything up to `checkpointed` is durable in the engine: trim the logs in memory and write the replicas' metadata
     /// again. Answered, once those are on disk, with the oldest segment of the write-ahead log that the shard still needs.
     TrimLog {
@@ -172,9 +173,10 @@ impl Shards {
         futures::future::try_join_all(answers).await.ok()
     }
 
-    /// Hands every entry committed so far to the engine, and waits until the engine has them. `None` if the node ends.
-    pub(crate) async fn apply_committed(&self) -> Option<AppliedPositions> {
-        let positions = self.ask_all(ShardInput::ApplyCommitted).await?;
+    /// Hands the entries that these partitions have committed so far to the engine, and waits until the engine has them. Returns
+    /// the positions of all partitions, or `None` if the node ends.
+    pub(crate) async fn apply_committed(&self, portion: Portion) -> Option<AppliedPositions> {
+        let positions = self.ask_all(|done| ShardInput::ApplyCommitted(portion, done)).await?;
         Some(positions.into_iter().flatten().collect())
     }
 }

@@ -17,7 +17,7 @@ const GROWTH_MAX: f64 = 4.0;
 #[derive(Debug, Default)]
 pub(crate) struct WritePace {
     present: Option<Trim>,
-    /// How long the last trim took, and how long the log was when it began.
+    /// How long the last trim took, and how much of the log it had to work through.
     last: Option<(Duration, usize)>,
 }
 

@@ -5,6 +5,7 @@
 //! the partitions that it does not serve itself.
 
 use crate::admission::AcceptedNode;
+use crate::portion::Portion;
 use crate::viewleaders::storage_report::stored_sizes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(1500);
 
 /// Sizes of the partitions that this node serves as primary.
 pub(crate) async fn served(node: &AcceptedNode) -> Sizes {
-    let applied = tokio::time::timeout(APPLY_MAX, node.shards.apply_committed()).await;
+    let applied = tokio::time::timeout(APPLY_MAX, node.shards.apply_committed(Portion::All)).await;
     if applied.is_err() {
         tracing::debug!("the engine is busy: keys are counted without the newest writes");
     }

@@ -5,6 +5,7 @@
 //! for it, to trim the log or to count keys.
 
 use crate::clock::Moment;
+use crate::portion::Portion;
 
 /// Changes wait no longer than this.
 const AGE_MAX_MS: u64 = 5_000;
@@ -24,7 +25,7 @@ pub(crate) struct ApplyBacklog<W> {
     applying: bool,
     /// Each with the submission to the write-ahead log that must be durable first. P9 (commit by majority): a primary may
     /// acknowledge an entry before it is on its own disk, but must not apply it earlier.
-    asked: Vec<(u64, W)>,
+    asked: Vec<(u64, Portion, W)>,
     /// These wait for the batch that the engine works on.
     handed_over: Vec<W>,
 }
@@ -60,15 +61,16 @@ impl<W> ApplyBacklog<W> {
         self.bytes / OVERLOADED_TIMES >= self.bytes_max
     }
 
-    /// `waiter` wants the engine to have everything committed so far, all of which is durable after this submission to the
-    /// write-ahead log.
-    pub(crate) fn ask(&mut self, submission: u64, waiter: W) {
-        self.asked.push((submission, waiter));
+    /// `waiter` wants the engine to have everything that these partitions have committed so far, all of which is durable after
+    /// this submission to the write-ahead log.
+    pub(crate) fn ask(&mut self, submission: u64, portion: Portion, waiter: W) {
+        self.asked.push((submission, portion, waiter));
     }
 
-    /// Whether somebody waits for what can be handed over now.
-    pub(crate) fn is_asked(&self, durable_submissions: u64) -> bool {
-        self.asked.iter().any(|(submission, _)| *submission <= durable_submissions)
+    /// The partitions for which somebody waits, if they can be handed over now.
+    pub(crate) fn asked_for(&self, durable_submissions: u64) -> Option<Portion> {
+        let ready = self.asked.iter().filter(|(submission, ..)| *submission <= durable_submissions);
+        ready.map(|(_, portion, _)| *portion).reduce(Portion::with)
     }
 
     /// Whether there is anything to hand over, and the engine has time.
@@ -78,18 +80,18 @@ impl<W> ApplyBacklog<W> {
 
     /// Whether it is time to hand over.
     pub(crate) fn is_due(&self, now: Moment, durable_submissions: u64) -> bool {
-        let wanted = self.is_asked(durable_submissions)
+        let wanted = self.asked_for(durable_submissions).is_some()
             || self.bytes >= self.bytes_max
             || (self.bytes > 0 && now >= self.since.after_ms(AGE_MAX_MS));
         wanted && !self.applying
     }
 
-    /// Everything was handed over, if there was `any`. Returns those who need not wait.
+    /// What was due or asked for was handed over, if there was `any`. Returns those who need not wait.
     pub(crate) fn handed_over(&mut self, any: bool, now: Moment, durable_submissions: u64) -> Vec<W> {
         self.applying = any;
         self.since = now;
-        let ready = self.asked.extract_if(.., |(submission, _)| *submission <= durable_submissions);
-        let ready: Vec<W> = ready.map(|(_, waiter)| waiter).collect();
+        let ready = self.asked.extract_if(.., |(submission, ..)| *submission <= durable_submissions);
+        let ready: Vec<W> = ready.map(|(.., waiter)| waiter).collect();
         if any {
             self.handed_over = ready;
             return Vec::new();
@@ -116,7 +118,7 @@ mod tests {
         assert!(backlog.is_due(Moment(0), 0));
         assert!(backlog.handed_over(true, Moment(0), 0).is_empty());
         backlog.count(0, 10, Moment(1));
-        backlog.ask(0, "trimmer");
+        backlog.ask(0, Portion::All, "trimmer");
         assert!(!backlog.is_due(Moment(1), 0), "one batch at a time");
         assert!(backlog.applied().is_empty(), "the first batch lacks what came after it");
         backlog.count(150, 0, Moment(2));
@@ -132,12 +134,23 @@ mod tests {
     #[test]
     fn a_waiter_waits_for_the_own_disk() {
         let mut backlog = ApplyBacklog::new(100);
-        backlog.ask(7, "counter");
+        backlog.ask(7, Portion::All, "counter");
         assert!(!backlog.is_due(Moment(0), 6));
         assert!(backlog.handed_over(false, Moment(0), 6).is_empty());
         assert!(backlog.is_due(Moment(0), 7));
         assert_eq!(backlog.handed_over(false, Moment(0), 7), ["counter"], "an idle shard answers at once");
         assert!(!backlog.is_due(Moment(0), 7));
+    }
+
+    /// Guards against keys that are counted although the engine has only got one group of partitions.
+    #[test]
+    fn a_batch_includes_what_every_waiter_wants() {
+        let mut backlog = ApplyBacklog::new(100);
+        backlog.ask(1, Portion::Turn(2), "trimmer");
+        backlog.ask(2, Portion::All, "counter");
+        let asked_for = [0, 1, 2].map(|durable| backlog.asked_for(durable));
+        assert_eq!(asked_for, [None, Some(Portion::Turn(2)), Some(Portion::All)]);
+        assert_eq!(backlog.handed_over(false, Moment(0), 1), ["trimmer"]);
     }
 
     /// Guards against memory that fills because the engine is slower than the clients.

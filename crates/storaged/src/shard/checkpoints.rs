@@ -1,6 +1,7 @@
 //! Hands committed changes to the engine, and trims the log that held them.
 
 use super::worker::Shard;
+use crate::portion::Portion;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard_inbox::AppliedPositions;
 use replcore::Event;
@@ -8,12 +9,17 @@ use tokio::sync::oneshot;
 use wal::SegmentNumber;
 
 impl Shard {
-    /// Gives the engine everything that is committed.
+    /// Gives the engine what is committed: everything, unless it is only the turn of some partitions.
     pub(super) fn hand_over(&mut self) {
+        let asked_for = self.backlog.asked_for(self.durable_submissions);
+        let portion = asked_for.unwrap_or(Portion::All);
         let mut batches = Vec::new();
         let replicas = &mut self.replicas;
         let mut take = |hosted: &mut HostedReplica| {
-            batches.extend(hosted.replica.take_apply().map(|apply| (hosted.replica.partition(), apply)));
+            let partition = hosted.replica.partition();
+            if portion.includes(partition) {
+                batches.extend(hosted.replica.take_apply().map(|apply| (partition, apply)));
+            }
         };
         self.backlog.slots.retain(|slot| {
             let Some(Some(hosted)) = replicas.get_mut(*slot) else { return false };
@@ -23,7 +29,7 @@ impl Shard {
             }
             hosted.in_backlog
         });
-        if self.backlog.is_asked(self.durable_submissions) {
+        if asked_for.is_some() {
             // Entries without changes, such as a term's first, are not in the backlog, but they keep the log from being
             // trimmed.
             replicas.iter_mut().flatten().for_each(|hosted| take(hosted));

@@ -14,6 +14,7 @@ use crate::identity::AcceptedIdentity;
 use crate::memory_account::MemoryAccount;
 use crate::outbox::client::ClientOutbox;
 use crate::outbox::peer::PeerOutboxes;
+use crate::portion::Portion;
 use crate::promise_counter::PromiseCounter;
 use crate::shard_inbox::{AppliedPositions, ShardHandle, ShardInput, Shards};
 use crate::viewleaders::reports::Reports;
@@ -213,8 +214,12 @@ impl Bench {
     }
 
     pub(super) async fn apply_committed(&self) -> AppliedPositions {
+        self.apply(Portion::All).await
+    }
+
+    pub(super) async fn apply(&self, portion: Portion) -> AppliedPositions {
         let (done, applied) = oneshot::channel();
-        self.shard.send(ShardInput::ApplyCommitted(done)).await;
+        self.shard.send(ShardInput::ApplyCommitted(portion, done)).await;
         applied.await.unwrap()
     }
 

@@ -5,6 +5,7 @@ use crate::client_request::ClientRequest;
 use crate::clock::Moment;
 use crate::disk_space::Room;
 use crate::outbox::watcher::{Filter, Subscription, WatcherOutbox};
+use crate::portion::Portion;
 use crate::shard_inbox::{AppliedPositions, ShardInput};
 use bytes::Bytes;
 use daemon::Environment;
@@ -87,7 +88,7 @@ async fn writes_are_refused_while_the_memory_is_full() {
 async fn writes_wait_while_they_outrun_a_trim() {
     let bench = Bench::serving().await;
     let nearly_all = MemoryUse { log: bench.memory.budget.replicas() - (1 << 20), ..MemoryUse::default() };
-    bench.memory.trim_begins();
+    bench.memory.trim_begins(Portion::All);
     bench.memory.change(MemoryUse::default(), nearly_all);
     bench.log.let_through(false);
     bench.send(vec![put(1, 0, "key", "value"), get(1, "other")]).await;
@@ -95,7 +96,7 @@ async fn writes_wait_while_they_outrun_a_trim() {
     assert!(bench.log.held.lock().unwrap().waiting.is_empty(), "the write has reached the log");
     bench.log.let_through(true);
     assert!(matches!(bench.answers().await[0].result, Some(Outcome::NotFound(_))));
-    bench.memory.log_trimmed();
+    bench.memory.log_trimmed(Portion::All);
     assert!(matches!(bench.answers().await[0].result, Some(Outcome::Written(_))));
 }
 
@@ -191,6 +192,23 @@ async fn segments_are_released_when_the_engine_has_their_entries() {
     assert!(matches!(found, Outcome::Found(found) if found.value == "second"));
 }
 
+/// Guards against a segment that is released while it has the only copy of another group's entries, and against a partition
+/// that never gets its turn.
+#[tokio::test]
+async fn a_segment_stays_until_every_partition_has_had_its_turn() {
+    let bench = Bench::serving().await;
+    for partition in 0..4 {
+        bench.ask(put(partition.into(), partition, "key", "value")).await;
+    }
+    bench.log.begin_segment(2);
+    let mut needed = Vec::new();
+    for turn in 7..11 {
+        needed.push(bench.trim_to(bench.apply(Portion::Turn(turn)).await).await);
+    }
+    let first = Some(SegmentNumber(1));
+    assert_eq!(needed, [first, first, first, None]);
+}
+
 /// Guards P3 (damage) against a damaged partition that is still served, or takes others with it.
 #[tokio::test]
 async fn a_damaged_partition_goes_out_of_service_alone() {
@@ -226,7 +244,7 @@ async fn a_failed_apply_ends_the_node() {
     bench.engine.fail(Call::Apply, 0, EngineFault::IoAfter(ErrorKind::StorageFull));
     bench.ask(put(1, 1, "key", "value")).await;
     let (done, applied) = oneshot::channel();
-    bench.shard.send(ShardInput::ApplyCommitted(done)).await;
+    bench.shard.send(ShardInput::ApplyCommitted(Portion::All, done)).await;
     assert!(matches!(bench.failure.reported().await, crate::Error::Engine(_)));
     drop(applied);
 }

@@ -312,9 +312,9 @@ impl Shard {
                 }
             }
             ShardInput::TokensIssued => self.on_tokens_issued(),
-            ShardInput::ApplyCommitted(done) => {
+            ShardInput::ApplyCommitted(portion, done) => {
                 // Records that wait belong to the next submission, and their entries may be committed already.
-                self.backlog.ask(self.submissions + u64::from(self.output.has_records()), done);
+                self.backlog.ask(self.submissions + u64::from(self.output.has_records()), portion, done);
             }
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {
