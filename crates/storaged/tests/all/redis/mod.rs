@@ -7,11 +7,10 @@ mod transactions;
 
 use crate::permissions::{token, user};
 use crate::support::cluster::TestCluster;
-use crate::support::nodes::await_audit_line;
+use crate::support::nodes::{await_audit_line, metrics_of};
 use crate::support::redis::{Redis, cluster, cluster_with};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::NodeId;
 use wire::v1;
 
@@ -378,9 +377,6 @@ async fn flushall_is_off_and_unknown_commands_are_counted() {
         assert!(redis.ask(command).await.starts_with("(ERR unknown command"));
     }
     let address = cluster.leaders.view().nodes[&NodeId(1)].http_address.clone();
-    let mut http = tokio::net::TcpStream::connect(address).await.unwrap();
-    http.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
-    let mut metrics = String::new();
-    http.read_to_string(&mut metrics).await.unwrap();
+    let metrics = metrics_of(&address).await;
     assert!(metrics.contains("storaged_redis_unknown_commands_total{command=\"geoadd\"} 2\n"), "{metrics}");
 }

@@ -4,6 +4,8 @@ use daemon::DataDirectory;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storaged::{Config, Error};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -150,6 +152,15 @@ impl Asker {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         v1::RequestId { client: std::ptr::from_ref(self) as u64, counter: self.counter, stamp: now.as_millis() as u64 }
     }
+}
+
+/// The page with the metrics. All nodes of this process count together.
+pub(crate) async fn metrics_of(http_address: &str) -> String {
+    let mut http = TcpStream::connect(http_address).await.unwrap();
+    http.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+    let mut page = String::new();
+    http.read_to_string(&mut page).await.unwrap();
+    page
 }
 
 /// Waits until the audit log in this data directory contains `words`.
