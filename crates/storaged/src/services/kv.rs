@@ -68,10 +68,14 @@ impl Kv for KvService {
         Ok(response)
     }
 
-    async fn sizes(&self, _: Request<v1::SizesRequest>) -> Result<Response<v1::SizesReply>, Status> {
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Result<Response<v1::SizesReply>, Status> {
         let node = self.admission.node();
         let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
-        Ok(Response::new(v1::SizesReply { sizes: sizes::served(node).await.into_values().collect() }))
+        let sizes = match request.into_inner().spares_busy_node {
+            true => sizes::served_unless_busy(node).await,
+            false => sizes::served(node).await,
+        };
+        Ok(Response::new(v1::SizesReply { sizes: sizes.into_values().collect() }))
     }
 
     async fn hold_writes(

@@ -6,6 +6,7 @@
 
 use crate::admission::AcceptedNode;
 use crate::portion::Portion;
+use crate::viewleaders::request_counts::RequestCounts;
 use crate::viewleaders::storage_report::stored_sizes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,9 @@ type Sizes = BTreeMap<PartitionId, v1::PartitionSize>;
 const APPLY_MAX: Duration = Duration::from_secs(1);
 /// How long another node may take. It waits for its own engine.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
+/// A node is busy if it answers so many writes within this time.
+const BUSY_WRITES: u64 = 25;
+const BUSY_TIME: Duration = Duration::from_millis(25);
 
 /// Sizes of the partitions that this node serves as primary.
 pub(crate) async fn served(node: &AcceptedNode) -> Sizes {
@@ -28,6 +32,23 @@ pub(crate) async fn served(node: &AcceptedNode) -> Sizes {
     if applied.is_err() {
         tracing::debug!("the engine is busy: keys are counted without the newest writes");
     }
+    applied_and_served(node)
+}
+
+/// As [`served`], but a busy node does not hand its changes over early. An operator who watches a cluster asks every second,
+/// and the engine would have to write much more.
+pub(crate) async fn served_unless_busy(node: &AcceptedNode) -> Sizes {
+    if is_busy(&node.reports.requests).await { applied_and_served(node) } else { served(node).await }
+}
+
+/// Only writes after the question count. So a client that has finished writing gets exact counts.
+async fn is_busy(requests: &RequestCounts) -> bool {
+    let before = requests.all_writes();
+    tokio::time::sleep(BUSY_TIME).await;
+    requests.all_writes() - before >= BUSY_WRITES
+}
+
+fn applied_and_served(node: &AcceptedNode) -> Sizes {
     let mut stored = stored_sizes(node.engine.as_ref());
     let serving = node.peers.reports.serving_partitions();
     let size = |partition: PartitionId| {
@@ -54,7 +75,7 @@ async fn ask(node: &AcceptedNode, address: &str) -> Sizes {
     let asking = async {
         let endpoint = connection::endpoint(address)?;
         let channel = node.peers.connector.connect(&endpoint).await.map_err(|error| connection::root_cause(&error))?;
-        let reply = KvClient::new(channel).sizes(v1::SizesRequest {}).await;
+        let reply = KvClient::new(channel).sizes(v1::SizesRequest::default()).await;
         Ok::<_, String>(reply.map_err(|status| connection::status_text(&status))?.into_inner().sizes)
     };
     let sizes = match tokio::time::timeout(ANSWER_MAX, asking).await {
@@ -66,4 +87,28 @@ async fn ask(node: &AcceptedNode, address: &str) -> Sizes {
         Err(_) => Vec::new(),
     };
     sizes.into_iter().map(|size| (PartitionId(size.partition), size)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::viewleaders::request_counts::Answered;
+    use wire::requests::ClientOperation;
+
+    /// Guards against old counts after an import has ended, and against `dhtctl top` slowing down a busy node.
+    #[tokio::test(start_paused = true)]
+    async fn only_writes_that_go_on_make_a_node_busy() {
+        let requests = RequestCounts::default();
+        let answer = |changes| {
+            let mut answered = Answered::begin(&ClientOperation::Get("key".into()), PartitionId(0));
+            answered.changes = changes;
+            requests.count(&mut vec![answered; 100]);
+        };
+        answer(true);
+        assert!(!is_busy(&requests).await);
+        for changes in [false, true] {
+            let (is_busy, ()) = tokio::join!(biased; is_busy(&requests), async { answer(changes) });
+            assert_eq!(is_busy, changes);
+        }
+    }
 }

@@ -76,6 +76,8 @@ struct Counts {
     since: Instant,
     reads: u32,
     writes: u32,
+    /// Since the node has started.
+    all_writes: u64,
     latencies_us: Histogram<u32>,
 }
 
@@ -85,7 +87,7 @@ impl Default for RequestCounts {
         let latencies_us = latencies_us.expect("the limits are valid");
         let help = "From the arrival of a client's request at its primary until the answer leaves";
         RequestCounts {
-            counts: Mutex::new(Counts { since: Instant::now(), reads: 0, writes: 0, latencies_us }),
+            counts: Mutex::new(Counts { since: Instant::now(), reads: 0, writes: 0, all_writes: 0, latencies_us }),
             routed: AtomicU32::new(0),
             unrouted: AtomicU32::new(0),
             durations: LABELS.map(|label| durations("storaged_request_duration_seconds", help, label)),
@@ -112,10 +114,16 @@ impl RequestCounts {
         for Answered { began, changes, kind, .. } in answered.drain(..) {
             let count = if changes { &mut counts.writes } else { &mut counts.reads };
             *count = count.saturating_add(1);
+            counts.all_writes += u64::from(changes);
             let duration = now.saturating_duration_since(began);
             counts.latencies_us.saturating_record(duration.as_micros() as u64);
             self.durations[kind as usize].record(duration);
         }
+    }
+
+    /// How many writes the node has answered since it has started.
+    pub(crate) fn all_writes(&self) -> u64 {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner).all_writes
     }
 
     /// What happened since the last report, as if it had been exactly one second; `None` if that was less than a second ago.

@@ -250,7 +250,7 @@ async fn a_revoked_user_gets_in_until_the_node_hears_of_it() {
     let _stop = closed.cluster.leaders.serve_on(listener);
     let refused = async {
         loop {
-            if let Err(status) = ann.kv.sizes(signed(&ann.sender, v1::SizesRequest {})).await {
+            if let Err(status) = ann.kv.sizes(signed(&ann.sender, v1::SizesRequest::default())).await {
                 return status.code();
             }
         }

@@ -1,7 +1,7 @@
 //! Counts the keys that each storage node holds, by asking the primaries of all partitions.
 //!
 //! Heartbeats report sizes once a second. That is too late for somebody who writes five keys and then asks for the
-//! status. For the web console it is early enough.
+//! status. For the web console it is early enough. So it is while many writes arrive: the count is then out of date at once.
 
 use crate::Network;
 use crate::leader_task::LeaderMemory;
@@ -54,7 +54,7 @@ fn sum(
 /// Sizes of the partitions that the node serves. `None` if it does not answer.
 async fn ask(network: &dyn Network, node: &NodeInfo) -> Option<Vec<(PartitionId, PartitionSize)>> {
     let mut client = KvClient::new(network.node_channel(&node.address).ok()?);
-    let reply = timeout(ANSWER_TIMEOUT, client.sizes(v1::SizesRequest {})).await.ok()?.ok()?;
+    let reply = timeout(ANSWER_TIMEOUT, client.sizes(v1::SizesRequest { spares_busy_node: true })).await.ok()?.ok()?;
     let size =
         |size: v1::PartitionSize| (PartitionId(size.partition), PartitionSize { keys: size.keys, bytes: size.bytes });
     Some(reply.into_inner().sizes.into_iter().map(size).collect())

@@ -101,7 +101,7 @@ impl Asker {
 
     /// Counts the keys that the node serves.
     pub(crate) async fn sizes(&mut self) -> Vec<v1::PartitionSize> {
-        self.kv.sizes(v1::SizesRequest {}).await.unwrap().into_inner().sizes
+        self.kv.sizes(v1::SizesRequest::default()).await.unwrap().into_inner().sizes
     }
 
     /// One attempt.
