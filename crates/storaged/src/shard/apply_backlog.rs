@@ -86,7 +86,7 @@ impl<W> ApplyBacklog<W> {
         wanted && !self.applying
     }
 
-    /// What was due or asked for was handed over, if there was `any`. Returns those who need not wait.
+    /// The shard has handed changes to the engine, or had none (`any` is false). Returns the waiters that can be answered now.
     pub(crate) fn handed_over(&mut self, any: bool, now: Moment, durable_submissions: u64) -> Vec<W> {
         self.applying = any;
         self.since = now;
