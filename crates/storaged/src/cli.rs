@@ -55,6 +55,9 @@ pub struct Flags {
     /// Share of the partitions relative to other nodes.
     #[arg(long, default_value_t = 100)]
     pub weight: u32,
+    /// Make this node the primary of all partitions that it stores. Writes and Redis commands get faster in a small cluster.
+    #[arg(long)]
+    pub preferred_primary: bool,
     /// Start this many nodes, on the ports from --listen, --http and --redis on.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub count: u16,
@@ -117,6 +120,7 @@ impl Flags {
             http_allow_hosts: self.common.http_allow_host.clone(),
             zone: self.zone.clone(),
             weight: self.weight,
+            preferred_primary: self.preferred_primary,
             shards: self.shards(),
             memory_bytes: self.memory,
             unapplied_bytes_max: self.unapplied_max,

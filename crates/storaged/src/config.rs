@@ -39,6 +39,8 @@ pub struct Config {
     pub zone: String,
     /// The share of the partitions relative to other nodes. 100 is usual.
     pub weight: u32,
+    /// Whether the node should be the primary of all partitions that it stores.
+    pub preferred_primary: bool,
     /// Tasks that share the node's partitions.
     pub shards: usize,
     /// Memory for everything that grows with the load.
@@ -76,6 +78,7 @@ impl Config {
             http_allow_hosts: Vec::new(),
             zone: String::new(),
             weight: 100,
+            preferred_primary: false,
             shards: default_shards(),
             memory_bytes: 256 << 20,
             unapplied_bytes_max: 32 << 20,

@@ -124,6 +124,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         http_address: config.advertised_http(http_address),
         zone: config.zone.clone(),
         weight: config.weight,
+        preferred_primary: config.preferred_primary,
         highest_promised: disk.replayed.highest_promised(),
     };
     tracing::info!(

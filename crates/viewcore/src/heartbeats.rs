@@ -1,7 +1,6 @@
 //! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader hears all of it
 //! again within a moment.
 
-use crate::entry_node::Arrivals;
 use crate::traffic::NodeTraffic;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, PartitionId, Term};
@@ -22,9 +21,8 @@ pub struct Heartbeat {
     pub silent_peers: BTreeSet<NodeId>,
     /// P19 (failover): for how long the node had been waiting for the answer to an earlier heartbeat.
     pub unanswered_ms: u64,
-    /// Both are sent about once a second.
+    /// Sent about once a second.
     pub traffic: Option<NodeTraffic>,
-    pub arrivals: Option<Arrivals>,
 }
 
 /// A node's figures about itself.
@@ -40,6 +38,8 @@ pub struct NodeReport {
     pub surplus_at: Epoch,
     /// Whether its disk is nearly full.
     pub low_space: bool,
+    /// Whether it was started with `--preferred-primary`.
+    pub is_preferred: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -106,11 +106,6 @@ impl Heartbeats {
         self.sizes.get(&partition).copied().unwrap_or_default()
     }
 
-    /// The bytes of all keys and values, as last reported.
-    pub fn data_bytes(&self) -> u64 {
-        self.sizes.values().fold(0, |sum, size| sum.saturating_add(size.bytes))
-    }
-
     /// The node's last report; `None` if it has sent none to this leader.
     pub fn report(&self, node: NodeId) -> Option<NodeReport> {
         self.reports.get(&node).copied()
@@ -119,6 +114,11 @@ impl Heartbeats {
     /// The nodes whose disks are nearly full. They get no new replicas, and lead partitions only if no other node can.
     pub fn low_space(&self) -> BTreeSet<NodeId> {
         self.reports.iter().filter(|(_, report)| report.low_space).map(|(node, _)| *node).collect()
+    }
+
+    /// Nodes that should lead all partitions that they store.
+    pub fn preferred(&self) -> BTreeSet<NodeId> {
+        self.reports.iter().filter(|(_, report)| report.is_preferred).map(|(node, _)| *node).collect()
     }
 
     /// The followers that are behind; `None` unless `primary` serves the partition in this term.

@@ -6,7 +6,6 @@
 use crate::backoff::Backoff;
 use crate::cluster_state::ClusterState;
 use crate::command::{Bootstrap, Change, Command};
-use crate::entry_node::EntryNode;
 use crate::failure_detector::FailureDetector;
 use crate::heartbeats::{Heartbeat, Heartbeats};
 use crate::lost_changes::LostChanges;
@@ -20,8 +19,8 @@ use types::{Epoch, NodeId, PartitionId, Term};
 
 /// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
 const BALANCE_MOVES_MAX: usize = 32;
-/// The same while there is an entry node. Its clients would otherwise be interrupted again and again.
-const ENTRY_MOVES_MAX: usize = 256;
+/// The same if some nodes are preferred. They get many more partitions, and their clients should be interrupted only once.
+const PREFERRED_MOVES_MAX: usize = 256;
 /// The time between two balancing changes, and from the last failure or return of a node to the next one.
 const BALANCE_PAUSE_MS: u64 = 2_000;
 /// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
@@ -41,8 +40,6 @@ pub struct LeaderSettings {
     pub node_timeout_ms: u64,
     /// How long a node must be dead before its replicas are rebuilt on other nodes, unless an operator has set it.
     pub replace_after_ms: u64,
-    /// Whether there may be an [`entry_node`](crate::entry_node). Otherwise no load changes the view of a healthy cluster.
-    pub follow_clients: bool,
     /// The settings of a new cluster, proposed if there is none yet.
     pub bootstrap: Bootstrap,
 }
@@ -119,7 +116,6 @@ pub struct Leader {
     detector: FailureDetector,
     heartbeats: Heartbeats,
     backoff: Backoff,
-    entry_node: EntryNode,
     sessions: BTreeSet<NodeId>,
     probing: BTreeSet<NodeId>,
     probed_ms: BTreeMap<NodeId, u64>,
@@ -148,7 +144,6 @@ impl Leader {
             settings,
             heartbeats: Heartbeats::default(),
             backoff: Backoff::default(),
-            entry_node: EntryNode::default(),
             sessions: BTreeSet::new(),
             probing: BTreeSet::new(),
             probed_ms: BTreeMap::new(),
@@ -178,11 +173,6 @@ impl Leader {
     /// Silent nodes that are too many at once to be declared dead without evidence. P19 (failover).
     pub fn held_back(&self) -> &BTreeSet<NodeId> {
         &self.held_back
-    }
-
-    /// The node that leads all of its partitions, because nearly all requests arrive there.
-    pub fn entry_node(&self) -> Option<NodeId> {
-        self.entry_node.get()
     }
 
     /// Nodes that claim to have seen later epochs than the group's, though nobody confirms it.
@@ -221,9 +211,6 @@ impl Leader {
                     !silent_peers.is_empty() || heartbeat.serving.iter().any(|serving| serving.filled.is_some());
                 if heartbeat.unanswered_ms <= UNANSWERED_MAX_MS {
                     self.detector.heartbeat(node, silent_peers, now_ms);
-                }
-                if let Some(arrivals) = heartbeat.arrivals {
-                    self.entry_node.report(node, arrivals, now_ms);
                 }
                 self.heartbeats.add(node, heartbeat);
                 // Heartbeats are by far the most frequent events. Everything but a silent node and a full learner can
@@ -270,7 +257,6 @@ impl Leader {
     }
 
     fn tick(&mut self, now_ms: u64, state: &ClusterState, effects: &mut Vec<Effect>) {
-        self.choose_entry_node(now_ms, state);
         for node in state.nodes() {
             if node.alive {
                 self.dead_since_ms.remove(&node.id);
@@ -292,20 +278,6 @@ impl Leader {
                     self.took_over_address(now_ms, other, state);
                 }
             }
-        }
-    }
-
-    fn choose_entry_node(&mut self, now_ms: u64, state: &ClusterState) {
-        // In a larger cluster, a node stores less than half of the partitions, and forwards most requests anyway.
-        let is_small = state.view().is_some_and(|view| view.nodes.len() <= 2 * usize::from(view.replication));
-        let pays = is_small && self.settings.follow_clients;
-        let avoid = if pays { self.avoided(now_ms) } else { BTreeSet::new() };
-        let may_lead = |node| pays && state.is_alive(node) && !avoid.contains(&node);
-        let before = self.entry_node.get();
-        self.entry_node.tick(now_ms, may_lead, || self.heartbeats.data_bytes());
-        if before.is_none() && self.entry_node.get().is_some() {
-            // Its clients are waiting.
-            self.unrest_ms = now_ms.saturating_sub(BALANCE_PAUSE_MS);
         }
     }
 
@@ -386,13 +358,13 @@ impl Leader {
                 return Some(change);
             }
         }
-        if now_ms.saturating_sub(self.unrest_ms) < BALANCE_PAUSE_MS || self.entry_node.is_undecided() {
+        if now_ms.saturating_sub(self.unrest_ms) < BALANCE_PAUSE_MS {
             return None;
         }
         // The pause starts again even if nothing has to move: this plan is the most expensive part of a tick.
         self.unrest_ms = now_ms;
-        let moves_max = if self.entry_node().is_some() { ENTRY_MOVES_MAX } else { BALANCE_MOVES_MAX };
-        plan::balance_primaries(state, &self.heartbeats, &avoid, self.entry_node(), moves_max)
+        let moves_max = if self.heartbeats.preferred().is_empty() { BALANCE_MOVES_MAX } else { PREFERRED_MOVES_MAX };
+        plan::balance_primaries(state, &self.heartbeats, &avoid, moves_max)
     }
 
     /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
@@ -461,7 +433,7 @@ impl Leader {
     pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
         let moves = rebalance_progress::moves(state, &self.heartbeats, &self.gone(now_ms, state));
         let avoid = self.avoided(now_ms).union(&self.held_back).copied().collect();
-        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, self.entry_node(), usize::MAX);
+        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
         Moves {
             handovers,

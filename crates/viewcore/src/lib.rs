@@ -16,9 +16,9 @@
 //! # The leader
 //!
 //! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
-//! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), where clients' requests arrive
-//! ([`entry_node`]), and which partitions and nodes to leave alone for a while ([`backoff`]). None of that is replicated. A
-//! new leader starts with nothing and learns it within a second.
+//! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), and which partitions and nodes to
+//! leave alone for a while ([`backoff`]). None of that is replicated. A new leader starts with nothing and learns it
+//! within a second.
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
@@ -38,7 +38,6 @@ pub mod cluster_state;
 pub mod command;
 mod consistency;
 pub mod coordination;
-pub mod entry_node;
 pub mod failure_detector;
 pub mod heartbeats;
 pub mod history;

@@ -58,9 +58,6 @@ struct Flags {
     /// this
     #[arg(long, value_parser = duration, default_value = "10m")]
     replace_after: Duration,
-    /// Move primaries to a storage node at which nearly all requests arrive. Faster for Redis clients
-    #[arg(long)]
-    follow_clients: bool,
 }
 
 impl Flags {
@@ -84,7 +81,6 @@ impl Flags {
             cluster: ClusterSettings { partitions, replication: self.replication, expect_nodes: self.expect_nodes },
             node_timeout: self.node_timeout,
             replace_after: self.replace_after,
-            follow_clients: self.follow_clients,
             environment,
         })
     }

@@ -44,8 +44,6 @@ pub struct Config {
     /// How long a storage node must be dead before its replicas are rebuilt on other nodes, unless an operator has set
     /// it.
     pub replace_after: Duration,
-    /// Whether primaries move to a storage node at which nearly all requests arrive.
-    pub follow_clients: bool,
     /// The machine around the member.
     pub environment: Environment,
 }

@@ -259,16 +259,8 @@ impl Task {
     fn step(&mut self, event: Event) {
         let state = self.state.borrow_and_update().clone();
         let now_ms = self.now_ms();
-        let entry_node = self.leader.entry_node();
         for effect in self.leader.step(now_ms, event, &state) {
             self.carry_out(effect);
-        }
-        match (entry_node, self.leader.entry_node()) {
-            (None, Some(node)) => {
-                tracing::info!(%node, "nearly all requests arrive at one node; it leads its partitions");
-            }
-            (Some(node), None) => tracing::info!(%node, "this node no longer leads more partitions than others"),
-            _ => {}
         }
     }
 

@@ -239,7 +239,6 @@ fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<Lea
     Ok(LeaderSettings {
         node_timeout_ms: config.node_timeout.as_millis() as u64,
         replace_after_ms: config.replace_after.as_millis() as u64,
-        follow_clients: config.follow_clients,
         bootstrap: Bootstrap {
             cluster,
             partition_count: config.cluster.partitions.with_hash_tags(),

@@ -72,6 +72,9 @@ pub(crate) struct RunFlags {
     /// Encrypt all connections (--secure), or none (--secure=false). By default the seed chooses.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     secure: Option<bool>,
+    /// Make the first storage node the preferred primary, or none (--preferred-primary=false). By default the seed chooses.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) preferred_primary: Option<bool>,
     /// Faults to inject: names from `dht-chaos faults`, all or none. Default: all, or none with --attach.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     faults: Option<Vec<String>>,
@@ -233,6 +236,9 @@ impl RunFlags {
         if let Some(secure) = self.secure {
             words.push(format!("--secure={secure}"));
         }
+        if let Some(preferred) = self.preferred_primary {
+            words.push(format!("--preferred-primary={preferred}"));
+        }
         if self.netns {
             words.push("--netns".to_owned());
         }
@@ -262,7 +268,7 @@ mod tests {
     #[test]
     fn the_recorded_command_repeats_the_run() {
         let line = "dht-chaos run --minutes 2 --nodes 4 --faults kill,cut --workloads sets --clients 2 --floor 7 \
-                    --engine redb,sled --secure";
+                    --engine redb,sled --secure --preferred-primary";
         let Command::Run(flags) = parse(line).unwrap().command else { panic!("not a run") };
         let Command::Run(again) = parse(&flags.command(9)).unwrap().command else { panic!("not a run") };
         assert_eq!(again.command(9), flags.command(9));

@@ -48,6 +48,9 @@ struct Arguments {
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
+    /// Start the working tree's playground with --preferred-primary.
+    #[arg(long, conflicts_with = "encryption")]
+    preferred_primary: bool,
     /// Switch between the two clusters many times per second. Measures only throughput, but with much less noise.
     #[arg(long, conflicts_with = "with")]
     interleave: bool,
@@ -117,7 +120,8 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         false => Access::Plain,
     };
     // The working tree is built after the commit, so that target/release has its programs afterwards.
-    let mut stores = vec![Store::ringleader("new", builds::build_working_tree(directory)?, access.clone())];
+    let new = Store::ringleader("new", builds::build_working_tree(directory)?, access.clone());
+    let mut stores = vec![if arguments.preferred_primary { new.with_preferred_primary() } else { new }];
     stores.extend(old.map(|old| Store::ringleader("old", old, access)));
     if !others.is_empty() {
         let load = builds::build_load(directory)?;

@@ -165,8 +165,7 @@ impl LargeCluster {
             replication: 3,
             expected_nodes: nodes,
         };
-        let settings =
-            LeaderSettings { node_timeout_ms: 1500, replace_after_ms: 600_000, follow_clients: false, bootstrap };
+        let settings = LeaderSettings { node_timeout_ms: 1500, replace_after_ms: 600_000, bootstrap };
         let mut cluster = LargeCluster {
             stopwatch,
             now_ms: 0,

@@ -117,6 +117,8 @@ pub(crate) struct Plan {
     pub(crate) founders: usize,
     /// Failure domains.
     pub(crate) zones: usize,
+    /// The first so many machines are preferred as primaries.
+    pub(crate) preferred: usize,
     /// A power of two.
     pub(crate) partitions: u32,
     /// Replicas of each partition.
@@ -234,6 +236,7 @@ impl Plan {
             fault_every: if restless { random.between(10, 80) } else { random.between(60, 500) } * MS,
             faults: faults(random, scenario),
             readers: [random.index(3), random.index(3), random.index(2)],
+            preferred: [0, 0, 0, 0, 1, 2][random.index(6)],
         };
         if plan.request_memory_ms < 1_000 {
             // Requests are soon forgotten, so a small limit only makes clients wait.

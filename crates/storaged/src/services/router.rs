@@ -45,7 +45,6 @@ pub(crate) async fn dispatch(
             return;
         }
     };
-    node.reports.requests.batch_arrived(&batch.requests);
     let arrival = node.voucher.take_view(&node.view);
     let view = &arrival.view;
     if batch.number != 0 && arrival.may_vouch {
@@ -180,7 +179,6 @@ fn route_one(
     request: v1::Request,
     outbox: &Arc<ClientOutbox>,
 ) -> Option<(ClientRequest, Arc<View>)> {
-    node.reports.requests.call_arrived();
     let (number, arrival) = (request.number, node.voucher.take_view(&node.view));
     match route(node, &arrival, &mut visitor.clone(), request, node.clock.now(), false) {
         Route::Here(request) => return Some((request, arrival.view)),

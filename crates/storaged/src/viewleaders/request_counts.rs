@@ -1,9 +1,8 @@
 //! Counts the requests that clients got answers to, and how long these took, for the viewleaders' web console and for
-//! `/metrics`. Also counts the requests that arrive here, so that the viewleader notices a node that gets nearly all.
+//! `/metrics`.
 
 use daemon::durations::{Durations, durations};
 use hdrhistogram::Histogram;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use types::PartitionId;
@@ -64,9 +63,6 @@ const LABELS: [&str; 4] =
 #[derive(Debug)]
 pub(crate) struct RequestCounts {
     counts: Mutex<Counts>,
-    /// Requests that have arrived since the last report: in batches, and one by one.
-    routed: AtomicU32,
-    unrouted: AtomicU32,
     /// In the order of [`Kind`].
     durations: [Arc<Durations>; LABELS.len()],
 }
@@ -88,25 +84,12 @@ impl Default for RequestCounts {
         let help = "From the arrival of a client's request at its primary until the answer leaves";
         RequestCounts {
             counts: Mutex::new(Counts { since: Instant::now(), reads: 0, writes: 0, all_writes: 0, latencies_us }),
-            routed: AtomicU32::new(0),
-            unrouted: AtomicU32::new(0),
             durations: LABELS.map(|label| durations("storaged_request_duration_seconds", help, label)),
         }
     }
 }
 
 impl RequestCounts {
-    /// A batch has arrived. Its sender has looked for the primaries itself.
-    pub(crate) fn batch_arrived(&self, requests: &[v1::Request]) {
-        let from_clients = requests.iter().filter(|request| !request.forwarded).count();
-        self.routed.fetch_add(from_clients as u32, Ordering::Relaxed);
-    }
-
-    /// A single request has arrived, for any partition.
-    pub(crate) fn call_arrived(&self) {
-        self.unrouted.fetch_add(1, Ordering::Relaxed);
-    }
-
     /// The answers are about to leave. Shards call this once for many requests.
     pub(crate) fn count(&self, answered: &mut Vec<Answered>) {
         let now = Instant::now();
@@ -140,9 +123,7 @@ impl RequestCounts {
         let (reads, writes) = (per_second(counts.reads), per_second(counts.writes));
         counts.latencies_us.reset();
         (counts.since, counts.reads, counts.writes) = (Instant::now(), 0, 0);
-        let [routed, unrouted] =
-            [&self.routed, &self.unrouted].map(|count| per_second(count.swap(0, Ordering::Relaxed)));
-        Some(v1::Traffic { reads, writes, latencies_us, counts: latency_counts, routed, unrouted })
+        Some(v1::Traffic { reads, writes, latencies_us, counts: latency_counts, ..Default::default() })
     }
 }
 
@@ -164,11 +145,7 @@ mod tests {
         let two_seconds_ago = Instant::now() - Duration::from_secs(2);
         requests.counts.lock().unwrap().since = two_seconds_ago;
         requests.count(&mut vec![answered(began, Kind::Read); 6]);
-        let batch = [false, false, true, true].map(|forwarded| v1::Request { forwarded, ..Default::default() });
-        requests.batch_arrived(&batch);
-        (0..4).for_each(|_| requests.call_arrived());
         let report = requests.take().unwrap();
-        assert_eq!((report.routed, report.unrouted), (1, 2));
         assert_eq!((report.reads, report.writes, report.counts.iter().sum::<u32>()), (3, 1, 8));
         assert!(report.latencies_us.iter().all(|us| (20_000..10_000_000).contains(us)), "{report:?}");
         requests.counts.lock().unwrap().since = two_seconds_ago;

@@ -60,6 +60,7 @@ pub(crate) struct NodeDescription {
     pub(crate) http_address: String,
     pub(crate) zone: String,
     pub(crate) weight: u32,
+    pub(crate) preferred_primary: bool,
     /// The highest term that any replica on disk has promised.
     pub(crate) highest_promised: Term,
     pub(crate) started_by: StartedBy,
@@ -243,7 +244,7 @@ impl Session {
     }
 
     fn registration(&self) -> v1::Register {
-        let NodeDescription { address, http_address, zone, weight, highest_promised, started_by } =
+        let NodeDescription { address, http_address, zone, weight, highest_promised, started_by, .. } =
             self.description.clone();
         v1::Register {
             cluster: match self.identity.has_joined() {
@@ -282,6 +283,7 @@ impl Session {
             doubts: self.reports.some_doubts(),
             leases: self.reports.take_leases(),
             low_space: self.disk_space.borrow().here != Room::Enough,
+            preferred_primary: self.description.preferred_primary,
             served_for_ms: self.reports.served_for_ms(),
             traffic: self.reports.requests.take(),
             silent_peers: self.reports.silent_peers(),

@@ -4,7 +4,7 @@
 //! - [`first_map`]: places all partitions once enough nodes are there.
 //! - [`failover()`] and [`replace_stuck`]: give partitions another primary when theirs died or makes no progress.
 //! - [`replica_moves`]: moves replicas when nodes join, leave or change their weight.
-//! - [`balance_primaries`]: lets every node lead its share of the partitions, or the entry node all of its own.
+//! - [`balance_primaries`]: lets every node lead its share of the partitions, or preferred nodes all of theirs.
 //!
 //! [`placement`] decides which node holds which replica, [`weighted_shares`] how many each node should hold.
 //! [`PartitionIndex`] finds the few partitions that need a look.

@@ -22,21 +22,20 @@ const PARTS: u64 = 2520;
 /// A node's share doesn't depend on which replicas are behind. Under load, some follower is always behind for a moment.
 /// If that changed the shares, primaries would move back and forth in a healthy cluster.
 ///
-/// The [`entry_node`](crate::entry_node) gets every partition that it stores. The other nodes share the rest.
+/// [Preferred](Heartbeats::preferred) nodes share all partitions that any of them can lead. The other nodes share the rest.
 pub fn balance_primaries(
     state: &ClusterState,
     heartbeats: &Heartbeats,
     avoid: &BTreeSet<NodeId>,
-    entry_node: Option<NodeId>,
     moves_max: usize,
 ) -> Option<Change> {
     let view = state.view()?;
     let ids: Vec<NodeId> = view.nodes.keys().copied().collect();
     let is_fit: Vec<bool> = view.nodes.values().map(|info| info.alive && !avoid.contains(&info.id)).collect();
+    let preferred = heartbeats.preferred();
+    let is_preferred: Vec<bool> = ids.iter().map(|node| preferred.contains(node)).collect();
     let mut start = Vec::new();
     let mut candidates = Vec::new();
-    let entry = entry_node.and_then(|node| ids.binary_search(&node).ok());
-    let mut of_entry = Vec::new();
     for (partition, configuration) in state.configurations() {
         let primary = ids.binary_search(&configuration.primary()?).ok()?;
         start.push(primary);
@@ -45,10 +44,8 @@ pub fn balance_primaries(
             *place == primary || (is_fit[*place] && !state.out_of_service.contains_key(&(partition, ids[*place])))
         };
         let mut places: Vec<usize> = places.filter(could_lead).collect();
-        if let Some(entry) = entry.filter(|entry| places.contains(entry)) {
-            of_entry.push((candidates.len(), entry));
-            // It takes no part in the shares.
-            places.clear();
+        if places.iter().any(|place| is_preferred[*place]) {
+            places.retain(|place| is_preferred[*place]);
         }
         candidates.push(places);
     }
@@ -59,10 +56,13 @@ pub fn balance_primaries(
         let serves = heartbeats.behind(id, primary, configuration.term).is_some();
         !serves || !configuration.is_activated() || !state.is_usable(id, primary)
     };
-    let mut target = balanced(&candidates, ids.len(), &start, stays);
-    for (partition, entry) in of_entry.into_iter().filter(|(partition, _)| !stays(*partition)) {
-        target[partition] = entry;
-    }
+    // A partition whose primary is no candidate goes to any of them first.
+    let at_candidate = |(partition, (places, primary)): (usize, (&Vec<usize>, &usize))| match places.first() {
+        Some(first) if !places.contains(primary) && !stays(partition) => *first,
+        _ => *primary,
+    };
+    let gathered: Vec<usize> = candidates.iter().zip(&start).enumerate().map(at_candidate).collect();
+    let target = balanced(&candidates, ids.len(), &gathered, stays);
     let is_up_to_date = |partition, configuration: &Configuration, node| {
         let behind = configuration.primary().and_then(|it| heartbeats.behind(partition, it, configuration.term));
         behind.is_some_and(|behind| !behind.contains(&node))

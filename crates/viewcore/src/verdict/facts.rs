@@ -23,8 +23,6 @@ pub struct Facts {
     pub is_paused: bool,
     /// How long a node must be dead before its replicas are rebuilt on other nodes.
     pub replace_after_ms: u64,
-    /// The node that leads all of its partitions, because nearly all requests arrive there.
-    pub entry_node: Option<NodeId>,
     /// Everything that no case explains better, one line each.
     pub alarms: Vec<String>,
 }
@@ -62,6 +60,8 @@ pub struct Node {
     /// Whether its replicas are being rebuilt on other nodes.
     pub is_replaced: bool,
     pub low_space: bool,
+    /// It should lead all partitions that it stores.
+    pub is_preferred: bool,
     /// Partitions that have a replica on it, and those that still have to be copied there.
     pub replicas: u32,
     pub arriving: u32,

@@ -271,8 +271,9 @@ fn all_right(facts: &Facts) -> Verdict {
         _ if facts.replication == 1 => "Every key can be read and written, and is stored on 1 node.".to_owned(),
         _ => format!("Every key can be read and written, and is stored on {} nodes.", facts.replication),
     };
-    if let Some(node) = facts.entry_node {
-        meaning += &format!(" {node} leads all of its partitions, because the clients connect there.");
+    let (preferred, _) = named(facts.nodes.iter().filter(|node| node.is_preferred && node.alive));
+    if !preferred.is_empty() {
+        meaning += &format!(" Preferred as primary: {preferred}.");
     }
     let advice = match facts.nodes.iter().find(drained) {
         Some(node) => format!("{} is empty and can be stopped.", node.id),

@@ -10,7 +10,6 @@ use std::fmt::Write;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Duty, Epoch, Incarnation, NodeId, Operation, PartitionCount, PartitionId, Term,
 };
-use viewcore::entry_node::Arrivals;
 use viewcore::heartbeats::NodeReport;
 use viewcore::{
     Bootstrap, ClusterState, Command, Done, Effect, Event, Heartbeat, Leader, LeaderSettings, Outcome, Refusal,
@@ -25,8 +24,8 @@ struct World {
     now_ms: u64,
     /// Nodes whose disks are nearly full.
     low_space: BTreeSet<NodeId>,
-    /// Nodes with many Redis clients.
-    with_clients: BTreeSet<NodeId>,
+    /// Nodes that were started with `--preferred-primary`.
+    preferred: BTreeSet<NodeId>,
 }
 
 fn list(text: &str) -> Result<BTreeSet<NodeId>, Box<dyn Error>> {
@@ -47,7 +46,7 @@ impl World {
             bootstrap,
             now_ms: 0,
             low_space: BTreeSet::new(),
-            with_clients: BTreeSet::new(),
+            preferred: BTreeSet::new(),
         }
     }
 
@@ -118,9 +117,9 @@ impl World {
 
     fn heartbeat(&self, node: NodeId, serving: Vec<Serving>) -> Heartbeat {
         let low_space = self.low_space.contains(&node);
-        let report = NodeReport { epoch: self.state.epoch(), low_space, ..NodeReport::default() };
-        let unrouted = if self.with_clients.contains(&node) { 10_000 } else { 0 };
-        Heartbeat { report, serving, arrivals: Some(Arrivals { routed: 0, unrouted }), ..Heartbeat::default() }
+        let is_preferred = self.preferred.contains(&node);
+        let report = NodeReport { epoch: self.state.epoch(), low_space, is_preferred, ..NodeReport::default() };
+        Heartbeat { report, serving, ..Heartbeat::default() }
     }
 
     fn registration(line: &Line) -> Result<(Registration, DirectoryKey), Box<dyn Error>> {
@@ -183,12 +182,10 @@ impl goldenscript::Runner for World {
             }
             // lead: a new leader is elected. It declares nodes dead after 1000 ms.
             "lead" => {
-                let follow_clients = args.take_key("follow_clients").is_some();
                 args.reject_next()?;
                 let settings = LeaderSettings {
                     node_timeout_ms: 1000,
                     replace_after_ms: 600_000,
-                    follow_clients,
                     bootstrap: self.bootstrap.clone(),
                 };
                 self.leader = Some(Leader::new(settings, self.now_ms));
@@ -238,9 +235,9 @@ impl goldenscript::Runner for World {
                 self.low_space = list(args.next_pos().unwrap_or_default())?;
                 args.reject_next()?;
             }
-            // clients [N/N]: these nodes have many Redis clients, as their next heartbeats say.
-            "clients" => {
-                self.with_clients = list(args.next_pos().unwrap_or_default())?;
+            // preferred [N/N]: these nodes are preferred as primaries, as their next heartbeats say.
+            "preferred" => {
+                self.preferred = list(args.next_pos().unwrap_or_default())?;
                 args.reject_next()?;
             }
             // sleep MS: the leader's process is suspended for this long.
@@ -362,10 +359,10 @@ fn registration() {
     run("halted");
 }
 
-/// Guards against primaries that stay away from their clients, and against ones that move back and forth.
+/// Guards against primaries that stay away from preferred nodes, go to ones that can't lead, or move back and forth.
 #[test]
-fn entry_node() {
-    run("entry_node");
+fn preferred_primary() {
+    run("preferred_primary");
 }
 
 /// Guards against partitions that keep a dead primary, are moved one by one, or all go to the same surviving node.

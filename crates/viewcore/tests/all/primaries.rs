@@ -3,13 +3,14 @@
 use crate::support::{activate, all_serve, change, cluster, configuration, ids, report_serving};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
+use viewcore::heartbeats::NodeReport;
 use viewcore::plan::{PartitionIndex, StuckReport, balance_primaries, replace_stuck};
-use viewcore::{ClusterState, Command, Heartbeats, Step};
+use viewcore::{ClusterState, Command, Heartbeat, Heartbeats, Step};
 
 /// Which partitions get another primary to balance the load, and which one.
 fn balanced(state: &ClusterState, heartbeats: &Heartbeats, avoid: &[u64], moves_max: usize) -> Vec<(u32, u64)> {
     let avoid = avoid.iter().copied().map(NodeId).collect();
-    let change = balance_primaries(state, heartbeats, &avoid, None, moves_max);
+    let change = balance_primaries(state, heartbeats, &avoid, moves_max);
     let placements = change.map(|change| change.placements).unwrap_or_default();
     placements.into_iter().map(|(partition, order)| (partition.0, order[0].0)).collect()
 }
@@ -108,10 +109,10 @@ fn the_prior_members_return_if_only_they_have_the_missing_entries() {
     assert_eq!((orders.len(), members), (1, vec![]));
 }
 
-/// Guards against an entry node that gets a partition for which it is behind, and against other partitions that move because
+/// Guards against a preferred node that gets a partition for which it is behind, and against other partitions that move because
 /// it leads so many.
 #[test]
-fn the_entry_node_gets_the_partitions_that_it_stores() {
+fn a_preferred_node_gets_the_partitions_that_it_stores() {
     let mut state = cluster(4);
     let orders = [[1, 2, 4], [2, 1, 4], [1, 2, 3], [4, 2, 3]];
     change(&mut state, |change| {
@@ -131,12 +132,10 @@ fn the_entry_node_gets_the_partitions_that_it_stores() {
     change(&mut state, |change| {
         change.placements = [1, 3].map(|at| (PartitionId(at), ids(orders[at as usize]))).into();
     });
-    let moved = |heartbeats: &Heartbeats| {
-        let change = balance_primaries(&state, heartbeats, &BTreeSet::new(), Some(NodeId(3)), 10).unwrap();
-        change.placements.into_iter().map(|(partition, order)| (partition.0, order[0].0)).collect::<Vec<_>>()
-    };
     let mut heartbeats = all_serve(&state);
-    assert_eq!(moved(&heartbeats), [(2, 3), (3, 3)]);
+    let report = NodeReport { is_preferred: true, ..NodeReport::default() };
+    heartbeats.add(NodeId(3), Heartbeat { report, ..Heartbeat::default() });
+    assert_eq!(balanced(&state, &heartbeats, &[], 10), [(2, 3), (3, 3)]);
     report_serving(&mut heartbeats, &state, 2, &[3]);
-    assert_eq!(moved(&heartbeats), [(3, 3)]);
+    assert_eq!(balanced(&state, &heartbeats, &[], 10), [(3, 3)]);
 }

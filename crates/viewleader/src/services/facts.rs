@@ -42,7 +42,6 @@ impl LeadersService {
             tolerates: rebalance_progress::tolerates_now(state),
             is_paused: state.policy().paused,
             replace_after_ms: memory.map_or(0, |memory| memory.leader.replace_after_ms(state)),
-            entry_node: memory.and_then(|memory| memory.leader.entry_node()),
             alarms,
         }
     }
@@ -78,6 +77,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<Node> {
     let loads = viewcore::partition_health::loads(state);
     let arriving = arriving(state, memory);
     let low_space = memory.map(|memory| memory.leader.heartbeats().low_space()).unwrap_or_default();
+    let preferred = memory.map(|memory| memory.leader.heartbeats().preferred()).unwrap_or_default();
     let gone = memory.map(|memory| memory.leader.gone(memory.now_ms, state)).unwrap_or_default();
     let node = |info: &types::NodeInfo| Node {
         id: info.id,
@@ -91,6 +91,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<Node> {
             .and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms)),
         is_replaced: gone.contains(&info.id) || info.duty.leaves(),
         low_space: low_space.contains(&info.id),
+        is_preferred: preferred.contains(&info.id),
         replicas: loads.get(&info.id).copied().unwrap_or_default().replicas,
         arriving: arriving.get(&info.id).copied().unwrap_or(0),
         started_by: memory.and_then(|memory| memory.started_by.get(&info.id).cloned()).unwrap_or_default(),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use types::limits::REPLICATION_MAX;
 use types::{BootNonce, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term};
-use viewcore::entry_node::Arrivals;
 use viewcore::heartbeats::{NodeReport, PartitionSize};
 use viewcore::traffic::NodeTraffic;
 use viewcore::{Heartbeat, Registration, Serving};
@@ -68,6 +67,7 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         surplus: heartbeat.surplus,
         surplus_at: Epoch(heartbeat.surplus_at),
         low_space: heartbeat.low_space,
+        is_preferred: heartbeat.preferred_primary,
     };
     let slow_transactions = heartbeat
         .doubts
@@ -82,7 +82,6 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         slow_transactions,
         served_for_ms: heartbeat.served_for_ms.into(),
         unanswered_ms: heartbeat.unanswered_ms.into(),
-        arrivals: heartbeat.traffic.as_ref().map(|it| Arrivals { routed: it.routed, unrouted: it.unrouted }),
         traffic: heartbeat.traffic.map(traffic),
         silent_peers: heartbeat.silent_peers.into_iter().take(SILENT_PEERS_MAX).map(NodeId).collect(),
     })

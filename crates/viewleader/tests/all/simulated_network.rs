@@ -240,7 +240,6 @@ fn config(place: usize, directory: &Path) -> Config {
         // The node sends no heartbeats, so it must not time out.
         node_timeout: Duration::from_secs(100_000),
         replace_after: Duration::from_secs(100_000),
-        follow_clients: false,
         environment: daemon::Environment::default(),
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct ClusterShape {
     pub(crate) replication: u8,
     /// Of each storage node, spares included. A bug in one engine can't destroy all copies if they are mixed.
     pub(crate) engines: Vec<EngineKind>,
+    /// Whether the first storage node is the preferred primary.
+    pub(crate) preferred_primary: bool,
     /// Whether the servers are connected by network namespaces instead of proxies.
     pub(crate) namespaces: bool,
     /// Whether all connections are encrypted.
@@ -207,9 +209,16 @@ impl TestCluster {
                 format!("--replication={}", self.shape.replication),
             ],
             ServerRole::Storaged => {
-                let engine = self.shape.engines.get(index - usize::from(self.shape.viewleaders));
-                let engine = engine.copied().unwrap_or_default();
-                vec![format!("--leaders={leaders}"), format!("--segment-size={SEGMENT}"), format!("--engine={engine}")]
+                let number = index - usize::from(self.shape.viewleaders);
+                let engine = self.shape.engines.get(number).copied().unwrap_or_default();
+                let mut arguments = vec![
+                    format!("--leaders={leaders}"),
+                    format!("--segment-size={SEGMENT}"),
+                    format!("--engine={engine}"),
+                ];
+                arguments
+                    .extend((self.shape.preferred_primary && number == 0).then(|| "--preferred-primary".to_owned()));
+                arguments
             }
         };
         arguments.push(security);

@@ -30,6 +30,7 @@ const DRAWS_SCHEDULE: u64 = 2;
 const DRAWS_LOAD: u64 = 3;
 const DRAWS_ENGINES: u64 = 4;
 const DRAWS_SECURITY: u64 = 5;
+const DRAWS_PRIMARIES: u64 = 6;
 
 /// How long the clients of workloads wait for an answer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,6 +119,7 @@ fn shape(flags: &RunFlags, seed: u64, secure: bool) -> ClusterShape {
         spares: SPARES,
         partitions: flags.partitions,
         replication: REPLICATION,
+        preferred_primary: flags.preferred_primary.unwrap_or_else(|| Random::part(seed, DRAWS_PRIMARIES).below(3) == 0),
         namespaces: flags.netns,
         secure,
     }
@@ -184,9 +186,10 @@ impl RunPlan<'_> {
                 let (nodes, viewleaders) = (self.flags.nodes, self.flags.viewleaders);
                 let engines: Vec<&str> = cluster.shape.engines.iter().map(|engine| engine.name()).collect();
                 let connections = if cluster.shape.secure { "encrypted" } else { "plain" };
+                let preferred = if cluster.shape.preferred_primary { "one preferred primary; " } else { "" };
                 self.display.say(&format!(
                     "{nodes} storage nodes and {viewleaders} viewleaders are ready; {connections} connections; engines {}; \
-                     seed {}",
+                     {preferred}seed {}",
                     engines.join(" "),
                     self.seed
                 ));

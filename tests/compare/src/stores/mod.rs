@@ -31,7 +31,7 @@ pub(crate) struct Store {
 }
 
 enum Kind {
-    Ringleader { dhtctl: PathBuf, access: Access },
+    Ringleader { dhtctl: PathBuf, access: Access, preferred_primary: bool },
     Other { store: OtherStore, program: PathBuf, load: PathBuf },
 }
 
@@ -85,7 +85,16 @@ impl Store {
             Access::Encrypted => build.description + ", encrypted",
             Access::RedisPort { .. } => build.description + ", through the Redis port of one node",
         };
-        Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access } }
+        Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access, preferred_primary: false } }
+    }
+
+    /// Lets one node of Ringleader lead all partitions. The other stores always have a single leader.
+    pub(crate) fn with_preferred_primary(mut self) -> Store {
+        if let Kind::Ringleader { preferred_primary, .. } = &mut self.kind {
+            *preferred_primary = true;
+            self.description += ", with --preferred-primary";
+        }
+        self
     }
 
     /// `program` is the store's server, and `load` is `compare-load`.
@@ -103,7 +112,9 @@ impl Store {
     pub(crate) fn start(&self, directory: &Path) -> Result<Cluster> {
         let data = tempfile::Builder::new().prefix("data-").tempdir_in(directory)?;
         match &self.kind {
-            Kind::Ringleader { dhtctl, access } => ringleader::start(dhtctl, access, data),
+            Kind::Ringleader { dhtctl, access, preferred_primary } => {
+                ringleader::start(dhtctl, access, *preferred_primary, data)
+            }
             Kind::Other { store, program, load } => {
                 let (servers, addresses) = match store {
                     OtherStore::Etcd => etcd::start(program, data.path())?,

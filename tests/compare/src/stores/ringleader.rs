@@ -20,11 +20,17 @@ pub(crate) enum Access {
     },
 }
 
-pub(super) fn start(dhtctl: &Path, access: &Access, data: tempfile::TempDir) -> Result<Cluster> {
+pub(super) fn start(
+    dhtctl: &Path,
+    access: &Access,
+    preferred_primary: bool,
+    data: tempfile::TempDir,
+) -> Result<Cluster> {
     let process = Command::new(dhtctl)
         .args(["playground", "--data-dir"])
         .arg(data.path())
         .args((*access == Access::Encrypted).then_some("--secure"))
+        .args(preferred_primary.then_some("--preferred-primary"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

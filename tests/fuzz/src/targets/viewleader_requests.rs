@@ -109,10 +109,7 @@ fn check_node(message: FromNode) {
         Command::Bootstrap(bootstrap) => bootstrap,
         other => panic!("{other:?} does not create a cluster"),
     };
-    let mut leader = Leader::new(
-        LeaderSettings { node_timeout_ms: 1_000, replace_after_ms: 5_000, follow_clients: false, bootstrap },
-        0,
-    );
+    let mut leader = Leader::new(LeaderSettings { node_timeout_ms: 1_000, replace_after_ms: 5_000, bootstrap }, 0);
     let count = state.view().expect("the cluster exists").partition_count;
     let events = match message {
         FromNode::Register(register) => {

@@ -65,7 +65,7 @@ impl Node {
             serving.push(Serving { partition, term, behind, filled: replica.and_then(Replica::caught_up_learner) });
         }
         let epoch = ctx.disks[self.machine].view.as_ref().map_or(Epoch(0), |view| view.epoch);
-        let report = NodeReport { epoch, ..NodeReport::default() };
+        let report = NodeReport { epoch, is_preferred: self.machine < ctx.plan.preferred, ..NodeReport::default() };
         let silent_peers = silent_peers(ctx, self.machine, id);
         let heartbeat = Heartbeat { report, serving, silent_peers, ..Heartbeat::default() };
         let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };

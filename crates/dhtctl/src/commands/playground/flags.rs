@@ -30,6 +30,9 @@ pub(crate) struct PlaygroundFlags {
     /// sled, or what the nodes already have]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(crate) engine: Vec<EngineKind>,
+    /// Make the first storage node the primary of all its partitions. Writes and Redis commands get faster.
+    #[arg(long)]
+    pub(crate) preferred_primary: bool,
     /// Encrypt all connections, as on a shared network.
     #[arg(long)]
     pub(crate) secure: bool,

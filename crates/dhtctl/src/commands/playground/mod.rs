@@ -77,7 +77,7 @@ async fn serve(
     output::line(&format!("Starting {} and {} …", counted(leaders, "viewleader"), counted(storage, "storage node")))?;
     let cluster = processes.cluster().clone();
     tokio::select! {
-        ready = startup::wait_until_ready(&cluster, connector) => ready?,
+        ready = startup::wait_until_ready(&cluster, connector, flags.preferred_primary) => ready?,
         ended = processes.next_end() => return Err(processes.ended_early(&ended)),
     }
     output::line(&format!(
@@ -187,6 +187,7 @@ mod tests {
             port_base: None,
             memory: None,
             engine: Vec::new(),
+            preferred_primary: false,
             secure: false,
             restart: false,
         }

@@ -175,6 +175,7 @@ mod tests {
             port_base,
             memory: None,
             engine: Vec::new(),
+            preferred_primary: false,
             secure: false,
             restart: false,
         }

@@ -47,6 +47,7 @@ pub(super) struct Processes {
     expect_nodes: u16,
     memory_bytes: Option<u64>,
     engines: Vec<EngineKind>,
+    prefers_first_node: bool,
     running: BTreeMap<String, Running>,
     ends: (mpsc::UnboundedSender<Ended>, mpsc::UnboundedReceiver<Ended>),
 }
@@ -64,6 +65,7 @@ impl Processes {
             expect_nodes: flags.storage,
             memory_bytes: flags.memory,
             engines: flags.engine.clone(),
+            prefers_first_node: flags.preferred_primary,
             directory: directory.to_owned(),
             identity,
             running: BTreeMap::new(),
@@ -219,6 +221,7 @@ impl Processes {
                 arguments.extend(self.memory_bytes.map(|bytes| format!("--memory={bytes}")));
                 let before = self.cluster.of(Role::Storaged).take_while(|other| other.name != process.name).count();
                 arguments.extend(self.engines.iter().cycle().nth(before).map(|engine| format!("--engine={engine}")));
+                arguments.extend((self.prefers_first_node && before == 0).then(|| "--preferred-primary".to_owned()));
             }
         }
         arguments

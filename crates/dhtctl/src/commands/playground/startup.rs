@@ -12,23 +12,29 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many keys are read in the end. They are spread over most of the nodes.
 const TEST_READS: usize = 16;
 
-pub(super) async fn wait_until_ready(cluster: &ClusterFile, connector: &Connector) -> Result<(), Failure> {
+/// With `has_preferred_node`, also waits until the primaries have moved there.
+pub(super) async fn wait_until_ready(
+    cluster: &ClusterFile,
+    connector: &Connector,
+    has_preferred_node: bool,
+) -> Result<(), Failure> {
     let too_late = |_| {
         let seconds = READY_TIMEOUT.as_secs();
         Failure::unavailable(format!(
             "the cluster is not ready after {seconds} s; use --data-dir, and see the logs there"
         ))
     };
-    tokio::time::timeout(READY_TIMEOUT, become_ready(cluster, connector)).await.map_err(too_late)?
+    tokio::time::timeout(READY_TIMEOUT, become_ready(cluster, connector, has_preferred_node)).await.map_err(too_late)?
 }
 
-async fn become_ready(cluster: &ClusterFile, connector: &Connector) -> Result<(), Failure> {
+async fn become_ready(cluster: &ClusterFile, connector: &Connector, has_preferred_node: bool) -> Result<(), Failure> {
     let leaders = Leaders::through(connector.clone(), &cluster.leaders()).map_err(to_failure)?;
     loop {
         if let Ok(status) = leaders.status().await
             && status.has_map
             && status.not_serving.is_empty()
             && status.without_quorum.is_empty()
+            && !(has_preferred_node && leaders.moves(None).await.is_ok_and(|moves| moves.handovers > 0))
         {
             break;
         }

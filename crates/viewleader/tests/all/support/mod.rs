@@ -171,7 +171,6 @@ impl Cluster {
             // Fake nodes send no heartbeats, so they must not time out. Their deaths are proven by closed ports.
             node_timeout: 2 * PATIENCE,
             replace_after: Duration::from_secs(600),
-            follow_clients: false,
             environment: Environment::default(),
         };
         self.members.push(Member { config, network: Arc::new(HostNetwork::default()), running: None });
