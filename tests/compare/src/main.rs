@@ -48,6 +48,9 @@ struct Arguments {
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
+    /// Measure this dhtctl instead of the working tree's.
+    #[arg(long, value_name = "FILE", conflicts_with = "encryption")]
+    program: Option<PathBuf>,
     /// Start the working tree's playground with --preferred-primary.
     #[arg(long, conflicts_with = "encryption")]
     preferred_primary: bool,
@@ -120,7 +123,11 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         false => Access::Plain,
     };
     // The working tree is built after the commit, so that target/release has its programs afterwards.
-    let new = Store::ringleader("new", builds::build_working_tree(directory)?, access.clone());
+    let build = match &arguments.program {
+        Some(program) => builds::Build { description: program.display().to_string(), program: program.clone() },
+        None => builds::build_working_tree(directory)?,
+    };
+    let new = Store::ringleader("new", build, access.clone());
     let mut stores = vec![if arguments.preferred_primary { new.with_preferred_primary() } else { new }];
     stores.extend(old.map(|old| Store::ringleader("old", old, access)));
     if !others.is_empty() {
