@@ -133,9 +133,31 @@ fn a_preferred_node_gets_the_partitions_that_it_stores() {
         change.placements = [1, 3].map(|at| (PartitionId(at), ids(orders[at as usize]))).into();
     });
     let mut heartbeats = all_serve(&state);
-    let report = NodeReport { is_preferred: true, ..NodeReport::default() };
-    heartbeats.add(NodeId(3), Heartbeat { report, ..Heartbeat::default() });
+    prefer(&mut heartbeats, 3);
     assert_eq!(balanced(&state, &heartbeats, &[], 10), [(2, 3), (3, 3)]);
     report_serving(&mut heartbeats, &state, 2, &[3]);
     assert_eq!(balanced(&state, &heartbeats, &[], 10), [(3, 3)]);
+}
+
+/// Guards against a takeover that interrupts a change of members, only because a node is preferred.
+#[test]
+fn a_preferred_node_waits_until_new_members_are_activated() {
+    let mut state = cluster(4);
+    let fill = Step::Fill { joins: NodeId(4), leaves: Some(NodeId(3)) };
+    for step in [fill, Step::Members(ids([1, 2, 4]))] {
+        change(&mut state, |change| change.steps = vec![(PartitionId(0), step)]);
+    }
+    let moved = |state: &ClusterState| {
+        let mut heartbeats = all_serve(state);
+        prefer(&mut heartbeats, 4);
+        balanced(state, &heartbeats, &[], 10).contains(&(0, 4))
+    };
+    assert!(!moved(&state));
+    activate(&mut state, 0);
+    assert!(moved(&state));
+}
+
+fn prefer(heartbeats: &mut Heartbeats, node: u64) {
+    let report = NodeReport { is_preferred: true, ..NodeReport::default() };
+    heartbeats.add(NodeId(node), Heartbeat { report, ..Heartbeat::default() });
 }

@@ -194,6 +194,8 @@ fn a_verdict_reads_well() {
         facts.nodes.extend([node(4), Node { duty: Duty::Draining, replicas: 0, ..node(5) }]);
     });
     assert_eq!(verdict(&drained).advice, "n5 is empty and can be stopped.");
+    let preferring = after(|facts| facts.nodes[1].is_preferred = true);
+    assert!(verdict(&preferring).meaning.ends_with("3 nodes. Preferred as primary: n2."));
 }
 
 /// Guards against `systemctl` in the playground, where no unit exists.
