@@ -109,9 +109,11 @@ async fn the_largest_map_fits() {
         member.start();
     }
     let mut nodes = vec![Node::new(1).await, Node::new(2).await, Node::new(3).await];
-    let mut sessions = Vec::new();
-    for node in &mut nodes {
-        sessions.push(node.join(&cluster).await);
+    // On a slow machine, planning the large map takes so long that another leader is elected. That ends the sessions,
+    // and the new leader only plans for nodes that have registered with it. So they register again, like real nodes.
+    let mut sessions = cluster.join_all(&mut nodes).await;
+    while sessions[0].view_if(View::has_map).await.is_none() {
+        sessions = cluster.join_all(&mut nodes).await;
     }
     let mut watcher = Watcher::new(&cluster.members[0]).await;
     watcher.view_where(View::has_map).await;
@@ -120,18 +122,12 @@ async fn the_largest_map_fits() {
     let dead = NodeId(gone.node);
     drop(sessions.pop());
     let view = loop {
-        match sessions[0].view_if(|view| view.has_map() && !view.nodes[&dead].alive).await {
-            Some(view) => break view,
-            // The large map may slow down the machine so much that another leader is elected. It has never heard from
-            // the dead node, so it would not declare it dead: let the node register once more.
-            None => {
-                drop(cluster.join(gone.clone()).await);
-                sessions.clear();
-                for node in &mut nodes {
-                    sessions.push(node.join(&cluster).await);
-                }
-            }
+        if let Some(view) = sessions[0].view_if(|view| !view.nodes[&dead].alive).await {
+            break view;
         }
+        sessions = cluster.join_all(&mut nodes).await;
+        // The new leader has never heard from the dead node, so it would not declare it dead.
+        drop(cluster.join(gone.clone()).await);
     };
     assert_eq!(view.configurations.len(), 65_536);
     assert!(!primaries(&view).contains(&dead));
@@ -145,10 +141,7 @@ async fn the_largest_map_fits() {
 async fn the_death_of_the_leader_does_not_change_the_view() {
     let mut cluster = Cluster::started(3);
     let mut nodes = [Node::new(1).await, Node::new(2).await, Node::new(3).await];
-    let mut sessions = Vec::new();
-    for node in &mut nodes {
-        sessions.push(node.join(&cluster).await);
-    }
+    let mut sessions = cluster.join_all(&mut nodes).await;
     let before = sessions[0].view_where(View::has_map).await;
     for session in &mut sessions {
         session.view_where(|view| view.epoch == before.epoch).await;
@@ -294,10 +287,7 @@ async fn an_invalid_message_ends_only_its_session() {
 async fn reports_of_nodes_are_answered() {
     let cluster = Cluster::started(1);
     let mut nodes = [Node::new(1).await, Node::new(2).await, Node::new(3).await];
-    let mut sessions = Vec::new();
-    for node in &mut nodes {
-        sessions.push(node.join(&cluster).await);
-    }
+    let mut sessions = cluster.join_all(&mut nodes).await;
     let view = sessions[0].view_where(View::has_map).await;
     let own = NodeId(nodes[0].register.node);
     let mut led = (0u32..).zip(&view.configurations).filter(|(_, c)| c.primary() == Some(own));

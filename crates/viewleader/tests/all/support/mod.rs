@@ -246,6 +246,15 @@ impl Cluster {
         .await
     }
 
+    /// Registers the nodes in their order. If the leader changes meanwhile or later, the first session ends.
+    pub async fn join_all(&self, nodes: &mut [Node]) -> Vec<Session> {
+        let mut sessions = Vec::new();
+        for node in nodes {
+            sessions.push(node.join(self).await);
+        }
+        sessions
+    }
+
     /// The leader's reason for refusing a registration.
     pub async fn refused(&self, register: v1::Register) -> v1::Error {
         let leader = self.leader().await;
