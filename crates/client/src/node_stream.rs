@@ -171,25 +171,6 @@ impl NodeStream {
         Some(PendingReceipt { shared: self.shared.clone(), needed })
     }
 
-    /// As [`NodeStream::ask_for_receipt`], for a storage node's read of its own partition. It connects if that pays.
-    pub(crate) fn ask_for_own_read(&self, node: NodeId, map_digest: u64, now: Instant) -> Option<PendingReceipt> {
-        let (needed, sender) = {
-            let mut state = self.shared.lock();
-            state.receipts.count_own_read(node, map_digest, now);
-            let needed = state.receipts.ask(node, map_digest, now);
-            if !state.receipts.need_batch() {
-                return None;
-            }
-            self.connect(&mut state);
-            (needed, state.sender.take())
-        };
-        if let Some(sender) = sender {
-            sender.wake();
-        }
-        self.shared.context.request_added();
-        Some(PendingReceipt { shared: self.shared.clone(), needed: needed? })
-    }
-
     /// Connects, unless there is a connection.
     fn connect(&self, state: &mut State) {
         if std::mem::replace(&mut state.is_connected, true) {

@@ -149,8 +149,8 @@ impl NodeStreams {
     ) -> Option<(Term, PendingReceipt)> {
         let configuration = view.configuration(partition)?;
         let follower = view.nodes.get(&confirming_follower(configuration)?).filter(|follower| follower.alive)?;
-        let receipt = self.stream(&follower.address).ask_for_own_read(follower.id, map_digest, Instant::now())?;
-        Some((configuration.term, receipt))
+        let stream = lock(&self.inner.streams).get(follower.address.as_str())?.clone();
+        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Instant::now())?))
     }
 
     /// Closes the streams to all addresses for which `keep` is false.

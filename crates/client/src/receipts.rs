@@ -64,8 +64,6 @@ pub(crate) struct Receipts {
     rests_until: Option<Instant>,
     /// Requests that were not yet set off against empty batches.
     credit: usize,
-    /// When an empty batch last left only to learn the node's partition map.
-    probed: Option<Instant>,
 }
 
 impl Receipts {
@@ -76,26 +74,10 @@ impl Receipts {
             && self.credit >= REQUESTS_PER_EMPTY_BATCH
             && self.rests_until.is_none_or(|until| until <= now);
         if pays {
-            self.await_next();
+            self.awaited = needed.batch_min;
+            self.missing.get_or_insert((self.awaited, 0));
         }
         pays.then_some(needed)
-    }
-
-    /// A storage node has a read for one of its own partitions. Such reads pay for empty batches, because the node may have
-    /// nothing else to send. If many of them find no fitting receipt, an empty batch fetches a new one.
-    pub(crate) fn count_own_read(&mut self, node: NodeId, map_digest: u64, now: Instant) {
-        self.credit = CREDIT_MAX.min(self.credit + 1);
-        let needed = Needed { batch_min: self.sent + 1, node, map_digest };
-        let is_known = self.latest.is_some_and(|latest| needed.fits(latest));
-        if !is_known && self.credit == CREDIT_MAX && self.probed.is_none_or(|probed| probed + REST <= now) {
-            self.probed = Some(now);
-            self.await_next();
-        }
-    }
-
-    fn await_next(&mut self) {
-        self.awaited = self.sent + 1;
-        self.missing.get_or_insert((self.awaited, 0));
     }
 
     /// Whether a batch has to leave, even if it is empty.
@@ -225,25 +207,6 @@ mod tests {
             behind.expire(now);
         }
         assert_eq!(behind.poll(needed, Waker::noop()), Poll::Ready(false));
-    }
-
-    /// Guards against a node that leads everything and never gets a receipt, and against one that keeps asking in vain.
-    #[test]
-    fn own_reads_fetch_a_first_receipt_and_pay_for_more() {
-        let (mut receipts, now) = (Receipts::default(), Instant::now());
-        let read = |receipts: &mut Receipts, reads| {
-            (0..reads).for_each(|_| receipts.count_own_read(NodeId(2), 9, now));
-            receipts.need_batch().then(|| send(receipts, 0, now))
-        };
-        assert_eq!(read(&mut receipts, CREDIT_MAX - 1), None);
-        let first = read(&mut receipts, 1).unwrap();
-        assert_eq!(read(&mut receipts, 1_000), None, "it has not answered");
-        receipts.arrived(first, now);
-        for _ in 0..100 {
-            assert!(ask(&mut receipts, now).is_some());
-            let receipt = read(&mut receipts, REQUESTS_PER_EMPTY_BATCH).unwrap();
-            receipts.arrived(receipt, now);
-        }
     }
 
     /// Guards against reads that become slower, or cost more, than without receipts.

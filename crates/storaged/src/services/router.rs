@@ -152,7 +152,7 @@ pub(crate) struct Sent {
 
 /// Sends a single request, unless it would have to wait. The answer arrives in `outbox`, and the caller counts its memory.
 ///
-/// Receipts from other nodes confirm a busy node's own reads, as they would for a client.
+/// If the node forwards many requests, the receipts for those confirm its own reads, as they would for a client.
 pub(crate) fn send_now(
     admission: &Admission,
     visitor: &Visitor,

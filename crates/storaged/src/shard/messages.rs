@@ -93,6 +93,7 @@ impl Shard {
         for (partition, message) in unconfirmed {
             self.output.send(from, partition, message);
         }
+        self.continue_counted_reads(from, round, promises);
     }
 
     pub(super) fn on_transaction_messages(&mut self, messages: Vec<(PartitionId, TransactionMessage)>) {

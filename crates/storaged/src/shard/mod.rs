@@ -14,7 +14,7 @@
 //! replicas in `effects`, for the engine and the log in `checkpoints`, for full disks in `disk_room`, for the node's memory in
 //! `memory`, and by the clock in `ticks`. `unconfirmed_tokens` holds writes back until the viewleaders confirm their fencing tokens,
 //! `paced_writes` while the engine is behind, and `prefetching` until their records are in memory. With `sync_sharing`, records
-//! for the log can wait for a later burst.
+//! for the log can wait for a later burst. Most reads wait for their confirmation in `counted_reads`.
 //!
 //! Invariants:
 //! - Only the shard's own task touches its replicas.
@@ -25,6 +25,7 @@
 mod apply_backlog;
 mod burst_output;
 mod checkpoints;
+mod counted_reads;
 mod disk_room;
 mod effects;
 mod expiry_timers;

@@ -16,9 +16,14 @@ use wire::requests::ClientOperation;
 
 impl Shard {
     pub(super) fn on_request(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
-        if self.answer_at_once(outbox, &request) {
-            return;
+        if !self.answer_at_once(outbox, &request, None)
+            && let Some(request) = self.await_count(outbox, request)
+        {
+            self.pass_to_replica(outbox, request);
         }
+    }
+
+    pub(super) fn pass_to_replica(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
         let Some(request) = self.hold_back(outbox, request) else { return };
         if !self.is_token_confirmed(&request) {
             return self.await_token(outbox.clone(), request);
@@ -64,7 +69,13 @@ impl Shard {
     }
 
     /// P17 (confirmed reads): most reads for which a follower vouches need no step of their replica, and never become pending.
-    fn answer_at_once(&mut self, outbox: &Arc<ClientOutbox>, request: &ClientRequest) -> bool {
+    /// `arrived` is for a read that has waited.
+    pub(super) fn answer_at_once(
+        &mut self,
+        outbox: &Arc<ClientOutbox>,
+        request: &ClientRequest,
+        arrived: Option<Answered>,
+    ) -> bool {
         let ClientRequest { number, partition, operation, vouched_term, .. } = request;
         let (ClientOperation::Get(key), Some(term), None) = (operation, vouched_term, self.stops_at) else {
             return false;
@@ -73,7 +84,7 @@ impl Shard {
         if !outbox.has_room_for_answers(0) {
             return false;
         }
-        let arrived = Answered::begin(operation, *partition);
+        let arrived = arrived.unwrap_or_else(|| Answered::begin(operation, *partition));
         let state = PartitionState::new(self.context.engine.as_ref(), *partition, &self.pending);
         let answer = hosted.replica.read_vouched(key, *term, &state);
         if let Some(error) = state.into_failure() {

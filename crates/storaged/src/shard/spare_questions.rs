@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use types::{NodeId, PartitionId, Term};
 
 /// How long a question is held back at most.
-const HOLD_MS: u64 = 3;
+pub(super) const HOLD_MS: u64 = 3;
 /// How long all followers are asked after a question was overdue.
 const ASK_ALL_MS: u64 = 100;
 
@@ -33,15 +33,33 @@ pub(super) struct SpareQuestions {
 /// Whether `own` has a majority of `replicas` without asking `follower`. A node prefers those whose IDs follow its own, so its
 /// partitions ask the same nodes, and all nodes are asked equally often.
 pub(super) fn is_spare(follower: NodeId, own: NodeId, replicas: &[NodeId], is_up: impl Fn(NodeId) -> bool) -> bool {
-    let distance = |node: NodeId| node.0.wrapping_sub(own.0);
+    let distance = |node| distance(own, node);
     let preferred = replicas.iter().filter(|&&node| node != own && distance(node) < distance(follower) && is_up(node));
     preferred.count() >= replicas.len() / 2
 }
 
+/// The reachable follower that `own` prefers to all others.
+pub(super) fn asked_first(own: NodeId, replicas: &[NodeId], is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    replicas.iter().copied().filter(|&node| node != own && is_up(node)).min_by_key(|&node| distance(own, node))
+}
+
+fn distance(own: NodeId, node: NodeId) -> u64 {
+    node.0.wrapping_sub(own.0)
+}
+
 impl SpareQuestions {
+    /// A follower is late, so for a while nothing is held back.
+    pub(super) fn ask_all(&mut self, now: Moment) {
+        self.asks_all_until = now.after_ms(ASK_ALL_MS);
+    }
+
+    pub(super) fn asks_all(&self, now: Moment) -> bool {
+        now < self.asks_all_until
+    }
+
     /// Returns false if the question has to leave now.
     pub(super) fn hold(&mut self, question: Question, now: Moment) -> bool {
-        let holds = now >= self.asks_all_until;
+        let holds = !self.asks_all(now);
         if holds {
             self.held.push_back((now.after_ms(HOLD_MS), question));
         }
@@ -57,7 +75,7 @@ impl SpareQuestions {
     pub(super) fn take_overdue(&mut self, now: Moment, is_open: impl Fn(&Question) -> bool) -> Option<Question> {
         while self.held.pop_front_if(|(_, question)| !is_open(question)).is_some() {}
         if self.next_due()? <= now {
-            self.asks_all_until = now.after_ms(ASK_ALL_MS);
+            self.ask_all(now);
         }
         self.held.pop_front_if(|_| now < self.asks_all_until).map(|(_, question)| question)
     }

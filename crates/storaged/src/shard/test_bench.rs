@@ -102,6 +102,7 @@ pub(super) struct Bench {
     pub(super) failure: Arc<NodeFailure>,
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Arc<ClientOutbox>,
+    pub(super) peers: Arc<PeerOutboxes>,
     pub(super) disk_space: watch::Sender<DiskSpace>,
 }
 
@@ -137,6 +138,7 @@ impl Bench {
         let (shard, inputs) = ShardHandle::channel();
         let disk_space = watch::Sender::new(DiskSpace::default());
         let memory = Arc::new(MemoryAccount::new(budget));
+        let peers = Arc::new(PeerOutboxes::default());
         let context = ShardContext {
             identity: AcceptedIdentity {
                 cluster: ClusterId(1),
@@ -157,7 +159,7 @@ impl Bench {
             scan_reader,
             log: log.clone(),
             shards: Shards::new(vec![shard.clone()]),
-            peers: Arc::new(PeerOutboxes::default()),
+            peers: peers.clone(),
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
             reports: reports.clone(),
@@ -167,7 +169,7 @@ impl Bench {
         };
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));
         let outbox = Arc::new(ClientOutbox::default());
-        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space }
+        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, peers, disk_space }
     }
 
     /// Both followers of the first partition say the same.

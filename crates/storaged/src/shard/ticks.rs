@@ -119,7 +119,8 @@ impl Shard {
 
     /// When the first key expires, or something that is held back is overdue.
     pub(super) fn next_due(&self) -> Option<Moment> {
-        [self.timers.next(), self.spare_questions.next_due(), self.sync_sharing.next_due()].into_iter().flatten().min()
+        let reads = [self.counted_reads.next_due(), self.spare_questions.next_due()];
+        [self.timers.next(), self.sync_sharing.next_due()].into_iter().chain(reads).flatten().min()
     }
 
     /// Proposes to delete keys whose time is over. Their replicas decide.

@@ -15,6 +15,7 @@ use crate::outbox::peer::{DeliveryPeriod, PeerOutboxes};
 use crate::promise_counter::PromiseCounter;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
+use crate::shard::counted_reads::CountedReads;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
@@ -114,6 +115,7 @@ pub(crate) struct Shard {
     /// Peers as the replicas know them; `None`: down.
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
+    pub(super) counted_reads: CountedReads,
     pub(super) spare_questions: SpareQuestions,
     pub(super) sync_sharing: SyncSharing,
     pub(super) disk_space: DiskSpace,
@@ -172,6 +174,7 @@ impl Shard {
             completed,
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
+            counted_reads: CountedReads::default(),
             spare_questions: SpareQuestions::default(),
             sync_sharing: SyncSharing::default(),
             disk_space,
@@ -256,6 +259,7 @@ impl Shard {
             if self.now >= self.last_tick.after_ms(TICK_MS) && self.wants_ticks() {
                 self.on_tick();
             }
+            self.end_overdue_counted_reads();
             self.continue_paced_writes();
             self.propose_expired();
             self.end_burst();
@@ -281,7 +285,10 @@ impl Shard {
     }
 
     fn is_finished(&self) -> bool {
-        let is_idle = self.pending.is_empty() && self.prefetches.is_empty() && self.paced.is_empty();
+        let is_idle = self.pending.is_empty()
+            && self.prefetches.is_empty()
+            && self.paced.is_empty()
+            && self.counted_reads.next_due().is_none();
         self.stops_at.is_some_and(|latest| is_idle || self.now >= latest)
     }
 

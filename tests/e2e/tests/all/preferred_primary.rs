@@ -43,7 +43,7 @@ async fn count_during_a_crash(playground: &Playground) -> Result<()> {
             playground.kill(preferred)?;
         }
     }
-    // This node forwards nothing, and has to ask for receipts.
+    // This node forwards nothing, so it gets no receipts.
     let mut redis = connect(preferred).await?;
     for _ in 0..5 {
         count(&mut redis, &mut counters).await?;

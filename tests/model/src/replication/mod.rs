@@ -32,6 +32,8 @@ pub struct ReplicationWorld {
     pub reads: u8,
     /// Reads arrive at followers, which vouch for them. Messages wait for their views, as in a real node.
     pub vouching: bool,
+    /// A read may wait for a follower's count instead of its replica's round.
+    pub counting: bool,
     /// Processes that die and lose some or all of what was not synced.
     pub crashes: u8,
     /// Failovers.
@@ -56,6 +58,7 @@ pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     retries: 0,
     reads: 0,
     vouching: false,
+    counting: false,
     crashes: 0,
     takeovers: 0,
     duplicates: 0,
@@ -97,6 +100,16 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         writes: 1,
         reads: 1,
         vouching: true,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "counted-read",
+        description: "a write, a read that waits for a follower's count, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        counting: true,
         takeovers: 1,
         ordered: true,
         ..NOTHING
@@ -213,6 +226,12 @@ impl ReplicationWorld {
             history: Arc::new(History::default()),
         };
         action::settle(&mut state);
+        if self.counting {
+            // A count means nothing to the primary before its followers have confirmed a read.
+            state.budget.reads += 1;
+            action::take(&mut state, action::Action::Read(NodeId(1)));
+            action::settle(&mut state);
+        }
         state
     }
 }
@@ -224,6 +243,7 @@ impl From<ReplicationWorld> for Budget {
             retries,
             reads,
             vouching,
+            counting,
             crashes,
             takeovers,
             duplicates,
@@ -232,7 +252,19 @@ impl From<ReplicationWorld> for Budget {
             ..
         } = world;
         let prune = !world.expect_violation;
-        Budget { writes, retries, reads, vouching, crashes, takeovers, duplicates, member_change, ordered, prune }
+        Budget {
+            writes,
+            retries,
+            reads,
+            vouching,
+            counting,
+            crashes,
+            takeovers,
+            duplicates,
+            member_change,
+            ordered,
+            prune,
+        }
     }
 }
 

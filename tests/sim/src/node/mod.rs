@@ -4,6 +4,7 @@
 //! replicas that were involved, and then passes committed changes to the engine. A paused process does nothing, but its
 //! disk and the network continue.
 
+mod counted_reads;
 mod effects;
 mod inbox;
 mod viewleader_session;
@@ -14,7 +15,7 @@ use crate::event_queue::{BEGINNING_MS, MS, Micros};
 use crate::events::{Envelope, NodeInput, ProcessEvent, Request, Subscription};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
+use replcore::{AwaitedCount, NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use types::{Epoch, Incarnation, NodeId, PartitionId, Seq, Term};
@@ -55,6 +56,8 @@ struct RunningProcess {
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
     rounds: NodeRounds,
     promises: PromiseCount,
+    /// Reads that wait for a follower's count, with their keys.
+    counted_reads: BTreeMap<Token, (AwaitedCount, Bytes)>,
     /// By partition and watcher.
     watchers: BTreeMap<(PartitionId, usize), Subscription>,
     /// The version of each key with a TTL.
@@ -146,6 +149,7 @@ impl Node {
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),
             promises: PromiseCount::at_start(Incarnation(start)),
+            counted_reads: BTreeMap::new(),
             watchers: BTreeMap::new(),
             timers: BTreeMap::new(),
             cut: None,
