@@ -79,9 +79,9 @@ impl MemoryBudget {
         kept + self.replicas() / 5
     }
 
-    /// The same if only one of four groups of partitions was trimmed the last time.
+    /// The same if only one of 16 groups of partitions was trimmed the last time.
     pub fn takes_turn_at(self, kept: usize) -> usize {
-        kept + self.replicas() / 12
+        kept + self.replicas() / 40
     }
 
     /// Whether there is time to trim the partitions group by group.

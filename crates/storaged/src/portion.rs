@@ -6,8 +6,9 @@
 
 use types::PartitionId;
 
-/// [`replcore::MemoryBudget::takes_turn_at`] depends on it.
-const GROUPS: u32 = 4;
+/// [`replcore::MemoryBudget::takes_turn_at`] depends on it. Each turn costs a checkpoint. But with fewer groups, a turn competes
+/// with the clients for so long that their writes queue up.
+const GROUPS: u32 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Portion {

@@ -202,11 +202,12 @@ async fn a_segment_stays_until_every_partition_has_had_its_turn() {
     }
     bench.log.begin_segment(2);
     let mut needed = Vec::new();
-    for turn in 7..11 {
+    // The first partition comes last.
+    for turn in 17..=32 {
         needed.push(bench.trim_to(bench.apply(Portion::Turn(turn)).await).await);
     }
-    let first = Some(SegmentNumber(1));
-    assert_eq!(needed, [first, first, first, None]);
+    assert_eq!(needed.pop(), Some(None));
+    assert_eq!(needed, [Some(SegmentNumber(1)); 15]);
 }
 
 /// Guards P3 (damage) against a damaged partition that is still served, or takes others with it.
