@@ -73,6 +73,9 @@ impl Shard {
         // The answer comes back to this shard.
         let own_partition = self.partition_at(0);
         for (peer, question) in self.rounds.begin() {
+            if let Body::CountPromises { round } = question.body {
+                self.counted_reads.round_begins(peer, round, self.now);
+            }
             self.output.send(peer, own_partition, question);
         }
     }
