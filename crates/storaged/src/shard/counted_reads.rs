@@ -6,69 +6,16 @@
 //!
 //! No read waits here for a follower that is far away, because it would only lose time.
 
+use super::count_queue::CountedRead;
 use super::spare_questions::{HOLD_MS, asked_first};
 use super::worker::Shard;
 use crate::client_request::ClientRequest;
-use crate::clock::Moment;
 use crate::outbox::client::ClientOutbox;
 use crate::viewleaders::request_counts::Answered;
 use replcore::{AwaitedCount, PromiseCount};
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use types::NodeId;
 use wire::requests::ClientOperation;
-
-#[derive(Debug)]
-struct CountedRead {
-    outbox: Arc<ClientOutbox>,
-    request: ClientRequest,
-    arrived: Answered,
-    awaited: AwaitedCount,
-    due: Moment,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct CountedReads(BTreeMap<NodeId, Follower>);
-
-#[derive(Debug, Default)]
-struct Follower {
-    /// The oldest first.
-    reads: VecDeque<CountedRead>,
-    /// A round without an answer, and when it began.
-    timed: Option<(u64, Moment)>,
-    /// The last timed round took longer than a read may wait.
-    is_far: bool,
-}
-
-/// A follower's queue keeps room for so many reads.
-const IDLE_CAPACITY: usize = 64;
-
-impl CountedReads {
-    /// When the next read is overdue.
-    pub(super) fn next_due(&self) -> Option<Moment> {
-        self.0.values().filter_map(|follower| Some(follower.reads.front()?.due)).min()
-    }
-
-    fn take_overdue(&mut self, now: Moment) -> Option<CountedRead> {
-        self.0.values_mut().find_map(|follower| follower.reads.pop_front_if(|read| read.due <= now))
-    }
-
-    /// The follower is asked for its count, for whatever reads.
-    pub(super) fn round_begins(&mut self, follower: NodeId, round: u64, now: Moment) {
-        self.0.entry(follower).or_default().timed.get_or_insert((round, now));
-    }
-
-    fn round_ends(&mut self, follower: NodeId, round: u64, now: Moment) {
-        let Some(Follower { timed, is_far, .. }) = self.0.get_mut(&follower) else { return };
-        if let Some((_, began)) = timed.take_if(|(timed, _)| *timed <= round) {
-            *is_far = began.after_ms(HOLD_MS) <= now;
-        }
-    }
-
-    fn is_near(&self, follower: NodeId) -> bool {
-        self.0.get(&follower).is_none_or(|follower| !follower.is_far)
-    }
-}
 
 impl Shard {
     /// Returns the request if it has to take the usual way.
@@ -76,7 +23,7 @@ impl Shard {
         let Some((follower, awaited)) = self.count_to_await(&request) else { return Some(request) };
         let arrived = Answered::begin(&request.operation, request.partition);
         let read = CountedRead { outbox: outbox.clone(), request, arrived, awaited, due: self.now.after_ms(HOLD_MS) };
-        self.counted_reads.0.entry(follower).or_default().reads.push_back(read);
+        self.counted_reads.push(follower, read);
         None
     }
 
@@ -95,10 +42,9 @@ impl Shard {
     /// Continues the reads that have waited for this answer.
     pub(super) fn continue_counted_reads(&mut self, from: NodeId, round: u64, promises: PromiseCount) {
         self.counted_reads.round_ends(from, round, self.now);
-        while let Some(Follower { reads, .. }) = self.counted_reads.0.get_mut(&from) {
-            let Some(read) = reads.pop_front_if(|read| self.rounds.answers(&read.awaited, from, round)) else {
-                return reads.shrink_to(IDLE_CAPACITY.max(2 * reads.len()));
-            };
+        while let Some(read) =
+            self.counted_reads.take_answered(from, |awaited| self.rounds.answers(awaited, from, round))
+        {
             let CountedRead { outbox, request, arrived, awaited, .. } = read;
             let request = ClientRequest { vouched_term: awaited.vouched_term(promises), ..request };
             if !self.answer_at_once(&outbox, &request, Some(arrived)) {
@@ -118,8 +64,6 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use super::{CountedReads, HOLD_MS};
-    use crate::clock::Moment;
     use crate::codec::replication::from_wire;
     use crate::outbox::peer::{PeerOutbox, SenderIdentity};
     use crate::shard::test_bench::{Bench, ME, get};
@@ -184,21 +128,6 @@ mod tests {
                 },
             }
         }
-    }
-
-    /// Guards against reads that wait in vain for a distant follower, and against one late answer that counts for ever.
-    #[test]
-    fn a_follower_is_near_while_its_answers_come_in_time() {
-        let (mut reads, follower) = (CountedReads::default(), NodeId(2));
-        reads.round_begins(follower, 1, Moment(0));
-        reads.round_begins(follower, 2, Moment(HOLD_MS));
-        reads.round_ends(follower, 1, Moment(HOLD_MS));
-        assert!(!reads.is_near(follower));
-        reads.round_begins(follower, 3, Moment(10));
-        reads.round_ends(follower, 2, Moment(10));
-        assert!(!reads.is_near(follower), "that was the answer to an earlier round");
-        reads.round_ends(follower, 3, Moment(11));
-        assert!(reads.is_near(follower));
     }
 
     /// Guards against reads that hang with a silent follower although the other one would answer.

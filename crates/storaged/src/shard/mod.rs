@@ -25,6 +25,7 @@
 mod apply_backlog;
 mod burst_output;
 mod checkpoints;
+mod count_queue;
 mod counted_reads;
 mod disk_room;
 mod effects;

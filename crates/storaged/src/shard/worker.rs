@@ -15,7 +15,7 @@ use crate::outbox::peer::{DeliveryPeriod, PeerOutboxes};
 use crate::promise_counter::PromiseCounter;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
-use crate::shard::counted_reads::CountedReads;
+use crate::shard::count_queue::CountQueue;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
@@ -115,7 +115,7 @@ pub(crate) struct Shard {
     /// Peers as the replicas know them; `None`: down.
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
-    pub(super) counted_reads: CountedReads,
+    pub(super) counted_reads: CountQueue,
     pub(super) spare_questions: SpareQuestions,
     pub(super) sync_sharing: SyncSharing,
     pub(super) disk_space: DiskSpace,
@@ -174,7 +174,7 @@ impl Shard {
             completed,
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
-            counted_reads: CountedReads::default(),
+            counted_reads: CountQueue::default(),
             spare_questions: SpareQuestions::default(),
             sync_sharing: SyncSharing::default(),
             disk_space,
