@@ -90,6 +90,9 @@ async fn a_deposed_primary_gives_redis_clients_no_old_value() {
         first.insist(&format!("GET {forwarded}")).await;
     }
     cluster.leaders.depose_secretly(NodeId(1));
+    // With its old view, the second node would forward the write to the first.
+    let (mut asker, epoch) = (cluster.asker(2), cluster.leaders.view().epoch.0);
+    while asker.kv.call(v1::Request::default()).await.unwrap().into_inner().epoch < epoch {}
     while second.ask(&format!("SET {own} new")).await != "OK" {}
     // The first node learns of the change only if it has to register again.
     let reply = first.ask(&format!("GET {own}")).await;
