@@ -20,8 +20,11 @@
 //! [vouches](crate::vouched_term) for the term, and the replica needs no round: see [`NodeRounds::await_count`].
 
 use crate::message::{Body, Message, PromiseCount};
+use crate::stable_hash::hash_table;
 use crate::vouching::vouched_term;
+use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{Hash, Hasher};
 use types::{Configuration, NodeId, PartitionId, Term};
 
 /// How many questions may wait for a peer's count. Beyond that the oldest are forgotten, and their replicas repeat them.
@@ -31,10 +34,10 @@ const QUESTIONS_MAX: usize = 1 << 16;
 #[derive(Clone, Hash, Debug, Default)]
 pub struct NodeRounds(BTreeMap<NodeId, PeerRounds>);
 
-#[derive(Clone, Hash, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct PeerRounds {
     /// The last term that each replica on the peer has confirmed, and the peer's count at that moment.
-    confirmed: BTreeMap<PartitionId, (Term, PromiseCount)>,
+    confirmed: FxHashMap<PartitionId, (Term, PromiseCount)>,
     /// Questions since the last round.
     new: Vec<Question>,
     /// A read waits for the next round.
@@ -44,6 +47,14 @@ struct PeerRounds {
     /// The number of questions in these rounds.
     questions: usize,
     last_round: u64,
+}
+
+impl Hash for PeerRounds {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let PeerRounds { confirmed, new, is_awaited, open, questions, last_round } = self;
+        hash_table(confirmed, hasher);
+        (new, is_awaited, open, questions, last_round).hash(hasher);
+    }
 }
 
 /// A primary's question to its replica on the peer.
