@@ -25,6 +25,8 @@ pub(crate) type AppliedPositions = BTreeMap<PartitionId, (Generation, Seq)>;
 pub(crate) enum ShardInput {
     /// One client's batch.
     ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<ClientRequest> },
+    /// A single call, or a Redis command.
+    ClientRequest { outbox: Arc<ClientOutbox>, request: ClientRequest },
     /// One peer's batch, in the order in which the peer sent it.
     PeerMessages { from: NodeId, messages: Vec<(PartitionId, Message)> },
     /// For the primaries of these partitions, from primaries of others.

@@ -140,6 +140,17 @@ impl Visitor {
         self.identity.may(action).map_err(|denied| self.denied(denied))
     }
 
+    /// As [`Visitor::check`]. It is slower from a change of the users until [`Visitor::follow_changes`].
+    ///
+    /// # Errors
+    /// As [`Visitor::check`].
+    pub fn check_shared(&self, action: &Action<'_>) -> Result<(), Denied> {
+        if self.users.has_changed().unwrap_or(false) {
+            return self.clone().check(action);
+        }
+        self.identity.may(action).map_err(|denied| self.denied(denied))
+    }
+
     /// Checks whether the visitor may look at the cluster: its view, its state, how many keys it has. Servers do that, too.
     /// Without encryption they can't prove what they are, so then everyone may who presents no wrong token.
     ///
@@ -286,7 +297,8 @@ impl Visitor {
         }
     }
 
-    fn follow_changes(&mut self) {
+    /// Looks the visitor up again if the users have changed.
+    pub fn follow_changes(&mut self) {
         if self.users.has_changed().unwrap_or(false) {
             self.look_up();
         }

@@ -53,6 +53,7 @@ pub(crate) async fn dispatch(
         outbox.set_receipt(receipt, batch.awaits_receipt);
     }
     let now = node.clock.now();
+    visitor.follow_changes();
     let mut by_shard: Vec<Vec<ClientRequest>> = Vec::new();
     by_shard.resize_with(node.shards.count(), Vec::new);
     for (index, request) in batch.requests.into_iter().enumerate() {
@@ -133,7 +134,7 @@ async fn answer_one(node: &Arc<AcceptedNode>, visitor: &Visitor, request: v1::Re
     let outbox = Arc::new(ClientOutbox::for_calls());
     if let Some((request, _)) = route_one(node, visitor, request, &outbox) {
         let shard = node.shards.of(request.partition);
-        shard.send(ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] }).await;
+        shard.send(ShardInput::ClientRequest { outbox: outbox.clone(), request }).await;
     }
     let mut answers = Vec::new();
     poll_fn(|context| {
@@ -168,7 +169,7 @@ pub(crate) fn send_now(
         let asked = node.streams.ask_for_receipt(&view, node.voucher.map_digest(&view), partition);
         (request.vouched_term, sent.receipt) = asked.unzip();
     }
-    let input = ShardInput::ClientRequests { outbox: outbox.clone(), requests: vec![request] };
+    let input = ShardInput::ClientRequest { outbox: outbox.clone(), request };
     node.shards.of(partition).try_send(input).then_some(sent)
 }
 
@@ -180,7 +181,7 @@ fn route_one(
     outbox: &Arc<ClientOutbox>,
 ) -> Option<(ClientRequest, Arc<View>)> {
     let (number, arrival) = (request.number, node.voucher.take_view(&node.view));
-    match route(node, &arrival, &mut visitor.clone(), request, node.clock.now(), false) {
+    match route(node, &arrival, visitor, request, node.clock.now(), false) {
         Route::Here(request) => return Some((request, arrival.view)),
         Route::Elsewhere(request, partition) => forward(node, &arrival.view, partition, request, outbox),
         Route::Refused(partition, code, detail) => {
@@ -284,7 +285,7 @@ enum Route {
 fn route(
     node: &AcceptedNode,
     ViewOnArrival { view, may_vouch }: &ViewOnArrival,
-    visitor: &mut Visitor,
+    visitor: &Visitor,
     request: v1::Request,
     now: Moment,
     too_many: bool,
@@ -298,7 +299,7 @@ fn route(
         Err(malformed) => return Route::Refused(None, ErrorCode::Invalid, Some(malformed.to_string())),
     };
     let permitted = match forwarded {
-        false => visitor.check(&operation.action()).map_err(|denied| denied.to_string()),
+        false => visitor.check_shared(&operation.action()).map_err(|denied| denied.to_string()),
         true => check_sender(visitor, sender, &operation),
     };
     if let Err(why) = permitted {

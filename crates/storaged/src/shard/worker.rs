@@ -302,6 +302,10 @@ impl Shard {
                 }
                 self.output.send_receipt(outbox);
             }
+            ShardInput::ClientRequest { outbox, request } => {
+                self.metrics.requests(1);
+                self.on_new_request(&outbox, request);
+            }
             ShardInput::PeerMessages { from, messages } => {
                 self.metrics.messages_received(messages.len());
                 for (partition, message) in messages {
