@@ -5,7 +5,9 @@
 //! A client that does not read its replies is not read from, and is disconnected after a while.
 
 use super::gateway::Answer;
+use super::lone_command::LoneCommand;
 use super::pipeline::{Ended, Pipeline};
+use super::plain_command::PlainCommand;
 use super::reply::{Protocol, Reply};
 use super::request_parser::{ProtocolError, RequestParser};
 use super::session::{Begun, Session};
@@ -78,6 +80,7 @@ pub(super) async fn serve(connection: Connection, session: Session) -> io::Resul
 impl Client {
     async fn serve(mut self) -> io::Result<()> {
         loop {
+            self.serve_lone_command().await?;
             let needs_input = self.begin_commands();
             self.running.turns.release();
             if self.running.is_empty() && !self.running.turns.are_awaited() {
@@ -111,6 +114,28 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// If the input is a [`LoneCommand`], waits until it has ended or the client sends more.
+    async fn serve_lone_command(&mut self) -> io::Result<()> {
+        let is_idle = self.running.is_empty() && self.next.is_none() && self.parser.is_between_requests();
+        let Some(gateway) = self.session.open_gateway().filter(|_| is_idle) else { return Ok(()) };
+        let sent =
+            PlainCommand::recognise(&self.input).and_then(|it| LoneCommand::send(it, gateway, &mut self.running));
+        let Some(mut lone) = sent else { return Ok(()) };
+        let (length, protocol) = (self.input.len(), self.session.protocol);
+        let has_stopped_sending = tokio::select! {
+            biased;
+            () = poll_fn(|context| self.running.poll_first(gateway, &mut lone.call, context)) => false,
+            read = self.connection.read_buf(&mut self.input) => read? == 0,
+        };
+        if !lone.reply(protocol, &mut self.output) {
+            let command = PlainCommand::recognise(&self.input[..length]).expect("these bytes were recognised before");
+            self.running.continue_first(lone.into_direct(command, gateway.clone()), command.key(), protocol);
+        }
+        self.input.advance(length);
+        (self.input_deadline, self.session.is_closing) = (None, has_stopped_sending);
+        Ok(())
     }
 
     /// Begins all commands that can begin. Returns whether more input could change something.

@@ -3,7 +3,7 @@
 //! Such a command is sent at once, and its answer arrives in the connection's outbox. It needs no future. If anything gets in
 //! its way, it continues like any other command, with [`Gateway::call_again`].
 
-use super::gateway::{ANSWER_MAX, Answer, Gateway, SentCall};
+use super::gateway::{Answer, Gateway, SentCall};
 use super::plan::{MakeReply, Plan};
 use super::read_turns::ReadTurns;
 use super::single_request::SingleRequest;
@@ -11,18 +11,14 @@ use crate::outbox::client::ClientOutbox;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::time::Instant;
 use wire::v1;
 use wire::v1::response::Result as Outcome;
 
 pub(super) struct DirectCommand {
-    gateway: Arc<Gateway>,
-    request: SingleRequest,
-    reply: MakeReply,
-    deadline: Instant,
-    call: SentCall,
-    response: Option<v1::Response>,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) request: SingleRequest,
+    pub(super) reply: MakeReply,
+    pub(super) call: SentCall,
 }
 
 impl DirectCommand {
@@ -43,25 +39,7 @@ impl DirectCommand {
             Some((gateway.send(request.operation.clone(), turns, outbox, number)?, request))
         });
         let Some((call, request)) = sent else { return Err((gateway, plan)) };
-        let deadline = Instant::now() + ANSWER_MAX;
-        Ok(DirectCommand { gateway, request, reply: plan.reply, deadline, call, response: None })
-    }
-
-    pub(super) fn answered(&mut self, response: v1::Response) {
-        self.gateway.has_answer(&mut self.call, &response);
-        self.response = Some(response);
-    }
-
-    /// Ready when the first attempt is over.
-    pub(super) fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.response.is_none() {
-            return Poll::Pending;
-        }
-        // P17 (confirmed reads): without the receipt, the value may be an old one.
-        if !ready!(self.call.poll_confirmed(context)) {
-            self.response = None;
-        }
-        Poll::Ready(())
+        Ok(DirectCommand { gateway, request, reply: plan.reply, call })
     }
 
     /// The answer, after the first attempt.
@@ -69,11 +47,12 @@ impl DirectCommand {
     /// # Errors
     /// The further attempts, if the first one has failed.
     pub(super) fn end(self) -> Result<Answer, BoxFuture<'static, Answer>> {
-        let DirectCommand { gateway, request, reply, deadline, call, response } = self;
+        let DirectCommand { gateway, request, reply, call } = self;
+        let (deadline, (response, memory)) = (call.deadline, call.end());
         let failed = match response {
             Some(v1::Response { result: Some(outcome), .. }) if !matches!(outcome, Outcome::Error(_)) => {
                 let reply = request.result(outcome).map_or_else(|error| error, |result| reply(vec![result]));
-                return Ok(Answer { reply, memory: call.into_answer_memory() });
+                return Ok(Answer { reply, memory });
             }
             failed => failed,
         };

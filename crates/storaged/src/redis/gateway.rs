@@ -14,7 +14,7 @@ use crate::services::router::{self, reserved_bytes};
 use daemon::gate::Visitor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::ErrorCode;
@@ -30,7 +30,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(2);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Less is not worth counting.
-const SMALL_BYTES: usize = 16 << 10;
+pub(super) const SMALL_BYTES: usize = 16 << 10;
 
 /// A reply with the memory that it takes until it has left.
 pub(super) struct Answer {
@@ -44,23 +44,42 @@ impl From<Reply> for Answer {
     }
 }
 
-/// A request that [`Gateway::send`] has sent.
+/// The first attempt of a request, which [`Gateway::send`] has made.
 pub(super) struct SentCall {
     sent: router::Sent,
+    /// For all attempts.
+    pub(super) deadline: Instant,
     /// Until a read has its answer.
     turn: Option<Turn>,
+    response: Option<v1::Response>,
     /// For an answer that is worth counting.
     answer_memory: Option<Held>,
+    is_settled: bool,
 }
 
 impl SentCall {
-    /// P17 (confirmed reads): whether the answer counts.
-    pub(super) fn poll_confirmed(&self, context: &mut Context<'_>) -> Poll<bool> {
-        self.sent.receipt.as_ref().map_or(Poll::Ready(true), |receipt| receipt.poll_confirms(context))
+    /// Ready when the attempt is over.
+    pub(super) fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if !self.is_settled && self.response.is_some() {
+            // P17 (confirmed reads): without the receipt, the value may be an old one.
+            if let Some(receipt) = &self.sent.receipt
+                && !ready!(receipt.poll_confirms(context))
+            {
+                self.response = None;
+            }
+            self.is_settled = true;
+        }
+        if self.is_settled { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    pub(super) fn into_answer_memory(self) -> Vec<Held> {
-        self.answer_memory.into_iter().collect()
+    /// `None` until the attempt is over, and if its answer does not count.
+    pub(super) fn outcome(&self) -> Option<&Outcome> {
+        self.response.as_ref().filter(|_| self.is_settled)?.result.as_ref()
+    }
+
+    /// The answer, if it counts, and its memory.
+    pub(super) fn end(self) -> (Option<v1::Response>, Vec<Held>) {
+        (self.response.filter(|_| self.is_settled), self.answer_memory.into_iter().collect())
     }
 }
 
@@ -154,16 +173,17 @@ impl Gateway {
         let timeout_ms = ANSWER_MAX.as_millis() as u32;
         let request = v1::Request { number, timeout_ms, operation: Some(operation), ..Default::default() };
         let sent = router::send_now(&self.shared.admission, &self.visitor, request, outbox)?;
-        Some(SentCall { sent, turn, answer_memory: None })
+        let deadline = Instant::now() + ANSWER_MAX;
+        Some(SentCall { sent, deadline, turn, response: None, answer_memory: None, is_settled: false })
     }
 
     /// Counts the memory of an answer as soon as it is there.
-    pub(super) fn has_answer(&self, call: &mut SentCall, response: &v1::Response) {
+    pub(super) fn has_answer(&self, call: &mut SentCall, response: v1::Response) {
         if let Some(Outcome::Found(found)) = &response.result {
             self.has_read(found.value.len());
-            call.answer_memory = (found.value.len() >= SMALL_BYTES).then(|| CALLS.take(answer_bytes(response)));
+            call.answer_memory = (found.value.len() >= SMALL_BYTES).then(|| CALLS.take(answer_bytes(&response)));
         }
-        call.turn = None;
+        (call.turn, call.response) = (None, Some(response));
     }
 
     /// Sends a request to the partition's primary.

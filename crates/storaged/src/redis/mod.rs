@@ -14,6 +14,7 @@
 //! | `connection` | reads commands and writes replies; `session` is what it remembers |
 //! | `pipeline` | which commands run at the same time, and the order of their replies |
 //! | `direct_command` | the short way for a `single_request` such as `GET` or `SET` |
+//! | `lone_command` | the shortest way, for a `plain_command` of a client that does not pipeline |
 //! | `read_turns` | how many reads run at the same time |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
@@ -33,9 +34,11 @@ mod direct_command;
 mod execution;
 mod gateway;
 mod glob;
+mod lone_command;
 mod notifications;
 mod optimistic;
 mod pipeline;
+mod plain_command;
 mod plan;
 mod read_turns;
 mod reply;

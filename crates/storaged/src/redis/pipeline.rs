@@ -4,13 +4,12 @@
 
 use super::direct_command::DirectCommand;
 use super::execution;
-use super::gateway::Answer;
+use super::gateway::{Answer, Gateway, SentCall};
 use super::read_turns::ReadTurns;
 use super::reply::Protocol;
 use super::session::{Begun, Update};
 use super::single_request::SingleRequest;
 use crate::outbox::client::ClientOutbox;
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustc_hash::{FxBuildHasher, FxHashMap};
@@ -20,6 +19,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use wire::v1;
+use wire::v1::request::Operation;
 
 /// An idle connection keeps room for so many commands.
 const IDLE_CAPACITY: usize = 4;
@@ -64,7 +64,7 @@ pub(super) struct Pipeline {
     pub(super) turns: ReadTurns,
 }
 
-fn hash_of(key: &Bytes) -> u64 {
+fn hash_of(key: &[u8]) -> u64 {
     FxBuildHasher.hash_one(key)
 }
 
@@ -113,7 +113,7 @@ impl Pipeline {
     /// Starts a command that nothing [delays](Pipeline::delays).
     pub(super) fn start(&mut self, command: Begun, protocol: Protocol) {
         let (keys_before, is_alone) = (self.keys.len(), command.is_alone());
-        self.keys.extend(command.keys().map(hash_of));
+        self.keys.extend(command.keys().map(|key| hash_of(key)));
         let number = self.first + self.running.len() as u64;
         let stage = match command {
             Begun::Done(reply) => Stage::Ended(Ended::Answered(reply.into())),
@@ -132,18 +132,45 @@ impl Pipeline {
         self.running.push_back(Running { stage: Some(stage), key_count, is_alone, protocol });
     }
 
+    /// For an empty pipeline: sends a request that does not take its place yet.
+    pub(super) fn send_first(&mut self, gateway: &Gateway, operation: Operation) -> Option<SentCall> {
+        let call = gateway.send(operation, &mut self.turns, &self.outbox, self.first);
+        self.turns.release();
+        call
+    }
+
+    /// Ready when the attempt of [`Pipeline::send_first`] is over.
+    pub(super) fn poll_first(&mut self, gateway: &Gateway, call: &mut SentCall, context: &mut Context<'_>) -> Poll<()> {
+        self.outbox.take_answers(context, &mut self.answers);
+        if let Some(response) = self.answers.pop() {
+            gateway.has_answer(call, response);
+        }
+        call.poll_settled(context)
+    }
+
+    /// The request of [`Pipeline::send_first`] takes its place.
+    pub(super) fn continue_first(&mut self, command: DirectCommand, key: &[u8], protocol: Protocol) {
+        self.keys.push_back(hash_of(key));
+        self.running.push_back(Running {
+            stage: Some(Stage::Direct(command)),
+            key_count: 1,
+            is_alone: false,
+            protocol,
+        });
+    }
+
     /// Lets all commands make progress. Ready if the first one has ended.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.outbox.take_answers(context, &mut self.answers);
         for response in self.answers.drain(..) {
             let place = response.number.checked_sub(self.first).and_then(|place| self.running.get_mut(place as usize));
             if let Some(Running { stage: Some(Stage::Direct(direct)), .. }) = place {
-                direct.answered(response);
+                direct.gateway.has_answer(&mut direct.call, response);
             }
         }
         for Running { stage, .. } in &mut self.running {
             if let Some(Stage::Direct(direct)) = stage
-                && direct.poll_settled(context).is_ready()
+                && direct.call.poll_settled(context).is_ready()
                 && let Some(Stage::Direct(direct)) = stage.take()
             {
                 *stage = Some(direct.end().map_or_else(answered_by, |answer| Stage::Ended(Ended::Answered(answer))));

@@ -47,7 +47,7 @@ impl Plan {
         step: TransactionOperation,
         reply: impl FnOnce(OperationResult) -> Reply + Send + 'static,
     ) -> Plan {
-        Plan::new(vec![step], |results| results.into_iter().next().map_or_else(no_result, reply))
+        Plan { reply: reply_of_one(reply), ..Plan::new(vec![step], |_| Reply::Null) }
     }
 
     /// For a command with many keys that promises nothing about all of them together.
@@ -72,6 +72,11 @@ impl Plan {
         }
         steps.chunks(TRANSACTION_KEYS_MAX).map(<[_]>::to_vec).collect()
     }
+}
+
+/// For a command with a single step.
+pub(super) fn reply_of_one(reply: impl FnOnce(OperationResult) -> Reply + Send + 'static) -> MakeReply {
+    Box::new(|results| results.into_iter().next().map_or_else(no_result, reply))
 }
 
 fn no_result() -> Reply {

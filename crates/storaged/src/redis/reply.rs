@@ -126,7 +126,7 @@ impl Reply {
     }
 }
 
-fn put_string(out: &mut BytesMut, string: &[u8]) {
+pub(super) fn put_string(out: &mut BytesMut, string: &[u8]) {
     put_number(out, b'$', string.len() as i64);
     out.put_slice(string);
     out.put_slice(b"\r\n");

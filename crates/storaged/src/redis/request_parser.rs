@@ -91,6 +91,11 @@ impl RequestParser {
         Ok(Some(std::mem::take(&mut self.arguments)))
     }
 
+    /// Whether the next byte begins a request.
+    pub(super) fn is_between_requests(&self) -> bool {
+        self.missing == 0
+    }
+
     /// How many bytes a request takes of which only a part has arrived, as far as that is known. 0 between requests.
     pub(super) fn bytes_begun(&self) -> usize {
         self.bytes + self.length.unwrap_or(0) + size_of_val(self.arguments.as_slice())

@@ -140,6 +140,12 @@ impl Session {
         self.gateway.check_user()
     }
 
+    /// The gateway, if the session would simply pass a read or write on to it.
+    pub(super) fn open_gateway(&self) -> Option<&Arc<Gateway>> {
+        let is_open = self.queue.is_none() && !self.is_closing && !self.only_listens();
+        (is_open && !self.gateway.visitor().is_unknown()).then_some(&self.gateway)
+    }
+
     /// In RESP2, a subscriber can't tell ordinary replies from messages.
     fn only_listens(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0

@@ -6,10 +6,13 @@ use redis::Value;
 
 #[path = "../../../../crates/storaged/src/redis/glob.rs"]
 mod glob;
+#[path = "../../../../crates/storaged/src/redis/plain_command.rs"]
+mod plain_command;
 #[expect(dead_code, reason = "only the decoder is used here")]
 #[path = "../../../../crates/storaged/src/redis/request_parser.rs"]
 mod request_parser;
 
+use plain_command::PlainCommand;
 use request_parser::RequestParser;
 
 pub(super) const TARGET: Target = Target { name: "redis_requests", seeds, check };
@@ -19,6 +22,8 @@ fn seeds() -> Vec<Vec<u8>> {
         "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nvalue\r\n*1\r\n$4\r\nPING\r\n",
         "*0\r\n*-1\r\n*2\r\n$3\r\nGET\r\n$0\r\n\r\n",
         "set a \"b \\\"c\\\" \\x00\\n\" 'it\\'s'\r\nPING\r\n",
+        "*2\r\n$3\r\nGET\r\n$1\r\na\r\n",
+        "*3\r\n$3\r\nset\r\n$1\r\na\r\n$10\r\nsome value\r\n",
         "user:[^a-z]*\\*?",
     ];
     texts.map(|text| text.as_bytes().to_vec()).into()
@@ -49,6 +54,14 @@ fn check(input: &[u8]) {
         && !theirs.is_empty()
     {
         assert_eq!(&theirs, &first.iter().map(|word| Value::BulkString(word.to_vec())).collect::<Vec<_>>());
+    }
+    if let Some(command) = PlainCommand::recognise(input) {
+        let words = match command {
+            PlainCommand::Get { .. } => vec![b"GET", command.key()],
+            PlainCommand::Set { key, value } => vec![b"SET", key, value],
+        };
+        assert!(!is_refused && requests.len() == 1 && requests[0][0].eq_ignore_ascii_case(words[0]));
+        assert_eq!(requests[0][1..], words[1..], "the shortcut must agree with the parser");
     }
     if let [length, rest @ ..] = input {
         let (pattern, text) = rest.split_at(rest.len().min(usize::from(*length)));

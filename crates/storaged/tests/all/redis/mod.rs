@@ -2,6 +2,7 @@
 
 mod hashes;
 mod limits;
+mod lone_commands;
 mod notifications;
 mod transactions;
 

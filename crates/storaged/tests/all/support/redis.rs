@@ -44,6 +44,12 @@ pub(crate) async fn configured_cluster(
     (cluster, addresses)
 }
 
+/// The words of a line as a list of strings.
+pub(crate) fn request(line: &str) -> String {
+    let words: Vec<_> = line.split_ascii_whitespace().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    format!("*{}\r\n{}", words.len(), words.concat())
+}
+
 pub(crate) struct Redis(BufReader<TcpStream>);
 
 impl Redis {
@@ -57,9 +63,10 @@ impl Redis {
         }
     }
 
-    /// Sends a line of words and returns the reply.
+    /// Sends a line of words and returns the reply. If no word is quoted, it has the form that client libraries use.
     pub(crate) async fn ask(&mut self, line: &str) -> String {
-        self.send(format!("{line}\r\n").as_bytes()).await;
+        let request = if line.contains(['"', '\'']) { format!("{line}\r\n") } else { request(line) };
+        self.send(request.as_bytes()).await;
         self.reply().await
     }
 
