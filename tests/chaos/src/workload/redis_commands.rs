@@ -1,6 +1,6 @@
-//! Clients of Redis increment counters in four ways: with `INCR`, with `HINCRBY`, with a conditional `SET`, and two counters
-//! together in a transaction that watches them. Every value read must include all acknowledged increments, and can only exceed
-//! them by increments with an unknown outcome.
+//! Clients of Redis increment counters in five ways: with `INCR`, with `HINCRBY`, with a conditional `SET`, with a plain `SET` of
+//! a counter that has no other writer, and two counters together in a transaction that watches them. Every value read must
+//! include all acknowledged increments, and can only exceed them by increments with an unknown outcome.
 
 use super::timed_request::RequestOutcome;
 use super::{Workload, WorkloadClient, never_read_back, read_all};
@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, cmd};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,25 +27,32 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 struct RedisWorkload {
     prefix: String,
+    /// How many there are. Those after the first [`COUNTERS`] have a single writer.
+    counters: AtomicUsize,
     history: Mutex<Vec<Operation>>,
     /// The counters after the run, once they have been read.
     at_end: Mutex<Option<BTreeMap<Bytes, i64>>>,
 }
 
 pub(super) fn make(prefix: &str) -> Arc<dyn Workload> {
-    Arc::new(RedisWorkload { prefix: prefix.to_owned(), history: Mutex::default(), at_end: Mutex::default() })
+    Arc::new(RedisWorkload {
+        prefix: prefix.to_owned(),
+        counters: COUNTERS.into(),
+        history: Mutex::default(),
+        at_end: Mutex::default(),
+    })
 }
 
 impl Workload for RedisWorkload {
     fn client(self: Arc<Self>, mut worker: WorkloadClient) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut connection = None;
+            let (mut connection, mut own_key) = (None, None);
             while worker.next().await {
                 if connection.is_none() {
                     connection = tokio::time::timeout(CONNECT_MAX, connect(&mut worker)).await.ok().flatten();
                 }
                 let Some(mut open) = connection.take() else { continue };
-                if self.work(&mut worker, &mut open).await {
+                if self.work(&mut worker, &mut open, &mut own_key).await {
                     connection = Some(open);
                 }
             }
@@ -53,7 +61,7 @@ impl Workload for RedisWorkload {
 
     fn read_back<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let keys: Vec<String> = (0..COUNTERS).map(|which| self.key(which)).collect();
+            let keys: Vec<String> = (0..self.counters.load(Ordering::Relaxed)).map(|which| self.key(which)).collect();
             let found = read_all(client, keys.clone()).await?;
             // A value that is not a number becomes one that no counter can have.
             let number = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
@@ -112,10 +120,15 @@ impl RedisWorkload {
     }
 
     /// Reads and increments counters. Returns whether the connection still works.
-    async fn work(&self, worker: &mut WorkloadClient, connection: &mut MultiplexedConnection) -> bool {
+    async fn work(
+        &self,
+        worker: &mut WorkloadClient,
+        connection: &mut MultiplexedConnection,
+        own_key: &mut Option<String>,
+    ) -> bool {
         let which = worker.random.below(COUNTERS);
         let keys = [self.key(which), self.key((which + 1) % COUNTERS)];
-        match worker.random.below(5) {
+        match worker.random.below(6) {
             0 | 1 => self.increment(worker, connection, &keys[0], cmd("INCR").arg(&keys[0])).await,
             2 => {
                 let Some(value) = self.read(worker, connection, &keys[0]).await else { return false };
@@ -133,6 +146,16 @@ impl RedisWorkload {
             3 => {
                 let field = FIELDS[which % FIELDS.len()];
                 self.increment(worker, connection, field, cmd("HINCRBY").arg(self.hash_key()).arg(field).arg(1)).await
+            }
+            4 => {
+                let key =
+                    own_key.get_or_insert_with(|| self.key(self.counters.fetch_add(1, Ordering::Relaxed))).clone();
+                let Some(value) = self.read(worker, connection, &key).await else { return false };
+                let set = self
+                    .timed(worker, connection, std::slice::from_ref(&key), cmd("SET").arg(&key).arg(value + 1))
+                    .await;
+                // A write with an unknown outcome could still replace a later one.
+                own_key.take_if(|_| matches!(set, RequestOutcome::<Option<String>>::Unknown)).is_none()
             }
             _ => self.increment_together(worker, connection, &keys).await,
         }
