@@ -145,7 +145,7 @@ impl Visitor {
     /// # Errors
     /// As [`Visitor::check`].
     pub fn check_shared(&self, action: &Action<'_>) -> Result<(), Denied> {
-        if self.users.has_changed().unwrap_or(false) {
+        if self.is_outdated() {
             return self.clone().check(action);
         }
         self.identity.may(action).map_err(|denied| self.denied(denied))
@@ -299,9 +299,13 @@ impl Visitor {
 
     /// Looks the visitor up again if the users have changed.
     pub fn follow_changes(&mut self) {
-        if self.users.has_changed().unwrap_or(false) {
+        if self.is_outdated() {
             self.look_up();
         }
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.users.has_changed().unwrap_or(false)
     }
 
     fn look_up(&mut self) {
