@@ -250,6 +250,11 @@ impl TestCluster {
     /// # Errors
     /// [`Error::NotLanded`] if it does not end; [`Error::Cluster`] if it ends with an error.
     pub(crate) async fn terminate(&mut self, index: usize) -> Result<(), Error> {
+        self.terminate_accepting(index, &[Exit::Done]).await
+    }
+
+    /// As [`Cluster::terminate`], for a process that may end in any of these ways.
+    pub(crate) async fn terminate_accepting(&mut self, index: usize, exits: &[Exit]) -> Result<(), Error> {
         self.expected_down[index] = true;
         let process = self.process(index)?;
         let asked = process.signal(Signal::TERM, ProcessState::Gone).await;
@@ -258,7 +263,7 @@ impl TestCluster {
         asked?;
         self.processes[index] = None;
         match status {
-            Some(status) if !status.success() => {
+            Some(status) if exits.iter().all(|exit| status.code() != Some(exit.code().into())) => {
                 Err(self.unexpected_exit(index, status, "when it was asked to shut down"))
             }
             _ => Ok(()),

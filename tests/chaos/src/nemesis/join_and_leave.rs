@@ -5,6 +5,7 @@ use super::{FaultContext, node_wipe};
 use crate::cluster::ServerRole;
 use crate::error::Error;
 use client::Operation;
+use daemon::Exit;
 use std::time::{Duration, Instant};
 use types::{Duty, NodeId};
 
@@ -34,10 +35,11 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     node_wipe::operate(context, &Operation::ResumeMoves).await?;
     let held = await_holding(context, joined, |partitions| partitions > 0).await?;
     node_wipe::operate(context, &Operation::SetWeight { node: other_id, weight: 100 }).await?;
+    // If an emptied node seems dead for a moment, the viewleaders remove it, and it ends by itself.
+    context.cluster.expect_down(&[spare], true);
     node_wipe::operate(context, &Operation::SetDuty { node: joined, duty: Duty::Draining }).await?;
     await_holding(context, joined, |partitions| partitions == 0).await?;
-    context.cluster.await_healthy().await?;
-    context.cluster.terminate(spare).await?;
+    context.cluster.terminate_accepting(spare, &[Exit::Done, Exit::Denied]).await?;
     node_wipe::operate(context, &Operation::SetDuty { node: joined, duty: Duty::Removed }).await?;
     node_wipe::remove_directory(context, spare)?;
     context.end();
