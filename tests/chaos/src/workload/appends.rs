@@ -110,7 +110,8 @@ impl AppendsWorkload {
 
     fn later_than_all(&self) -> u64 {
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        history.iter().filter_map(|transaction| transaction.answered_at).max().unwrap_or(0) + 1
+        history.iter().map(|transaction| transaction.answered_at.unwrap_or(transaction.called_at)).max().unwrap_or(0)
+            + 1
     }
 }
 
@@ -118,4 +119,24 @@ impl AppendsWorkload {
 fn elements(value: &[u8]) -> Vec<u64> {
     let text = String::from_utf8_lossy(value);
     text.split(',').map(|element| element.parse().unwrap_or(u64::MAX)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use check::Outcome::{Done, Unknown};
+    use check::report::Verdict;
+
+    /// Guards against a false alarm if the last write of a run took effect without an answer.
+    #[test]
+    fn the_final_read_comes_after_unanswered_writes() {
+        let workload = AppendsWorkload { prefix: String::new(), history: Mutex::default() };
+        let read = |list| vec![Step::Read { key: "list".into(), list: Some(list) }];
+        workload.record(1, 10, Some(20), read(vec![]), Done);
+        workload.record(1, 30, None, vec![Step::Append { key: "list".into(), element: 7 }], Unknown);
+        let called_at = workload.later_than_all();
+        workload.record(u64::MAX, called_at, Some(called_at + 1), read(vec![7]), Done);
+        let result = workload.verdict("appends");
+        assert_eq!(result.verdict, Verdict::Held, "{}", result.sentence);
+    }
 }
