@@ -140,7 +140,7 @@ impl Visitor {
         self.identity.may(action).map_err(|denied| self.denied(denied))
     }
 
-    /// As [`Visitor::check`]. It is slower from a change of the users until [`Visitor::follow_changes`].
+    /// As [`Visitor::check`]. After the users have changed, it is slow until you call [`Visitor::follow_changes`].
     ///
     /// # Errors
     /// As [`Visitor::check`].
