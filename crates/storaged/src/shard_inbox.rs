@@ -82,8 +82,8 @@ pub(crate) enum Completion {
     Applied(Vec<(Keyspace, EntryId)>),
     /// The engine answers what a replica asked for, or found its data damaged.
     ForReplica(PartitionId, Box<Event>),
-    /// The records for the waiting request with this number are in memory.
-    Prefetched(u64),
+    /// The records for some waiting requests are in memory.
+    Prefetched,
     /// Some watchers were given a piece of the log, and there is more for them.
     CatchUpWatchers,
 }

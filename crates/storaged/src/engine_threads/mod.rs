@@ -3,11 +3,13 @@
 //! - [`applier`] writes: committed changes, snapshots that arrive, checkpoints, deletions.
 //! - [`snapshot_reader`] reads the state for snapshots, no faster than the cluster allows.
 //! - [`scan_reader`] reads pages for clients' scans.
+//! - [`prefetcher`] reads records that requests will need, if the data is larger than memory.
 //! - [`store_progress`] notices when the engine hangs.
 //!
 //! A failure of the whole store ends the node. P3 (damage): a damaged partition is its replica's business.
 
 pub(crate) mod applier;
+pub(crate) mod prefetcher;
 mod read_ahead;
 pub(crate) mod scan_reader;
 pub(crate) mod snapshot_reader;

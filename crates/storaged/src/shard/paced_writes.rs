@@ -3,7 +3,7 @@
 //! To a replica, such a write has merely arrived later. Waiting writes count as pending for their clients, which bounds their
 //! memory.
 
-use super::prefetch_queue::WaitingRequest;
+use super::waiting_writes::PacedWrite;
 use super::worker::{BURST_BYTES_MAX, Shard};
 use crate::client_request::ClientRequest;
 use crate::outbox::client::ClientOutbox;
@@ -19,7 +19,7 @@ impl Shard {
         if request.operation.changes() && (!self.paced.is_empty() || self.context.memory.fills_too_fast()) {
             metrics::counter!("storaged_paced_writes_total").increment(1);
             let until = self.now.after_ms(WAIT_MAX_MS).min(request.deadline);
-            self.paced.push_back(WaitingRequest { outbox: outbox.clone(), request, until });
+            self.paced.push_back(PacedWrite { outbox: outbox.clone(), request, until });
         } else {
             self.prefetch_or_begin(outbox, request);
         }
@@ -33,7 +33,7 @@ impl Shard {
         let (now, has_room) = (self.now, self.stops_at.is_some() || !self.context.memory.fills_too_fast());
         let mut bytes = 0;
         while bytes < BURST_BYTES_MAX && self.paced.front().is_some_and(|oldest| has_room || oldest.until <= now) {
-            let Some(WaitingRequest { outbox, request, .. }) = self.paced.pop_front() else { return };
+            let Some(PacedWrite { outbox, request, .. }) = self.paced.pop_front() else { return };
             bytes += request.operation.bytes();
             if now < request.deadline {
                 self.prefetch_or_begin(&outbox, request);

@@ -2,74 +2,72 @@
 
 use crate::client_request::ClientRequest;
 use crate::clock::Moment;
+use crate::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use crate::outbox::client::ClientOutbox;
-use engine::Keyspace;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::RecordKey;
 
-/// How many threads read for one shard.
-const READING_MAX: usize = 16;
 /// All waiting requests can become overdue at once, and then the shard reads their records without a break.
 const WAITING_MAX: usize = 1024;
+/// After this time, the shard reads by itself. That slows down clients that send too much, and a disk that hangs stops the
+/// shard, so that other nodes take over.
+const WAIT_MAX_MS: u64 = 500;
+/// The shard looks this often while requests wait. Otherwise a slow read would delay those behind it, and those that are done.
+const LOOK_EVERY_MS: u64 = 1;
 
-#[derive(Debug)]
-pub(super) struct WaitingRequest {
-    pub(super) outbox: Arc<ClientOutbox>,
-    pub(super) request: ClientRequest,
-    /// It continues then, with or without its records.
-    pub(super) until: Moment,
-}
-
-/// The records of one request.
-#[derive(Debug)]
-pub(super) struct Prefetch {
-    pub(super) keyspace: Keyspace,
-    pub(super) keys: Vec<RecordKey>,
+struct WaitingRequest {
+    outbox: Arc<ClientOutbox>,
+    request: ClientRequest,
+    since: Moment,
 }
 
 /// Requests are numbered in the order of their arrival. They count as pending for their clients, which bounds their memory.
-#[derive(Debug, Default)]
 pub(super) struct PrefetchQueue {
+    prefetcher: Prefetcher,
     waiting: BTreeMap<u64, WaitingRequest>,
-    not_begun: BTreeMap<u64, Prefetch>,
-    reading: usize,
     last_number: u64,
 }
 
 impl PrefetchQueue {
+    pub(super) fn new(prefetcher: Prefetcher) -> PrefetchQueue {
+        PrefetchQueue { prefetcher, waiting: BTreeMap::new(), last_number: 0 }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.reading == 0
+        self.waiting.is_empty()
+    }
+
+    /// A thread may still read for a request that was overdue.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_empty() && !self.prefetcher.is_reading()
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.waiting.len() >= WAITING_MAX
     }
 
-    pub(super) fn push(&mut self, request: WaitingRequest, prefetch: Prefetch) {
+    pub(super) fn push(&mut self, outbox: Arc<ClientOutbox>, request: ClientRequest, prefetch: Prefetch, now: Moment) {
         self.last_number += 1;
-        self.waiting.insert(self.last_number, request);
-        self.not_begun.insert(self.last_number, prefetch);
+        self.waiting.insert(self.last_number, WaitingRequest { outbox, request, since: now });
+        self.prefetcher.add(self.last_number, prefetch);
     }
 
-    /// The next records to read, if a thread is free.
-    pub(super) fn begin(&mut self) -> Option<(u64, Prefetch)> {
-        if self.reading == READING_MAX {
-            return None;
+    /// When the shard has to call [`PrefetchQueue::advance`] again.
+    pub(super) fn next_due(&self, now: Moment) -> Option<Moment> {
+        (!self.is_empty()).then(|| now.after_ms(LOOK_EVERY_MS))
+    }
+
+    /// Returns the requests whose records are in memory, or that have waited long enough. Starts threads for the others.
+    pub(super) fn advance(&mut self, now: Moment) -> Vec<(Arc<ClientOutbox>, ClientRequest)> {
+        let done = self.prefetcher.take_done();
+        let mut ready: Vec<_> = done.iter().filter_map(|number| self.waiting.remove(number)).collect();
+        while let Some(oldest) = self.waiting.first_entry().filter(|it| it.get().since.after_ms(WAIT_MAX_MS) <= now) {
+            self.prefetcher.cancel(*oldest.key());
+            ready.push(oldest.remove());
         }
-        self.not_begun.pop_first().inspect(|_| self.reading += 1)
-    }
-
-    /// A thread is done. Returns its request, unless that was overdue.
-    pub(super) fn end(&mut self, number: u64) -> Option<WaitingRequest> {
-        self.reading -= 1;
-        self.waiting.remove(&number)
-    }
-
-    /// The oldest request, if it has waited long enough.
-    pub(super) fn take_overdue(&mut self, now: Moment) -> Option<WaitingRequest> {
-        let (number, request) = self.waiting.first_entry().filter(|oldest| oldest.get().until <= now)?.remove_entry();
-        self.not_begun.remove(&number);
-        Some(request)
+        if let Some(oldest) = self.waiting.values().next() {
+            self.prefetcher.start_threads(oldest.since.after_ms(LOOK_EVERY_MS) < now);
+        }
+        ready.into_iter().map(|waiting| (waiting.outbox, waiting.request)).collect()
     }
 }

@@ -6,27 +6,20 @@
 //!
 //! Safety doesn't depend on any of this. The replica reads the records again, and to it the request has merely arrived later.
 
-use super::prefetch_queue::{Prefetch, WaitingRequest};
 use super::worker::Shard;
 use crate::client_request::ClientRequest;
+use crate::engine_threads::prefetcher::Prefetch;
 use crate::outbox::client::ClientOutbox;
-use crate::shard_inbox::Completion;
 use engine::Keyspace;
 use std::sync::Arc;
 use types::{ErrorCode, RecordKey};
 use wire::requests::ClientOperation;
 
-/// After this time, the shard reads by itself. That slows down clients that send too much, and a disk that hangs stops the
-/// shard, so that other nodes take over.
-const WAIT_MAX_MS: u64 = 500;
-
 impl Shard {
     pub(super) fn prefetch_or_begin(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
         let Some(prefetch) = self.records_on_disk(&request) else { return self.on_request(outbox, request) };
         metrics::counter!("storaged_prefetches_total").increment(1);
-        let until = self.now.after_ms(WAIT_MAX_MS);
-        self.prefetches.push(WaitingRequest { outbox: outbox.clone(), request, until }, prefetch);
-        self.begin_prefetch();
+        self.prefetches.push(outbox.clone(), request, prefetch, self.now);
     }
 
     /// The records for which the request would probably have to wait.
@@ -53,37 +46,17 @@ impl Shard {
         (!keys.is_empty()).then_some(Prefetch { keyspace, keys })
     }
 
-    fn begin_prefetch(&mut self) {
-        let Some((number, Prefetch { keyspace, keys })) = self.prefetches.begin() else { return };
-        let (engine, completions) = (self.context.engine.clone(), self.completions.clone());
-        tokio::task::spawn_blocking(move || {
-            // The replica will meet the same error, and knows what to do about it.
-            let _failed = keys.iter().try_for_each(|key| engine.get(keyspace, key).map(drop));
-            // A node that stops may close the engine right after the completion.
-            drop(engine);
-            let _shard_has_ended = completions.send(Completion::Prefetched(number));
-        });
-    }
-
-    pub(super) fn on_prefetched(&mut self, number: u64) {
-        let waiting = self.prefetches.end(number);
-        self.begin_prefetch();
-        if let Some(waiting) = waiting {
-            self.end_wait(waiting);
+    /// Call this in each burst, after its last new request.
+    pub(super) fn continue_prefetches(&mut self) {
+        if self.prefetches.is_empty() {
+            return;
         }
-    }
-
-    pub(super) fn end_overdue_prefetches(&mut self) {
-        while let Some(waiting) = self.prefetches.take_overdue(self.now) {
-            self.end_wait(waiting);
-        }
-    }
-
-    fn end_wait(&mut self, WaitingRequest { outbox, request, .. }: WaitingRequest) {
-        if self.now < request.deadline {
-            self.on_request(&outbox, request);
-        } else {
-            self.refuse(outbox, request.number, request.partition, ErrorCode::DeadlineExceeded);
+        for (outbox, request) in self.prefetches.advance(self.now) {
+            if self.now < request.deadline {
+                self.on_request(&outbox, request);
+            } else {
+                self.refuse(outbox, request.number, request.partition, ErrorCode::DeadlineExceeded);
+            }
         }
     }
 }

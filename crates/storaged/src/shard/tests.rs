@@ -414,6 +414,18 @@ async fn a_read_from_the_disk_delays_no_other_request() {
     assert!(matches!(overdue[0].result, Some(Outcome::NotFound(_))));
 }
 
+/// Guards against reads that wait behind a slow one for the same thread, or are done and wait for slow ones.
+#[tokio::test]
+async fn slow_reads_from_the_disk_delay_no_quick_one() {
+    let bench = Bench::serving().await;
+    bench.engine.claim_slow_reads();
+    bench.engine.fail(Call::Get, 0, EngineFault::Hang);
+    bench.engine.fail(Call::Get, 0, EngineFault::Hang);
+    bench.send(vec![get(0, "first"), get(0, "second"), get(0, "third")]).await;
+    assert_eq!(bench.answers().await.len(), 1, "all three have waited until they were overdue");
+    bench.engine.end_hanging();
+}
+
 /// Guards against a write that begins after its client has given up.
 #[tokio::test]
 async fn a_request_whose_deadline_passes_during_prefetching_does_nothing() {

@@ -17,11 +17,8 @@ const DOUBT_TICKS: u64 = 50;
 impl Shard {
     /// Whether a replica, a pending request or waiting changes need the ticker.
     pub(super) fn wants_ticks(&self) -> bool {
-        let any_request = !self.pending.is_empty()
-            || !self.unconfirmed.is_empty()
-            || !self.prefetches.is_empty()
-            || !self.paced.is_empty()
-            || self.held.is_some();
+        let any_request =
+            !self.pending.is_empty() || !self.unconfirmed.is_empty() || !self.paced.is_empty() || self.held.is_some();
         !self.ticking.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
     }
 
@@ -52,7 +49,6 @@ impl Shard {
         }
         self.end_waits_for_tokens();
         self.end_overdue_hold();
-        self.end_overdue_prefetches();
         for (partition, tokens) in self.pending.expired(self.now) {
             self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
         }
@@ -119,7 +115,8 @@ impl Shard {
 
     /// When the first key expires, or something that is held back is overdue.
     pub(super) fn next_due(&self) -> Option<Moment> {
-        let reads = [self.counted_reads.next_due(), self.spare_questions.next_due()];
+        let reads =
+            [self.counted_reads.next_due(), self.spare_questions.next_due(), self.prefetches.next_due(self.now)];
         [self.timers.next(), self.sync_sharing.next_due()].into_iter().chain(reads).flatten().min()
     }
 

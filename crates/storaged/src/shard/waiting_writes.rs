@@ -1,4 +1,4 @@
-//! What waits while a backup looks at all partitions: see [`held_writes`](super::held_writes).
+//! Writes that wait: for a backup (`held_writes.rs` explains why), or for the engine (`paced_writes.rs`).
 
 use crate::client_request::ClientRequest;
 use crate::clock::Moment;
@@ -13,4 +13,11 @@ pub(crate) struct WaitingWrites {
     pub(super) until: Moment,
     pub(super) requests: Vec<(Arc<ClientOutbox>, ClientRequest)>,
     pub(super) bytes: usize,
+}
+
+pub(super) struct PacedWrite {
+    pub(super) outbox: Arc<ClientOutbox>,
+    pub(super) request: ClientRequest,
+    /// It continues then, even if the engine is still behind.
+    pub(super) until: Moment,
 }

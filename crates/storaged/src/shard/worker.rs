@@ -5,6 +5,7 @@ use crate::disk::segment_index::SegmentIndex;
 use crate::disk::shared_log::SharedLog;
 use crate::disk_space::DiskSpace;
 use crate::engine_threads::applier::Applier;
+use crate::engine_threads::prefetcher::Prefetcher;
 use crate::engine_threads::scan_reader::ScanReader;
 use crate::engine_threads::snapshot_reader::SnapshotReader;
 use crate::failure::NodeFailure;
@@ -20,11 +21,11 @@ use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
-use crate::shard::prefetch_queue::{PrefetchQueue, WaitingRequest};
+use crate::shard::prefetch_queue::PrefetchQueue;
 use crate::shard::slow_requests::SlowRequests;
 use crate::shard::spare_questions::SpareQuestions;
 use crate::shard::sync_sharing::SyncSharing;
-use crate::shard::waiting_writes::WaitingWrites;
+use crate::shard::waiting_writes::{PacedWrite, WaitingWrites};
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
 use crate::viewleaders::reports::Reports;
@@ -102,7 +103,7 @@ pub(crate) struct Shard {
     pub(super) unconfirmed: Vec<UnconfirmedWrite>,
     pub(super) prefetches: PrefetchQueue,
     /// Writes that wait for the engine to catch up.
-    pub(super) paced: VecDeque<WaitingRequest>,
+    pub(super) paced: VecDeque<PacedWrite>,
     /// Writes wait for a backup.
     pub(super) held: Option<WaitingWrites>,
     pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
@@ -162,7 +163,7 @@ impl Shard {
             awaiting_grants: BTreeSet::new(),
             pending: PendingRequests::default(),
             unconfirmed: Vec::new(),
-            prefetches: PrefetchQueue::default(),
+            prefetches: PrefetchQueue::new(Prefetcher::new(&context.engine, completions.clone())),
             paced: VecDeque::new(),
             held: None,
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
@@ -261,6 +262,7 @@ impl Shard {
             }
             self.end_overdue_counted_reads();
             self.continue_paced_writes();
+            self.continue_prefetches();
             self.propose_expired();
             self.end_burst();
             self.slow_requests.worked_since(began);
@@ -285,11 +287,13 @@ impl Shard {
     }
 
     fn is_finished(&self) -> bool {
-        let is_idle = self.pending.is_empty()
-            && self.prefetches.is_empty()
-            && self.paced.is_empty()
-            && self.counted_reads.next_due().is_none();
-        self.stops_at.is_some_and(|latest| is_idle || self.now >= latest)
+        let is_idle = || {
+            self.pending.is_empty()
+                && self.prefetches.is_idle()
+                && self.paced.is_empty()
+                && self.counted_reads.next_due().is_none()
+        };
+        self.stops_at.is_some_and(|latest| is_idle() || self.now >= latest)
     }
 
     fn on_input(&mut self, input: ShardInput) {
@@ -373,7 +377,8 @@ impl Shard {
                 }
                 self.step(self.slot_of(partition), *event);
             }
-            Completion::Prefetched(number) => self.on_prefetched(number),
+            // Each burst looks for them.
+            Completion::Prefetched => {}
             Completion::CatchUpWatchers => self.feeds.woken(),
         }
     }
