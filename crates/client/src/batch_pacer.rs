@@ -20,6 +20,8 @@ use wire::v1;
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1);
 /// The answers of a busy node take this many times as long as its fastest one.
 const BUSY_FACTOR: u32 = 2;
+/// A node that answers reads within this time has no queue worth mentioning.
+const QUICK_MAX: Duration = Duration::from_millis(1);
 /// With fewer requests in flight, there is too little to combine.
 const IN_FLIGHT_MIN: usize = 4;
 /// A larger batch would save no more.
@@ -101,6 +103,10 @@ struct Latency {
 }
 
 impl BatchPacer {
+    pub(crate) fn are_reads_quick(&self) -> bool {
+        self.latency.is_some_and(|latency| latency.recent <= QUICK_MAX)
+    }
+
     /// Whether the requests in the outbox should wait for more.
     pub(crate) fn holds_back(
         &self,
@@ -194,6 +200,13 @@ mod tests {
         assert!(!busy.holds_back(&write, 100, none, waker));
         busy.answered(&v1::Response::default(), Instant::now());
         assert!(!busy.holds_back(&read, 100, none, waker));
+    }
+
+    /// Guards against lone clients that send more and more to a cluster that is already overloaded.
+    #[test]
+    fn reads_stop_being_quick_when_they_queue() {
+        let are_quick = |latencies_ms| after(&batch(Get(Default::default())), latencies_ms).are_reads_quick();
+        assert_eq!([are_quick(&[]), are_quick(&[0, 0, 3]), are_quick(&[0, 3, 3, 3, 3])], [false, true, false]);
     }
 
     /// Guards against a lone request that waits for company, and against one that never leaves because other nodes keep

@@ -11,7 +11,7 @@
 use crate::batch_pacer::{BatchPacer, OpenBatches, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
-use crate::receipts::{Needed, Receipts};
+use crate::receipts::{Needed, Prefer, Receipts};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::{BoxFuture, poll_fn};
@@ -159,16 +159,28 @@ impl NodeStream {
     }
 
     /// Asks for the receipt of a batch that has not left yet, unless that would not pay.
-    pub(crate) fn ask_for_receipt(&self, node: NodeId, map_digest: u64, now: Instant) -> Option<PendingReceipt> {
+    pub(crate) fn ask_for_receipt(
+        &self,
+        node: NodeId,
+        map_digest: u64,
+        prefer: Prefer,
+        now: Instant,
+    ) -> Option<PendingReceipt> {
         let (needed, sender) = {
             let mut state = self.shared.lock();
-            (state.receipts.ask(node, map_digest, now)?, state.sender.take())
+            (state.receipts.ask(node, map_digest, prefer, now)?, state.sender.take())
         };
         if let Some(sender) = sender {
             sender.wake();
         }
         self.shared.context.request_added();
         Some(PendingReceipt { shared: self.shared.clone(), needed })
+    }
+
+    /// What matters more for the next read from this node.
+    pub(crate) fn preference(&self) -> Prefer {
+        let state = self.shared.lock();
+        if state.pending.is_empty() && state.pacer.are_reads_quick() { Prefer::Latency } else { Prefer::Throughput }
     }
 
     /// Connects, unless there is a connection.

@@ -3,7 +3,7 @@
 use crate::error::{Unanswered, UnansweredCause};
 use crate::node_stream::{NodeStream, PendingReceipt, StreamContext};
 use crate::pending::{PendingRequest, Reply, ReplyTo};
-use crate::receipts::confirming_follower;
+use crate::receipts::{Prefer, confirming_follower};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -150,7 +150,7 @@ impl NodeStreams {
         let configuration = view.configuration(partition)?;
         let follower = view.nodes.get(&confirming_follower(configuration)?).filter(|follower| follower.alive)?;
         let stream = lock(&self.inner.streams).get(follower.address.as_str())?.clone();
-        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Instant::now())?))
+        Some((configuration.term, stream.ask_for_receipt(follower.id, map_digest, Prefer::Throughput, Instant::now())?))
     }
 
     /// Closes the streams to all addresses for which `keep` is false.

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The client's map has digest 9, too. So n2 had promised no later term when the read began, and with three replicas, n1 and
-//! n2 are a majority. A busy client sends batches to both nodes anyway, so its reads take half as many messages.
+//! n2 are a majority. A busy client sends batches to both nodes anyway, so its reads take half as many messages. A lone
+//! read saves none, but takes one round trip instead of two.
 //!
 //! Safety needs three things: the batch leaves after the read has begun, the receipt comes from the follower itself, and it
 //! names the client's map. Comparing epochs would not do, because restored viewleaders can use an epoch again.
@@ -35,6 +36,14 @@ pub(crate) fn confirming_follower(Configuration { replicas, .. }: &Configuration
     let (primary, followers) = replicas.split_first().filter(|_| Configuration::majority_of(replicas) == 2)?;
     // The follower with the next ID, so that the reads of one batch wait for the same receipt.
     followers.iter().copied().min_by_key(|follower| follower.0.wrapping_sub(primary.0))
+}
+
+/// Whether a read may cause an empty batch all by itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Prefer {
+    /// It may: the primary has time to spare, so the follower probably has, too.
+    Latency,
+    Throughput,
 }
 
 /// The receipt that a read needs.
@@ -68,10 +77,10 @@ pub(crate) struct Receipts {
 
 impl Receipts {
     /// Asks for a receipt for the next batch, unless that would not pay. `map_digest` is that of the client's view.
-    pub(crate) fn ask(&mut self, node: NodeId, map_digest: u64, now: Instant) -> Option<Needed> {
+    pub(crate) fn ask(&mut self, node: NodeId, map_digest: u64, prefer: Prefer, now: Instant) -> Option<Needed> {
         let needed = Needed { batch_min: self.sent + 1, node, map_digest };
         let pays = self.latest.is_some_and(|latest| needed.fits(latest))
-            && self.credit >= REQUESTS_PER_EMPTY_BATCH
+            && (prefer == Prefer::Latency || self.credit >= REQUESTS_PER_EMPTY_BATCH)
             && self.rests_until.is_none_or(|until| until <= now);
         if pays {
             self.awaited = needed.batch_min;
@@ -163,7 +172,7 @@ mod tests {
     }
 
     fn ask(receipts: &mut Receipts, now: Instant) -> Option<Needed> {
-        receipts.ask(NodeId(2), 9, now)
+        receipts.ask(NodeId(2), 9, Prefer::Throughput, now)
     }
 
     /// A node that has answered a large batch.
@@ -193,6 +202,17 @@ mod tests {
         assert_eq!(confirms(|receipt| receipt.node += 1), Poll::Ready(false));
         assert_eq!(confirms(|receipt| receipt.batch -= 1), Poll::Pending, "that batch left before the read began");
         assert_eq!(confirms(|receipt| receipt.batch += 1), Poll::Pending, "that batch does not exist");
+    }
+
+    /// Guards against a lone read that takes two round trips, and against one that waits for a node that may never answer.
+    #[test]
+    fn a_lone_read_needs_no_other_requests_to_the_follower() {
+        let (now, mut receipts) = (Instant::now(), Receipts::default());
+        let receipt = send(&mut receipts, 1, now);
+        assert!(receipts.ask(NodeId(2), 9, Prefer::Latency, now).is_none());
+        receipts.arrived(receipt, now);
+        assert!(ask(&mut receipts, now).is_none());
+        assert!(receipts.ask(NodeId(2), 9, Prefer::Latency, now).is_some());
     }
 
     /// Guards against a read that waits beyond its deadline while the follower works through older batches.

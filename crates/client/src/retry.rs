@@ -163,7 +163,9 @@ impl<'a> RetriedRequest<'a> {
             Target::Detour => routes.detour(to_primary.0, u64::from(self.attempts)).unwrap_or(to_primary),
         };
         let (term, receipt) = match self.operation {
-            ClientOperation::Get(_) if self.attempts == 0 => routes.ask_for_receipt(self.partition, now).unzip(),
+            ClientOperation::Get(_) if self.attempts == 0 => {
+                routes.ask_for_receipt(self.partition, stream.preference(), now).unzip()
+            }
             _ => (None, None),
         };
         let vouched_term = term.unwrap_or_default().0;

@@ -2,7 +2,7 @@
 
 use crate::node_stream::{NodeStream, PendingReceipt};
 use crate::node_streams::NodeStreams;
-use crate::receipts::confirming_follower;
+use crate::receipts::{Prefer, confirming_follower};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -33,10 +33,18 @@ impl Routes {
     }
 
     /// P17 (confirmed reads): asks a follower for a receipt that will vouch for the partition's term, if one is enough.
-    pub(crate) fn ask_for_receipt(&self, partition: PartitionId, now: Instant) -> Option<(Term, PendingReceipt)> {
+    pub(crate) fn ask_for_receipt(
+        &self,
+        partition: PartitionId,
+        prefer: Prefer,
+        now: Instant,
+    ) -> Option<(Term, PendingReceipt)> {
         let configuration = self.view.configuration(partition)?;
         let follower = confirming_follower(configuration)?;
-        Some((configuration.term, self.streams.get(&follower)?.ask_for_receipt(follower, self.map_digest, now)?))
+        Some((
+            configuration.term,
+            self.streams.get(&follower)?.ask_for_receipt(follower, self.map_digest, prefer, now)?,
+        ))
     }
 
     /// A live node other than `primary`, which will forward the request. Each `attempt` gets another node.
