@@ -422,8 +422,16 @@ async fn slow_reads_from_the_disk_delay_no_quick_one() {
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
     bench.send(vec![get(0, "first"), get(0, "second"), get(0, "third")]).await;
+    // If the shard itself hangs, so does this task. Then only another thread can let the test fail.
+    let (engine, (running, ended)) = (bench.engine.clone(), std::sync::mpsc::channel::<()>());
+    std::thread::spawn(move || {
+        while ended.recv_timeout(Duration::from_secs(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            engine.end_hanging();
+        }
+        engine.end_hanging();
+    });
     assert_eq!(bench.answers().await.len(), 1, "all three have waited until they were overdue");
-    bench.engine.end_hanging();
+    drop(running);
 }
 
 /// Guards against a write that begins after its client has given up.
