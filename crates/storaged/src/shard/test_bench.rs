@@ -24,7 +24,7 @@ use engine::{FaultyEngine, MemoryEngine};
 use futures::future::poll_fn;
 use replcore::{Body, MemoryBudget, Message};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -118,6 +118,19 @@ impl Bench {
             while !matches!(bench.ask(get(partition, "nothing")).await, Outcome::NotFound(_)) {}
         }
         bench
+    }
+
+    /// Calls of the engine hang for at most ten seconds, and no longer than the result lives. If the shard itself
+    /// hangs, so does the test's task, and only another thread can let the test fail.
+    pub(super) fn limit_hanging(&self) -> mpsc::Sender<()> {
+        let (engine, (running, ended)) = (self.engine.clone(), mpsc::channel());
+        std::thread::spawn(move || {
+            while ended.recv_timeout(Duration::from_secs(10)) == Err(mpsc::RecvTimeoutError::Timeout) {
+                engine.end_hanging();
+            }
+            engine.end_hanging();
+        });
+        running
     }
 
     /// A shard whose four partitions have these replicas. The test has to speak for the others.

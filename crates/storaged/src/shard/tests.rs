@@ -402,12 +402,7 @@ async fn a_read_from_the_disk_delays_no_other_request() {
     assert!(matches!(bench.ask(get(0, "on disk")).await, Outcome::NotFound(_)));
 
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
-    // If the shard itself hangs, so does this task. Then only another thread can let the test fail.
-    let (engine, (_running, ended)) = (bench.engine.clone(), std::sync::mpsc::channel::<()>());
-    std::thread::spawn(move || {
-        let _either = ended.recv_timeout(Duration::from_secs(10));
-        engine.end_hanging();
-    });
+    let _limit = bench.limit_hanging();
     bench.send(vec![get(0, "on disk"), get(0, "recent")]).await;
     assert!(matches!(bench.answers().await[0].result, Some(Outcome::Found(_))));
     let overdue = tokio::time::timeout(Duration::from_secs(5), bench.answers()).await.unwrap();
@@ -422,16 +417,8 @@ async fn slow_reads_from_the_disk_delay_no_quick_one() {
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
     bench.send(vec![get(0, "first"), get(0, "second"), get(0, "third")]).await;
-    // If the shard itself hangs, so does this task. Then only another thread can let the test fail.
-    let (engine, (running, ended)) = (bench.engine.clone(), std::sync::mpsc::channel::<()>());
-    std::thread::spawn(move || {
-        while ended.recv_timeout(Duration::from_secs(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            engine.end_hanging();
-        }
-        engine.end_hanging();
-    });
+    let _limit = bench.limit_hanging();
     assert_eq!(bench.answers().await.len(), 1, "all three have waited until they were overdue");
-    drop(running);
 }
 
 /// Guards against a write that begins after its client has given up.
