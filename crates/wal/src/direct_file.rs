@@ -73,9 +73,14 @@ impl DirectWriter {
         }
         while !bytes.is_empty() {
             let (piece, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - kept));
-            let pages = aligned(&mut self.buffer, kept + piece.len());
-            pages[..kept].copy_from_slice(&self.last_content[..kept]);
-            pages[kept..].copy_from_slice(piece);
+            let pages = if kept == 0 && piece.as_ptr().addr().is_multiple_of(PAGE) {
+                piece
+            } else {
+                let pages = aligned(&mut self.buffer, kept + piece.len());
+                pages[..kept].copy_from_slice(&self.last_content[..kept]);
+                pages[kept..].copy_from_slice(piece);
+                pages
+            };
             self.file.write_all_at(pages, start)?;
             start += pages.len() as u64;
             if rest.is_empty() {
@@ -92,8 +97,8 @@ impl DirectWriter {
     }
 }
 
-/// A part of `buffer` with this length that begins with a page of the memory.
-fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+/// A part of `buffer` with this length that begins with a page of the memory. Such bytes are written without a copy.
+pub(crate) fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + PAGE {
         *buffer = vec![0; length.next_power_of_two() + PAGE];
     }
@@ -151,11 +156,22 @@ mod tests {
         let through_the_cache = [4096..4700, 5120..8192];
         let in_pieces = [7680..600 << 10, (599 << 10)..(600 << 10)];
         let further_back = 2048..4096;
-        let writes = [&[after_opening][..], &in_the_last_page, &through_the_cache, &in_pieces, &[further_back]];
+        let after_whole_pages = [0..12288, 9000..12288];
+        let writes = [
+            &[after_opening][..],
+            &in_the_last_page,
+            &through_the_cache,
+            &in_pieces,
+            &[further_back],
+            &after_whole_pages,
+        ];
+        let mut buffer = Vec::new();
         for (number, range) in writes.concat().into_iter().enumerate() {
-            let bytes: Vec<u8> = range.clone().map(|at| (at / 512 + 7 * number) as u8).collect();
-            file.write_at(&bytes, range.start as u64).unwrap();
-            expected[range.clone()].copy_from_slice(&bytes);
+            // Some of these need no copy.
+            let bytes = super::aligned(&mut buffer, range.len());
+            bytes.iter_mut().zip(range.clone()).for_each(|(byte, at)| *byte = (at / 512 + 7 * number) as u8);
+            file.write_at(bytes, range.start as u64).unwrap();
+            expected[range.clone()].copy_from_slice(bytes);
             assert!(std::fs::read(&path).unwrap() == expected, "after writing {range:?}");
         }
     }

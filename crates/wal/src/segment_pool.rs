@@ -8,6 +8,7 @@
 //! without being filled. Each rename and removal is made durable before the next one, so that a crash leaves no gap in
 //! the numbers.
 
+use crate::direct_file::aligned;
 use crate::files::{File, Files};
 use crate::format::{SECTOR_BYTES, SegmentHeader};
 use crate::{SegmentNumber, WalError};
@@ -196,7 +197,8 @@ impl SegmentPool {
     /// Creates a durable file of `bytes` zeros. `None` if it was told to stop.
     fn create_filled(&self, path: &Path, bytes: u64) -> Result<Option<Box<dyn File>>, WalError> {
         let file = self.files.create(path).map_err(|error| WalError::io("create", path, error))?;
-        let zeros = vec![0; self.fill_step_bytes.min(bytes) as usize];
+        let mut buffer = Vec::new();
+        let zeros = aligned(&mut buffer, self.fill_step_bytes.min(bytes) as usize);
         let mut filled = 0;
         while filled < bytes {
             if self.pace.is_stopped.load(Ordering::Relaxed) {
