@@ -38,6 +38,8 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Room for one read. A usual batch fits.
 const READ_BYTES: usize = 32 << 10;
+/// After reading this much, other tasks and timers get their turn. Otherwise a flood of snapshots would delay heartbeats.
+const BYTES_PER_TURN: usize = 256 << 10;
 /// Memory for what is sent that is kept for the next batch.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -112,6 +114,7 @@ pub(crate) struct PlainInbound {
     patience: Interval,
     /// Something has arrived since `patience` last ended.
     has_heard: bool,
+    bytes_in_turn: usize,
 }
 
 impl PlainInbound {
@@ -122,6 +125,7 @@ impl PlainInbound {
             message_bytes_max: GREETING_BYTES_MAX,
             patience: every(PATIENCE),
             has_heard: false,
+            bytes_in_turn: 0,
         }
     }
 
@@ -140,6 +144,10 @@ impl PlainInbound {
             if let Some(batch) = batch.map_err(|malformed| malformed.to_string())? {
                 return Ok(Some(batch));
             }
+            if self.bytes_in_turn >= BYTES_PER_TURN {
+                self.bytes_in_turn = 0;
+                tokio::task::yield_now().await;
+            }
             if self.arrived.capacity() - self.arrived.len() < READ_BYTES / 4 {
                 // Grows with what has arrived, not with the length that the peer claims.
                 self.arrived.reserve(READ_BYTES);
@@ -153,6 +161,7 @@ impl PlainInbound {
                 },
             };
             self.has_heard = true;
+            self.bytes_in_turn += read;
             match read {
                 0 if self.arrived.is_empty() => return Ok(None),
                 0 => return Err("it ended in the middle of a message".to_owned()),
@@ -213,6 +222,21 @@ mod tests {
             assert_eq!(inbound.message().await, Ok(None));
         };
         futures::join!(sending, receiving);
+    }
+
+    /// Guards against a node that counts as dead because it is too busy receiving snapshots to send heartbeats.
+    #[tokio::test]
+    async fn a_peer_that_never_pauses_leaves_turns_to_other_tasks() {
+        let batch = v1::PeerBatch { messages: vec![message(READ_BYTES)], ..Default::default() };
+        let mut flood = Vec::new();
+        while flood.len() < 4 * BYTES_PER_TURN {
+            frames::put(&batch, &mut flood);
+        }
+        let mut inbound = PlainInbound::new(io::Cursor::new(flood));
+        inbound.has_greeted();
+        let other_task = tokio::spawn(async {});
+        while inbound.message().await.unwrap().is_some() {}
+        assert!(other_task.is_finished());
     }
 
     /// Guards against strangers that make a node keep long messages.
