@@ -49,7 +49,8 @@ async fn main() -> Result<()> {
     bound(&leaders, 0, MOVES_UNBOUNDED).await?;
     let (quiet, _fourth) = join(&playground, &leaders, "s4").await?;
     let share = (VALUES * VALUE_BYTES * 3) as f64 / 4.0;
-    let rate = quiet.bytes as f64 / quiet.elapsed.as_secs_f64();
+    // What was sent twice doesn't count.
+    let rate = share / quiet.elapsed.as_secs_f64();
     println!("a fourth node joins a cluster with {VALUES} values of {} KiB, without limits:", VALUE_BYTES >> 10);
     println!("  received        {:>8.1} MiB in {:.1} s", mib(quiet.bytes as f64), quiet.elapsed.as_secs_f64());
     println!("  its share       {:>8.1} MiB: received {:.3} times as much", mib(share), quiet.bytes as f64 / share);
