@@ -551,3 +551,16 @@ fn a_node_below_its_share_can_receive_indirectly() {
     assert_eq!(to_the_end(&nodes, &mut map, 3).unwrap(), 2);
     assert_eq!(loads(&nodes, &map)[0], 4);
 }
+
+/// Guards against a majority of the replicas in one zone, while too few nodes are left to take all of them.
+#[test]
+fn a_new_node_relieves_a_leaving_node_of_its_own_zone() {
+    let node = |(zone, leaves): (usize, bool)| Holder { zone, weight: 100, receives: !leaves, leaves };
+    for zones in [[0, 0, 1], [0, 1, 0], [1, 0, 0]] {
+        let leaving = zones.map(|zone| (zone, true));
+        let nodes: Vec<Holder> = leaving.into_iter().chain([(1, false), (2, false), (0, false)]).map(node).collect();
+        let mut map = vec![vec![0, 1, 2, 3, 4]];
+        assert_eq!(to_the_end(&nodes, &mut map, 5).unwrap(), 1);
+        assert_eq!(most_in_a_zone(&nodes, &map[0]), 2);
+    }
+}

@@ -144,7 +144,15 @@ fn step(
             () if is_crowded(leaves) => Urgency::Zones,
             () => Urgency::Balance,
         };
-        (urgency, Some(joins(Some(leaves))?), Some(leaves))
+        let joins = joins(Some(leaves))?;
+        // If some leaving nodes have to keep their replicas, one in the new node's zone is relieved first.
+        let relieved = target.kept.iter().copied().find(|kept| {
+            nodes[leaves].leaves
+                && nodes[*kept].leaves
+                && !has_room(&joins, Some(leaves))
+                && has_room(&joins, Some(*kept))
+        });
+        (urgency, Some(joins), Some(relieved.unwrap_or(leaves)))
     };
     Some((urgency, PlacementStep { partition, joins, leaves }))
 }
