@@ -226,6 +226,7 @@ impl Primary {
         self.rebuild_transactions(local, state)?;
         self.run_unlocked(local, state)?;
         self.answer_reads(local, state)?;
+        self.send_due_votes(local);
         self.scans.resume(local, &self.transactions.locks);
         Ok(())
     }

@@ -182,6 +182,11 @@ async fn transfer(playground: &Playground) -> Result<()> {
             bail!("a client has ended too early");
         }
     };
+    // On a slow machine, the faults may have left no time for an audit among the transfers.
+    let until = Instant::now() + Duration::from_secs(60);
+    while bank.audits.load(Ordering::Relaxed) == 0 && Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     bank.stop.store(true, Ordering::Relaxed);
     while let Some(ended) = clients.join_next().await {
         ended??;

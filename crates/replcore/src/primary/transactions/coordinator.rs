@@ -141,7 +141,7 @@ impl Primary {
         let keys: Vec<_> = part.keys().into_iter().map(|(key, exclusive)| (key.clone(), exclusive)).collect();
         let fence = part.fence.map(|fence| fence.name);
         let attempt = self.own_attempt(local, counter);
-        self.transactions.locks.lock(attempt, &keys, fence.as_ref(), false);
+        self.transactions.locks.lock(attempt, &keys, fence.as_ref());
         let participants =
             parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
         let timer = ResendTimer::new(local.settings.resend_ticks);

@@ -1,9 +1,9 @@
 //! P22 (lock lifetime): which keys of a partition are locked, by whom, and until when.
 //!
-//! A lock binds as soon as its entry is appended. It ends twice:
-//!
-//! - for writers, when the entry that releases it is appended, because their conditions see appended entries;
-//! - for readers, when that entry is committed, because they see committed entries.
+//! - For writers, a lock lasts from when its entry is appended until the entry that releases it is appended, because
+//!   their conditions see appended entries.
+//! - For readers, it begins with the vote: before that, the home can't have decided. It ends when the release is
+//!   committed, because they see committed entries. So readers get their turn between any two transactions.
 //!
 //! A home locks its own keys only in memory. Such locks do not concern readers: until the decision is committed, the
 //! old value is the right one.
@@ -78,19 +78,27 @@ impl LockTable {
         Some(Conflict { key: name.clone(), holders })
     }
 
-    /// Locks free keys, and the name of the attempt's fencing token. `hides`: readers of keys that are locked
-    /// exclusively must wait.
-    pub(crate) fn lock(&mut self, attempt: AttemptId, keys: &[LockedKey], fence: Option<&Bytes>, hides: bool) {
+    /// Locks free keys against writers, and the name of the attempt's fencing token.
+    pub(crate) fn lock(&mut self, attempt: AttemptId, keys: &[LockedKey], fence: Option<&Bytes>) {
         for (key, exclusive) in keys {
             let lock = self.by_key.entry(key.clone()).or_default();
             if *exclusive {
-                (lock.exclusive, lock.exclusive_hides) = (Some(attempt), hides);
+                (lock.exclusive, lock.exclusive_hides) = (Some(attempt), false);
             } else {
                 lock.shared.push(attempt);
             }
         }
         if let Some(name) = fence {
             self.fences.entry(name.clone()).or_default().push(attempt);
+        }
+    }
+
+    /// From now on the attempt's home may decide. Readers of the keys that it has locked exclusively must wait.
+    pub(crate) fn hide(&mut self, attempt: AttemptId, keys: &[LockedKey]) {
+        for (key, _) in keys {
+            if let Some(lock) = self.by_key.get_mut(key).filter(|lock| lock.exclusive == Some(attempt)) {
+                lock.exclusive_hides = true;
+            }
         }
     }
 
@@ -173,10 +181,10 @@ mod tests {
     #[test]
     fn only_shared_locks_can_be_shared() {
         let mut locks = LockTable::default();
-        locks.lock(attempt(1), &keys(&[("a", false), ("b", true)]), None, true);
+        locks.lock(attempt(1), &keys(&[("a", false), ("b", true)]), None);
         assert_eq!(holders(&locks, &[("a", false), ("c", true)]), []);
         assert_eq!(holders(&locks, &[("c", true), ("a", true), ("b", false)]), [attempt(1), attempt(1)]);
-        locks.lock(attempt(2), &keys(&[("a", false)]), None, true);
+        locks.lock(attempt(2), &keys(&[("a", false)]), None);
         assert_eq!(holders(&locks, &[("a", true)]), [attempt(1), attempt(2)]);
         locks.release(attempt(1), &keys(&[("a", false), ("b", true)]), None);
         assert_eq!(holders(&locks, &[("a", true), ("b", true)]), [attempt(2)]);
@@ -187,11 +195,12 @@ mod tests {
     fn readers_wait_until_the_release_is_committed() {
         let mut locks = LockTable::default();
         let held = keys(&[("a", true), ("b", false)]);
-        locks.lock(attempt(1), &held, None, true);
+        locks.lock(attempt(1), &held, None);
+        locks.hide(attempt(1), &held);
         assert!(locks.hides(&held[0].0) && !locks.hides(&held[1].0));
         locks.release(attempt(1), &held, None);
         assert_eq!(holders(&locks, &[("a", true), ("b", true)]), []);
-        locks.lock(attempt(2), &keys(&[("a", false)]), None, true);
+        locks.lock(attempt(2), &keys(&[("a", false)]), None);
         assert!(locks.hides(&held[0].0));
         locks.on_release_committed(attempt(1), &held);
         assert!(!locks.hides(&held[0].0));
@@ -199,12 +208,12 @@ mod tests {
         assert!(locks.by_key.is_empty());
     }
 
-    /// Guards against a home whose own locks make readers wait for nothing.
+    /// Guards against readers that wait for nothing: for a home's own locks, or before a participant has voted.
     #[test]
-    fn locks_in_memory_do_not_concern_readers() {
+    fn locks_without_a_vote_do_not_concern_readers() {
         let mut locks = LockTable::default();
         let held = keys(&[("a", true)]);
-        locks.lock(attempt(1), &held, None, false);
+        locks.lock(attempt(1), &held, None);
         assert!(!locks.hides(&held[0].0));
         locks.release(attempt(1), &held, None);
         assert!(!locks.hides(&held[0].0) && locks.by_key.is_empty());

@@ -32,7 +32,7 @@
 //! - *What was evaluated still holds at the decision.* All keys that the transaction reads or writes stay locked. A new
 //!   primary of a participant finds the locks in its log before it serves. The home's locks are only in memory, but
 //!   when they are lost, so is the right to commit.
-//! - *Clients never see half a transaction.* Reads of a key that a participant has locked for writing wait until the
+//! - *Clients never see half a transaction.* Reads of a key that a participant has voted to write wait until the
 //!   entry that releases it is committed. The home's keys change with the decision itself.
 //! - *Nothing is written twice.* A decision contains the seq of the prepared record that it is about. If a late
 //!   `Prepare` locks the keys again after the attempt has ended, that record has another seq. No decision matches it,

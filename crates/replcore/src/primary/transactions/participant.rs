@@ -96,8 +96,8 @@ impl Primary {
         let mut changes = vec![Change { key, value: Some(record.encode()) }];
         changes.extend(new_token);
         let seq = self.append_transaction(local, Batch { changes, ..Batch::default() });
-        // P22 (lock lifetime): the locks bind as soon as their entry is appended.
-        self.transactions.locks.lock(id, &record.locked_keys(), record.fence.as_ref(), true);
+        // P22 (lock lifetime): the locks bind writers as soon as their entry is appended.
+        self.transactions.locks.lock(id, &record.locked_keys(), record.fence.as_ref());
         let timer = ResendTimer::new(local.settings.resend_ticks);
         let prepared = Prepared { seq, record, result: Some(result), age: Some(age), timer, ticks: 0 };
         self.transactions.prepared.insert(id, prepared);
@@ -122,9 +122,18 @@ impl Primary {
         }
     }
 
+    /// Votes for the attempts whose locks were just committed. Reads that have waited must have had their turn.
+    pub(crate) fn send_due_votes(&mut self, local: &mut LocalReplica) {
+        while let Some(id) = self.transactions.due_votes.pop_front() {
+            self.vote_yes(local, id);
+        }
+    }
+
     /// The attempt's locks and staged writes are committed.
-    pub(super) fn vote_yes(&mut self, local: &mut LocalReplica, id: AttemptId) {
+    fn vote_yes(&mut self, local: &mut LocalReplica, id: AttemptId) {
         let Some(prepared) = self.transactions.prepared.get(&id) else { return };
+        // P22 (lock lifetime): once the vote has left, the old values may be outdated at any moment.
+        self.transactions.locks.hide(id, &prepared.record.locked_keys());
         // A new primary does not know the results yet. The home will ask again.
         let Some(result) = &prepared.result else { return };
         let body = TransactionBody::Yes { prepared: prepared.seq, result: Box::new(result.clone()) };

@@ -63,7 +63,7 @@ impl Primary {
         let committed = local.data.committed;
         while let Some((_, event)) = self.transactions.on_commit.pop_front_if(|(seq, _)| *seq <= committed) {
             match event {
-                OnCommit::Prepared(attempt) => self.vote_yes(local, attempt),
+                OnCommit::Prepared(attempt) => self.transactions.due_votes.push_back(attempt),
                 OnCommit::Decided(attempt) => self.tell_decision(local, attempt),
                 OnCommit::Released { attempt, keys, reports } => {
                     self.transactions.locks.on_release_committed(attempt, &keys);
@@ -110,7 +110,9 @@ impl Primary {
         let timer = ResendTimer::new(local.settings.resend_ticks);
         for (attempt, (seq, value)) in hidden_records(local, state, RecordKind::Prepared)? {
             let record = PreparedRecord::decode(value).map_err(|_| StateDamaged)?;
-            self.transactions.locks.lock(attempt, &record.locked_keys(), record.fence.as_ref(), true);
+            self.transactions.locks.lock(attempt, &record.locked_keys(), record.fence.as_ref());
+            // An earlier primary may have voted.
+            self.transactions.locks.hide(attempt, &record.locked_keys());
             let prepared = Prepared { seq, record, result: None, age: None, timer, ticks: 0 };
             self.transactions.prepared.insert(attempt, prepared);
         }

@@ -148,6 +148,8 @@ pub(crate) struct Transactions {
     pub(super) prepared: BTreeMap<AttemptId, Prepared>,
     /// What follows when entries are committed, in order.
     pub(super) on_commit: VecDeque<(Seq, OnCommit)>,
+    /// Attempts whose locks were committed by the present event. Empty between two events.
+    pub(super) due_votes: VecDeque<AttemptId>,
     /// Requests that wait for a key, in the order of their arrival, and their number.
     waiters: BTreeMap<Bytes, VecDeque<LockWaiter>>,
     waiter_count: usize,
