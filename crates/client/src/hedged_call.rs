@@ -131,7 +131,7 @@ where
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Result<T, CallFailure>>) -> Result<T, CallFailure> {
+pub(crate) async fn in_time<T>(answer: impl Future<Output = Result<T, CallFailure>>) -> Result<T, CallFailure> {
     let too_late = |_| Err(CallFailure::Unreachable("no answer in time".to_owned()));
     timeout(CALL_TIMEOUT, answer).await.unwrap_or_else(too_late)
 }

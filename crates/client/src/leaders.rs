@@ -284,20 +284,6 @@ impl Leaders {
         outcome.await?
     }
 
-    /// Executes an operator's command. Repeating it is harmless. Returns the epoch of the view in which it is done.
-    ///
-    /// # Errors
-    /// [`Error::NotDone`] if the viewleaders refuse, with the reason. Otherwise as [`Leaders::view`], and the command
-    /// may still be executed.
-    pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
-        let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::OperateRequest::from(operation));
-            let reply = client.operate(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            Ok(check_refusal(reply.error)?.map(|()| Epoch(reply.epoch)))
-        });
-        outcome.await?
-    }
-
     /// The replicas that are moving or about to move, and what blocks them. With an operation, the moves that it would
     /// cause.
     ///
@@ -330,8 +316,9 @@ impl Leaders {
         .await
     }
 
-    /// Asks the viewleaders that are known. If none can answer, looks for others and asks them.
-    async fn ask_viewleaders<T, F>(&self, call: impl Fn(LeadersClient<Channel>) -> F) -> Result<T, Error>
+    /// Asks the viewleaders that are known. If none can answer, looks for others and asks them. Several may get the call,
+    /// and carry it out at any time later. So that must be harmless.
+    pub(crate) async fn ask_viewleaders<T, F>(&self, call: impl Fn(LeadersClient<Channel>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, CallFailure>>,
     {
@@ -379,7 +366,7 @@ async fn ask_for_view(
 }
 
 /// Separates refusals from failures. A refusal is the group's answer, and no other viewleader would answer differently.
-fn check_refusal(error: Option<v1::Error>) -> Result<Result<(), Error>, CallFailure> {
+pub(crate) fn check_refusal(error: Option<v1::Error>) -> Result<Result<(), Error>, CallFailure> {
     match error.as_ref().map(|error| ErrorCode::from_number(error.code)) {
         Some(code @ (ErrorCode::Refused | ErrorCode::Invalid)) => {
             let message = error.map(|error| error.message).unwrap_or_default();
@@ -389,7 +376,7 @@ fn check_refusal(error: Option<v1::Error>) -> Result<Result<(), Error>, CallFail
     }
 }
 
-fn check_error(error: Option<v1::Error>) -> Result<(), CallFailure> {
+pub(crate) fn check_error(error: Option<v1::Error>) -> Result<(), CallFailure> {
     match error {
         None => Ok(()),
         Some(error) if error.message.is_empty() => {

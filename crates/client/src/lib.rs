@@ -36,6 +36,7 @@ mod leaders;
 mod node_stream;
 mod node_streams;
 mod one_instant;
+mod orders;
 mod outcome;
 mod pending;
 mod rebalancing;

@@ -18,7 +18,7 @@
 //! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
 //! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), and which partitions and nodes to
 //! leave alone for a while ([`backoff`]). None of that is replicated. A new leader starts with nothing and learns it
-//! within a second.
+//! within a second. [`OrderTickets`] keeps operators' orders in their sequence.
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
@@ -44,6 +44,7 @@ pub mod history;
 pub mod leader;
 mod lost_changes;
 mod operations;
+mod order_tickets;
 pub mod partition_health;
 pub mod plan;
 pub mod rebalance_progress;
@@ -63,6 +64,7 @@ pub use failure_detector::FailureDetector;
 pub use heartbeats::{Heartbeat, Heartbeats, Serving};
 pub use history::History;
 pub use leader::{Effect, Event, Leader, LeaderSettings};
+pub use order_tickets::OrderTickets;
 pub use security::Security;
 pub use security_order::{AuthorityKeys, SecurityOrder, TokenHash};
 pub use traffic::Traffic;

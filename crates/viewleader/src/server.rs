@@ -165,7 +165,7 @@ async fn run_member(
     let introductions = Introductions::new(group.clone(), http_addresses, started_by, credentials.clone());
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
     let service =
-        LeadersService::new(group.clone(), leader, history, introductions.clone(), &config, gate, stopping.clone());
+        LeadersService::new(group.clone(), leader, history, introductions.clone(), &config, gate, stopping.clone())?;
     let mut server = serve(&group, service.clone(), stopping.clone());
     let mut admin = http.map(|listener| {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.collect()));

@@ -29,7 +29,7 @@ impl From<&Operation> for v1::OperateRequest {
             Operation::ContinueAfterLoss => Wire::ContinueAfterLoss(v1::ContinueAfterLoss {}),
             Operation::ChangeUser(change) => Wire::ChangeUser(change.into()),
         };
-        v1::OperateRequest { operation: Some(operation) }
+        v1::OperateRequest { operation: Some(operation), ticket: 0 }
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
             Some(Wire::SetDuty(v1::SetDuty { node: 3, duty: 99 })),
             Some(Wire::Configure(v1::Configure { replication, ..Default::default() })),
         ] {
-            let request = v1::OperateRequest { operation: malformed };
+            let request = v1::OperateRequest { operation: malformed, ticket: 0 };
             assert!(Operation::try_from(request.clone()).is_err(), "{request:?}");
         }
     }

@@ -37,7 +37,6 @@ pub(crate) use coordination::CoordinationService;
 pub(crate) use overview::Overview;
 pub(crate) use status::known_members;
 
-use crate::Config;
 use crate::certificates::Proof;
 use crate::history_keeper::HistoryKeeper;
 use crate::introductions::Introductions;
@@ -45,12 +44,13 @@ use crate::leader_task::{LeaderHandle, LeaderInput, LeaderMemory};
 use crate::member_channels::MemberChannels;
 use crate::raft::{Group, NotDone};
 use crate::recent_views::RecentViews;
+use crate::{Config, Error};
 use activation_batcher::ActivationBatcher;
 use daemon::gate::{Gate, Visitor};
 use daemon::relay::RelayService;
 use daemon::{Environment, Examiner};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ use tonic::{Request, Response, Status, Streaming};
 use trust_steps::TrustGenerations;
 use types::access::Action;
 use types::{ErrorCode, View};
-use viewcore::{ClusterState, Command, Done, Outcome};
+use viewcore::{ClusterState, Command, Done, OrderTickets, Outcome};
 use wire::convert::error;
 use wire::v1;
 use wire::v1::leaders_server::Leaders;
@@ -77,6 +77,9 @@ pub(crate) struct LeadersService {
     channels: MemberChannels,
     activations: ActivationBatcher,
     recent_views: RecentViews,
+    tickets: Arc<Mutex<OrderTickets>>,
+    /// Held while an operator's order is carried out.
+    order_turn: Arc<tokio::sync::Mutex<()>>,
     /// The number of the next session.
     sessions: Arc<AtomicU64>,
     /// A session ends if its node does not read for this long.
@@ -99,8 +102,10 @@ impl LeadersService {
         config: &Config,
         gate: Gate,
         stopping: CancellationToken,
-    ) -> LeadersService {
-        LeadersService {
+    ) -> Result<LeadersService, Error> {
+        Ok(LeadersService {
+            tickets: Arc::new(Mutex::new(OrderTickets::new(group.network().random()?))),
+            order_turn: Arc::default(),
             activations: ActivationBatcher::start(group.clone()),
             recent_views: RecentViews::begin(&group),
             channels: introductions.channels().clone(),
@@ -120,7 +125,7 @@ impl LeadersService {
             generations: TrustGenerations::default(),
             gate,
             stopping,
-        }
+        })
     }
 
     /// The newest view that this member has applied, and each change.

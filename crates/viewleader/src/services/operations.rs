@@ -4,12 +4,13 @@ use super::{LeadersService, no_leader, propose, unexpected};
 use crate::leader_task::LeaderInput;
 use crate::raft::NUMBERS_LOST_MAX;
 use daemon::gate::Visitor;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Request;
 use types::access::{Permissions, UserChange};
 use types::{Caller, Duty, ErrorCode, NodeId, Operation};
-use viewcore::{ClusterState, Command, Done, Event, coordination};
+use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
 use wire::convert::error;
 use wire::v1;
 
@@ -33,7 +34,16 @@ impl LeadersService {
         request: v1::OperateRequest,
         caller: Option<Caller>,
     ) -> Result<v1::OperateReply, v1::Error> {
+        let ticket = request.ticket;
         let operation = operation(request)?;
+        // Orders must reach the log in the sequence in which their tickets were checked.
+        let _turn = self.order_turn.lock().await;
+        // An order without a ticket counts as the newest.
+        let ticket = if ticket == 0 { self.issue_ticket() } else { ticket };
+        if !self.tickets().redeem(self.raft_term(), ticket) {
+            let why = "another order or another leader came in between, so nothing was done; repeat the command";
+            return Err(error(ErrorCode::Conflict, why));
+        }
         if let (Operation::ChangeUser(UserChange::Add { name, .. }), Some(Caller::User(operator))) =
             (&operation, caller)
             && *name != operator
@@ -49,6 +59,18 @@ impl LeadersService {
             .await?;
         }
         self.carry_out_operation(operation).await
+    }
+
+    pub(super) fn issue_ticket(&self) -> u64 {
+        self.tickets().issue(self.raft_term())
+    }
+
+    fn tickets(&self) -> MutexGuard<'_, OrderTickets> {
+        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn raft_term(&self) -> u64 {
+        self.group.leadership().borrow().raft_term
     }
 
     async fn carry_out_operation(&self, operation: Operation) -> Result<v1::OperateReply, v1::Error> {

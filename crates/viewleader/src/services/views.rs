@@ -20,7 +20,7 @@ impl LeadersService {
         }
         let reply = self.at_leader(
             request,
-            |asked| async move { Ok(self.known_view(&asked)) },
+            |asked| async move { Ok(v1::GetViewReply { ticket: self.issue_ticket(), ..self.known_view(&asked) }) },
             |mut leader, request| async move { leader.get_view(request).await },
         );
         let server_time_ms = self.environment.wall_clock_ms();

@@ -5,6 +5,7 @@
 mod certificates;
 mod group;
 mod hostile_messages;
+mod late_orders;
 mod membership;
 mod network_partitions;
 mod simulated_network;

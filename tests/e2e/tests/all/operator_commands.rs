@@ -1,13 +1,15 @@
 //! The commands of operators: add, drain and remove nodes, and recover from a lost majority.
 
 use anyhow::{Context, Result, ensure};
-use client::{Client, Options};
+use client::{Client, Configure, Leaders, Operation, Options};
 use e2e::dhtctl_commands::exit_code::{DENIED, USAGE};
 use e2e::dhtctl_commands::{command, json, run_refused};
-use e2e::playground::await_condition;
+use e2e::playground::{await_condition, signal};
 use e2e::storage_node::StorageNode;
-use e2e::{Playground, Process, Role};
+use e2e::{Playground, Process, Role, insist};
 use serde_json::Value;
+use std::time::Duration;
+use tokio::task::JoinSet;
 use types::Condition;
 
 const KEYS: usize = 200;
@@ -159,5 +161,40 @@ async fn recover(playground: &Playground) -> Result<()> {
     let found = client.get("before").await?;
     ensure!(found.is_some_and(|found| found.value == "value"), "the remaining replica's value is gone");
     client.put("after", "value", Condition::None).await?;
+    Ok(())
+}
+
+/// Guards against a client that sends an order to several viewleaders when they are slow, and against one that gives up
+/// because another operator was faster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_orders_all_succeed_without_copies() -> Result<()> {
+    const OPERATORS: u32 = 32;
+    let playground = Playground::start(&[], FEW_PARTITIONS)?;
+    let viewleaders = playground.of(Role::Viewleader)?;
+    let signal_all = |name| viewleaders.iter().try_for_each(|viewleader| signal(viewleader.pid, name));
+    signal_all("STOP")?;
+    let mut operators = JoinSet::new();
+    for number in 1..=OPERATORS {
+        let leaders = Leaders::new(&playground.leaders()?)?;
+        let order = Operation::Configure(Configure { moves_per_node: Some(number), ..Configure::default() });
+        operators.spawn(async move { leaders.operate(&order).await });
+    }
+    // Long enough for clients to ask all viewleaders.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    signal_all("CONT")?;
+    for answer in operators.join_all().await {
+        answer?;
+    }
+    // Orders take turns, so this one returns after all copies that still wait.
+    let leaders = Leaders::new(&playground.leaders()?)?;
+    insist(|| leaders.operate(&Operation::ResumeMoves)).await?;
+    let mut carried_out = 0;
+    for viewleader in &viewleaders {
+        let log = std::fs::read_to_string(playground.directory().join(format!("{}.log", viewleader.name)))?;
+        carried_out += log.matches("an operator changes the cluster operation=Configure").count();
+    }
+    // An order is repeated if the viewleaders happen to hold an election.
+    let expected = OPERATORS as usize..=OPERATORS as usize * 5 / 4;
+    ensure!(expected.contains(&carried_out), "{OPERATORS} orders were carried out {carried_out} times");
     Ok(())
 }

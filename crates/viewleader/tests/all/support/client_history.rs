@@ -88,7 +88,7 @@ pub async fn operate(members: Vec<LeadersClient<Channel>>, node: NodeId, seen: A
     for (turn, weight) in (101..).enumerate() {
         seen.weights.lock().unwrap().push((weight, None));
         let operation = Operation::SetWeight(v1::SetWeight { node: node.0, weight });
-        let request = v1::OperateRequest { operation: Some(operation) };
+        let request = v1::OperateRequest { operation: Some(operation), ticket: 0 };
         let mut leaders = members[turn % members.len()].clone();
         let reply = tokio::time::timeout(CALL_MAX, leaders.operate(request)).await;
         if let Ok(Ok(reply)) = reply

@@ -1,0 +1,69 @@
+//! Operators' orders to the viewleaders.
+//!
+//! An order that arrives late could undo a newer one. So each attempt is sent to one viewleader only, with a ticket from
+//! the leader. The leader refuses a ticket once it has accepted a newer one.
+
+use crate::error::Error;
+use crate::hedged_call::{CallFailure, in_time};
+use crate::leaders::{Leaders, check_error, check_refusal};
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use types::{Epoch, ErrorCode, Operation};
+use wire::sender::signed;
+use wire::v1;
+use wire::v1::leaders_client::LeadersClient;
+
+/// How often an order is sent to viewleaders that then fail to answer it.
+const FAILURES_MAX: usize = 3;
+/// How long an order is repeated while the orders of other operators keep overtaking it.
+const OVERTAKEN_MAX: Duration = Duration::from_secs(10);
+
+impl Leaders {
+    /// Executes an operator's command. Repeating it is harmless. Returns the epoch of the view in which it is done.
+    ///
+    /// # Errors
+    /// [`Error::NotDone`] if the viewleaders refuse, with the reason. Otherwise as [`Leaders::view`], and the command
+    /// may still be executed, but not after a later one.
+    pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
+        let (started, mut failures) = (Instant::now(), 0);
+        loop {
+            let (mut viewleader, ticket) = self.draw_ticket().await?;
+            let request = signed(self.sender(), v1::OperateRequest { ticket, ..operation.into() });
+            let reply = in_time(async { viewleader.operate(request).await.map_err(|status| (&status).into()) }).await;
+            let outcome = match reply.map(tonic::Response::into_inner) {
+                Ok(reply) if is_overtaken(&reply) && started.elapsed() < OVERTAKEN_MAX => continue,
+                Ok(reply) => check_refusal(reply.error).map(|accepted| accepted.map(|()| Epoch(reply.epoch))),
+                Err(failure) => Err(failure),
+            };
+            failures += 1;
+            match outcome {
+                Ok(answer) => return answer,
+                Err(CallFailure::Denied(message)) => return Err(Error::NotDone { code: ErrorCode::Refused, message }),
+                Err(_) if failures < FAILURES_MAX => {}
+                Err(CallFailure::Failed(why)) => {
+                    return Err(Error::ViewleaderUnavailable { addresses: self.addresses(), why });
+                }
+                Err(CallFailure::Unreachable(why)) => {
+                    return Err(Error::NoViewleader { addresses: self.addresses(), why });
+                }
+                Err(CallFailure::NotAServer) => return Err(Error::NotAServer { address: self.addresses() }),
+            }
+        }
+    }
+
+    /// A viewleader that has just reached the leader, and a ticket. Earlier versions give none, which is 0.
+    async fn draw_ticket(&self) -> Result<(LeadersClient<Channel>, u64), Error> {
+        self.ask_viewleaders(|mut viewleader| async move {
+            let request = signed(self.sender(), v1::GetViewRequest { have_epoch: u64::MAX, linearizable: true });
+            let reply = viewleader.get_view(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
+            check_error(reply.error)?;
+            Ok((viewleader, reply.ticket))
+        })
+        .await
+    }
+}
+
+fn is_overtaken(reply: &v1::OperateReply) -> bool {
+    reply.error.as_ref().is_some_and(|error| ErrorCode::from_number(error.code) == ErrorCode::Conflict)
+}
