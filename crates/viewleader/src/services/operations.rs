@@ -41,7 +41,7 @@ impl LeadersService {
         // An order without a ticket counts as the newest.
         let ticket = if ticket == 0 { self.issue_ticket() } else { ticket };
         if !self.tickets().redeem(self.raft_term(), ticket) {
-            let why = "another order or another leader came in between, so nothing was done; repeat the command";
+            let why = "this attempt came after a newer command or a change of leader; repeat the command";
             return Err(error(ErrorCode::Conflict, why));
         }
         if let (Operation::ChangeUser(UserChange::Add { name, .. }), Some(Caller::User(operator))) =
