@@ -5,6 +5,9 @@ use daemon::Exit;
 use std::path::PathBuf;
 use types::ClusterId;
 
+/// The way back for a member with damaged files. An older copy of them would have forgotten votes and entries.
+const REJOIN: &str = "remove this member (dhtctl leaders remove) and start it with --join and an empty --data-dir";
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -15,16 +18,18 @@ pub enum Error {
     Log(#[from] wal::WalError),
     /// The data directory has been used, but its log is missing.
     #[error(
-        "the log in {} is missing. It contains the votes of member {member}, which can't take part without them: restore the \
-         log, or remove the member (dhtctl leaders remove {member}) and start with --join and an empty --data-dir",
+        "the log in {} is missing. It contains the votes of member {member}, which can't take part without them: check \
+         the mount, or remove the member (dhtctl leaders remove {member}) and start with --join and an empty --data-dir",
         path.display()
     )]
     LogLost { path: PathBuf, member: u64 },
+    #[error("the log in {} {what}; {REJOIN}", path.display())]
+    LogIncomplete { path: PathBuf, what: String },
     /// P2 (durable before answered): a write or fsync of the log failed while the member was running.
     #[error("{0}")]
     LogFailed(String),
     /// The identity file is damaged, or was written by a newer version.
-    #[error("cannot read {}: {reason}; restore it from a copy, or start the version that wrote it", path.display())]
+    #[error("cannot read {}: {reason}; start the version that wrote it, or {REJOIN}", path.display())]
     Identity { path: PathBuf, reason: String },
     /// The data directory was created with other `--peers`, or for another one of them.
     #[error(
@@ -63,17 +68,17 @@ pub enum Error {
     /// This member has lost its data directory, and another member remembers it.
     #[error(
         "member {member} has another data directory than before, according to {witness}. With a new one, it could vote a second \
-         time: restore the old directory, or remove the member (dhtctl leaders remove {member}) and start with --join instead \
+         time: check --data-dir and its mount, or remove the member (dhtctl leaders remove {member}) and start with --join instead \
          of --peers"
     )]
     DirectoryReplaced { member: u64, witness: String },
     /// Another member has lost its data directory.
     #[error(
-        "member {member} has another data directory than before. It has lost its votes and can't take part: restore the old \
-         directory, or remove the member (dhtctl leaders remove {member})"
+        "member {member} has another data directory than before. It has lost its votes and can't take part: check its \
+         --data-dir and the mount, or remove the member (dhtctl leaders remove {member})"
     )]
     UnknownDirectory { member: u64 },
-    #[error("cannot use the snapshot {}: {reason}; restore it from a copy", path.display())]
+    #[error("cannot use the snapshot {}: {reason}; {REJOIN}", path.display())]
     Snapshot { path: PathBuf, reason: String },
     #[error("the system provides no random numbers: {0}")]
     Random(String),
@@ -102,6 +107,7 @@ impl Error {
             | Error::JoinRefused(_)
             | Error::Removed { .. } => Exit::Denied,
             Error::Log(_)
+            | Error::LogIncomplete { .. }
             | Error::LogFailed(_)
             | Error::Identity { .. }
             | Error::Snapshot { .. }

@@ -10,8 +10,7 @@ use super::peer_client::PeerClients;
 use super::peer_service::PeerService;
 use super::pre_vote::LEADER_HEARD;
 use super::snapshot_assembly::SnapshotAssembly;
-use super::state_machine::StateMachine;
-use super::{Membership, Raft};
+use super::{Membership, Raft, storage};
 use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use crate::{Error, Network};
@@ -110,16 +109,9 @@ impl Group {
     pub(super) async fn open(options: GroupOptions) -> Result<Group, Error> {
         let GroupOptions { directory, identity, name, log_files, network } = options;
         let (failed, log_failure) = watch::channel(None);
-        let log_directory = directory.path().join("log");
-        let log = LogStore::open(log_files, &log_directory, network.log_has_thread(), move |error| {
-            failed.send_replace(Some(error.to_string()));
-        })?;
-        // Without its log, the member has forgotten its votes and could vote a second time.
-        if identity.has_begun() && log.is_new() {
-            return Err(Error::LogLost { path: log_directory, member: identity.member() });
-        }
-        let state_machine = StateMachine::open(directory.clone())?;
-        state_machine.check_continues(log.purged_index())?;
+        let on_failure = move |error: wal::WalError| drop(failed.send_replace(Some(error.to_string())));
+        let (log, state_machine) =
+            storage::open(directory, &identity, log_files, network.log_has_thread(), on_failure).await?;
         let (state, users) = (state_machine.watch(), state_machine.watch_users());
         let lock_table = state_machine.lock_table();
         let member_list = state_machine.watch_members();

@@ -10,8 +10,7 @@
 
 use super::log_store::LogStore;
 use super::member_list::MemberNode;
-use super::state_machine::StateMachine;
-use super::{Entry, LogId, StorageError, Vote};
+use super::{Entry, LogId, StorageError, Vote, storage};
 use crate::Error;
 use crate::identity::{self, Identity};
 use daemon::DataDirectory;
@@ -61,10 +60,9 @@ impl LastMember {
         let directory = Arc::new(DataDirectory::open(data_dir)?);
         let identity = identity::of_stopped(directory.clone())?;
         let member = identity.member();
-        let path = directory.path().join("log");
-        let mut log = LogStore::open(Arc::new(wal::RealFiles), &path, false, |_| {})?;
-        let mut machine = StateMachine::open(directory)?;
-        machine.check_continues(log.purged_index())?;
+        let path = directory.path().join(storage::LOG_DIRECTORY);
+        let (mut log, mut machine) =
+            storage::open(directory, &identity, Arc::new(wal::RealFiles), false, |_| {}).await?;
         let Some(last_entry) = log.last_id() else { return Err(Error::LogLost { path, member }) };
         let unreadable = |error: StorageError| Error::Raft(error.to_string());
         let (applied, _) = machine.applied_state().await.map_err(unreadable)?;

@@ -6,10 +6,14 @@
 //!
 //! P2 (durable before answered): entries and votes are acknowledged only after an fsync. After a failed fsync nothing
 //! is acknowledged any more, and the process ends.
+//!
+//! Entries are purged only when a snapshot that contains them is on disk. openraft does not wait for that.
 
 use super::codec;
+use super::snapshot_store::DurableSnapshot;
 use super::{Entry, GroupTypes, LogId, StorageError, Vote};
 use crate::Error;
+use crate::identity::MemberId;
 use bytes::Bytes;
 use openraft::StorageIOError;
 use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -55,10 +59,13 @@ struct State {
     entries: BTreeMap<u64, Kept>,
     /// The highest index that was ever written to each segment, including truncated entries.
     segments: BTreeMap<SegmentNumber, u64>,
+    /// The last purge that was replayed, if the snapshot lacks its entries. Version 0.2 left such a purge behind when it
+    /// died while installing a snapshot.
+    early_purge: Option<LogId>,
 }
 
 impl State {
-    fn replay(&mut self, segment: SegmentNumber, bytes: &Bytes) -> Result<(), String> {
+    fn replay(&mut self, segment: SegmentNumber, bytes: &Bytes, snapshot_index: Option<u64>) -> Result<(), String> {
         let record: Record = codec::decode(bytes).map_err(|error| error.to_string())?;
         match record {
             Record::Vote(vote) => self.vote = Some(vote),
@@ -66,7 +73,11 @@ impl State {
             Record::Truncated(from) => {
                 self.entries.split_off(&from);
             }
-            Record::Purged(id) => self.purge(id),
+            Record::Purged(id) if Some(id.index) > snapshot_index => self.early_purge = Some(id),
+            Record::Purged(id) => {
+                self.early_purge = None;
+                self.purge(id);
+            }
             Record::Entry(entry) => {
                 let index = entry.log_id.index;
                 self.wrote(segment, index);
@@ -86,6 +97,16 @@ impl State {
     fn purge(&mut self, id: LogId) {
         self.entries = self.entries.split_off(&(id.index + 1));
         self.purged = self.purged.max(Some(id));
+    }
+
+    /// Forgets an early purge if all its entries are still there. The member never confirmed that snapshot, so it continues
+    /// as if it had not received it. Otherwise the purge stands, and the gap stops the member.
+    fn settle_early_purge(&mut self, first_segment: SegmentNumber) {
+        let Some(id) = self.early_purge.take() else { return };
+        let has_its_end = first_segment == SegmentNumber(1) || !self.entries.is_empty();
+        if !has_its_end || self.check().is_err() {
+            self.purge(id);
+        }
     }
 
     /// Checks that no entry is missing. If the log was cut at its end, `committed` may lie beyond it and is lowered.
@@ -121,6 +142,7 @@ impl State {
 pub(super) struct LogStore {
     state: Arc<Mutex<State>>,
     writer: Writer,
+    snapshot: DurableSnapshot,
 }
 
 impl LogStore {
@@ -130,6 +152,7 @@ impl LogStore {
         files: Arc<dyn Files>,
         directory: &Path,
         has_thread: bool,
+        snapshot: DurableSnapshot,
         on_failure: impl FnOnce(WalError) + Send + 'static,
     ) -> Result<LogStore, Error> {
         let mut state = State::default();
@@ -139,12 +162,31 @@ impl LogStore {
             background: has_thread,
             ..wal::WalOptions::default()
         };
-        let wal = Wal::open(files, directory, options, &mut |segment, bytes| state.replay(segment, &bytes))?;
-        state.check().map_err(|what| {
-            Error::Raft(format!("the log in {} {what}; restore it from a copy", directory.display()))
-        })?;
+        let index = snapshot.index();
+        let wal = Wal::open(files, directory, options, &mut |segment, bytes| state.replay(segment, &bytes, index))?;
+        state.settle_early_purge(wal.first_segment());
+        state.check().map_err(|what| Error::LogIncomplete { path: directory.to_owned(), what })?;
         let writer = if has_thread { Writer::spawn(wal, on_failure)? } else { Writer::inline(wal, on_failure) };
-        Ok(LogStore { state: Arc::new(Mutex::new(state)), writer })
+        Ok(LogStore { state: Arc::new(Mutex::new(state)), writer, snapshot })
+    }
+
+    /// Finishes an installation that a crash has interrupted: deletes a log that does not lead up to the snapshot's last entry.
+    pub(super) async fn continue_after(&mut self, snapshot: LogId) -> Result<(), StorageError> {
+        if self.purged_index() >= Some(snapshot.index) || self.id_at(snapshot.index) == Some(snapshot) {
+            return Ok(());
+        }
+        self.truncate(snapshot).await?;
+        self.purge(snapshot).await
+    }
+
+    /// Makes a member that led before its restart win a new election before it leads again.
+    ///
+    /// openraft would let it continue in its old term, and take what it had recorded as committed for everything that is
+    /// committed. That record is not synced, so reads could miss acknowledged changes (openraft issue 1511).
+    pub(super) fn forget_leadership(&self, own: MemberId) {
+        if let Some(vote) = self.state().vote.as_mut().filter(|vote| vote.leader_id.node_id == own) {
+            vote.committed = false;
+        }
     }
 
     /// The last purged entry. The snapshot must contain it.
@@ -152,10 +194,10 @@ impl LogStore {
         self.state().purged.map(|id| id.index)
     }
 
-    /// Whether the log has never contained a vote or an entry.
+    /// Whether the log has never had a vote or an entry on disk.
     pub(super) fn is_new(&self) -> bool {
         let state = self.state();
-        state.vote.is_none() && state.purged.is_none() && state.entries.is_empty()
+        state.vote.is_none() && state.purged.is_none() && state.segments.is_empty()
     }
 
     /// Writes everything that is waiting, and closes the log.
@@ -329,6 +371,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        self.snapshot.wait_for(log_id.index).await?;
         let mut survivors = vec![Record::Purged(log_id)];
         {
             let mut state = self.state();

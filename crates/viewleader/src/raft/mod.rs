@@ -3,6 +3,7 @@
 //! - [`group`]: what the rest of this crate uses: propose, read, and watch the applied state.
 //! - [`log_store`]: the log and the vote, in the write-ahead log.
 //! - [`state_machine`], [`snapshot_store`] and [`lock_table`]: the applied state.
+//! - [`storage`]: how the log and the snapshot fit together after a crash.
 //! - [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`bootstrap`]: how a new group begins.
@@ -12,6 +13,8 @@
 
 mod bootstrap;
 mod codec;
+#[cfg(test)]
+mod crash_tests;
 mod elections;
 mod group;
 mod heartbeats;
@@ -29,6 +32,7 @@ mod pre_vote;
 mod snapshot_assembly;
 mod snapshot_store;
 mod state_machine;
+mod storage;
 #[cfg(test)]
 mod storage_tests;
 

@@ -12,18 +12,21 @@ use super::{GroupTypes, StorageError};
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;
+use daemon::data_directory::sync_directory;
 use openraft::storage::{Snapshot, SnapshotMeta};
 use openraft::{AnyError, StorageIOError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use types::access::Users;
 use types::{DirectoryKey, FencingToken, LeaseId, NodeId};
 use viewcore::{ClusterState, Coordination, Security};
 
 const FILE: &str = "snapshot";
+/// The name of the file while it is being written.
+const NEW_FILE: &str = "snapshot.new";
 
 pub(super) type Meta = SnapshotMeta<u64, MemberNode>;
 
@@ -33,6 +36,12 @@ struct Stored {
     meta: Meta,
     /// An encoded [`SnapshotContent`]. The same bytes are sent to other members.
     data: Vec<u8>,
+}
+
+impl Stored {
+    fn index(&self) -> Option<u64> {
+        self.meta.last_log_id.map(|id| id.index)
+    }
 }
 
 /// The applied state. Its encoding names fields by their position: append new ones at the end.
@@ -163,12 +172,31 @@ impl SnapshotContent {
     }
 }
 
+/// The index of the last entry in the snapshot on disk, or why a newer one could not be written.
+#[derive(Clone)]
+pub(super) struct DurableSnapshot(pub(super) watch::Receiver<Result<Option<u64>, StorageError>>);
+
+impl DurableSnapshot {
+    pub(super) fn index(&self) -> Option<u64> {
+        self.0.borrow().clone().unwrap_or_default()
+    }
+
+    /// Waits until the snapshot on disk contains the entry at `index`.
+    pub(super) async fn wait_for(&mut self, index: u64) -> Result<(), StorageError> {
+        match self.0.wait_for(|stored| !stored.as_ref().is_ok_and(|stored| *stored < Some(index))).await {
+            Ok(stored) => stored.clone().map(drop),
+            Err(stopped) => Err(StorageIOError::write_snapshot(None, AnyError::new(&stopped)).into()),
+        }
+    }
+}
+
 /// The last snapshot of one member. Clones share it.
 #[derive(Clone)]
 pub(super) struct SnapshotStore {
     directory: Arc<DataDirectory>,
     /// Locked while writing, because openraft may build a snapshot and install another one at the same time.
     last: Arc<Mutex<Option<Stored>>>,
+    durable: watch::Sender<Result<Option<u64>, StorageError>>,
 }
 
 impl SnapshotStore {
@@ -176,17 +204,28 @@ impl SnapshotStore {
     pub(super) fn open(
         directory: Arc<DataDirectory>,
     ) -> Result<(SnapshotStore, Option<(Meta, SnapshotContent)>), Error> {
+        finish_writing(&directory)?;
         let damaged =
             |error: CodecError| Error::Snapshot { path: directory.path().join(FILE), reason: error.to_string() };
-        let stored: Option<Stored> = match directory.read_small(FILE)? {
-            None => None,
-            Some(bytes) => Some(codec::decode(&bytes).map_err(damaged)?),
+        let stored: Option<Stored> = match directory.read_small(FILE) {
+            Ok(None) => None,
+            Ok(Some(bytes)) => Some(codec::decode(&bytes).map_err(damaged)?),
+            Err(daemon::Error::Corrupt { path, reason }) => {
+                return Err(Error::Snapshot { path, reason: reason.into() });
+            }
+            Err(error) => return Err(error.into()),
         };
         let content = match &stored {
             None => None,
             Some(stored) => Some((stored.meta.clone(), SnapshotContent::decode(&stored.data).map_err(damaged)?)),
         };
-        Ok((SnapshotStore { directory, last: Arc::new(Mutex::new(stored)) }, content))
+        let durable = watch::Sender::new(Ok(stored.as_ref().and_then(Stored::index)));
+        Ok((SnapshotStore { directory, last: Arc::new(Mutex::new(stored)), durable }, content))
+    }
+
+    /// Follows the snapshot on disk.
+    pub(super) fn durable(&self) -> DurableSnapshot {
+        DurableSnapshot(self.durable.subscribe())
     }
 
     /// The error for a snapshot that is missing or too old.
@@ -197,7 +236,11 @@ impl SnapshotStore {
     /// Stores a snapshot durably, unless there is a newer one.
     pub(super) async fn store(&self, meta: Meta, data: Vec<u8>) -> Result<(), StorageError> {
         let signature = meta.signature();
-        let failed = move |error: AnyError| StorageError::from(StorageIOError::write_snapshot(Some(signature), error));
+        let failed = |error: AnyError| {
+            let error = StorageError::from(StorageIOError::write_snapshot(Some(signature), error));
+            self.durable.send_modify(|durable| *durable = Err(error.clone()));
+            error
+        };
         let mut last = self.last.lock().await;
         if last.as_ref().is_some_and(|last| last.meta.last_log_id > meta.last_log_id) {
             return Ok(());
@@ -210,6 +253,7 @@ impl SnapshotStore {
         let directory = self.directory.clone();
         match tokio::task::spawn_blocking(move || directory.write_small(FILE, &bytes)).await {
             Ok(Ok(())) => {
+                self.durable.send_modify(|durable| *durable = Ok(stored.index()));
                 *last = Some(stored);
                 Ok(())
             }
@@ -224,4 +268,19 @@ impl SnapshotStore {
         last.as_ref()
             .map(|last| Snapshot { meta: last.meta.clone(), snapshot: Box::new(Cursor::new(last.data.clone())) })
     }
+}
+
+/// Puts a snapshot in place that was written completely before a crash: version 0.2 may have purged the log for it.
+///
+/// Also syncs the directory. A killed process may have renamed a file without that, and a power cut must not bring the older
+/// file back once this process relies on the newer one.
+fn finish_writing(directory: &DataDirectory) -> Result<(), daemon::Error> {
+    // An incomplete file has a wrong checksum.
+    if let Ok(Some(_)) = directory.read_small(NEW_FILE) {
+        let (new, path) = (directory.path().join(NEW_FILE), directory.path().join(FILE));
+        let replaced =
+            std::fs::File::open(&new).and_then(|file| file.sync_all()).and_then(|()| std::fs::rename(&new, &path));
+        replaced.map_err(|source| daemon::Error::Io { action: "replace", path, source })?;
+    }
+    sync_directory(directory.path())
 }

@@ -5,7 +5,7 @@
 use super::codec;
 use super::lock_table::LockTable;
 use super::member_list::MemberList;
-use super::snapshot_store::{Meta, SnapshotContent, SnapshotStore};
+use super::snapshot_store::{DurableSnapshot, Meta, SnapshotContent, SnapshotStore};
 use super::{Entry, GroupTypes, LogId, Membership, StorageError};
 use crate::Error;
 use crate::identity::MemberId;
@@ -60,6 +60,16 @@ impl StateMachine {
             purged_index.unwrap_or_default()
         );
         Err(self.snapshots.unusable(reason))
+    }
+
+    /// The last entry that was applied.
+    pub(super) fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
+    /// Follows the snapshot on disk.
+    pub(super) fn durable_snapshot(&self) -> DurableSnapshot {
+        self.snapshots.durable()
     }
 
     /// The newest state. Slow receivers skip older ones.

@@ -1,6 +1,7 @@
 //! Tests of what openraft expects from the storage: its own test suite, and what survives a crash.
 
 use super::log_store::LogStore;
+use super::snapshot_store::DurableSnapshot;
 use super::state_machine::StateMachine;
 use super::{Entry, GroupTypes, LogId, StorageError, Vote};
 use crate::Error;
@@ -15,12 +16,18 @@ use types::{ClusterId, PartitionCount};
 use viewcore::{Bootstrap, Command};
 use wal::simulated_disk::{SimulatedDisk, Survival};
 
+/// For tests of the log alone: a snapshot that lets it purge any entry.
+pub(super) fn any_snapshot() -> DurableSnapshot {
+    DurableSnapshot(tokio::sync::watch::channel(Ok(Some(u64::MAX))).1)
+}
+
 struct Builder;
 
 impl StoreBuilder<GroupTypes, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let directory = tempfile::tempdir().unwrap();
-        let log = LogStore::open(Arc::new(wal::RealFiles), &directory.path().join("log"), true, |_| {}).unwrap();
+        let log = LogStore::open(Arc::new(wal::RealFiles), &directory.path().join("log"), true, any_snapshot(), |_| {})
+            .unwrap();
         let machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
         Ok((directory, log, machine))
     }
@@ -32,12 +39,12 @@ fn openrafts_own_suite_passes() {
     Suite::test_all(Builder).unwrap();
 }
 
-fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
+pub(super) fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
     indexes.map(|index| blank_ent::<GroupTypes>(term, 1, index)).collect()
 }
 
 fn open(files: &SimulatedDisk) -> LogStore {
-    LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, |error| panic!("{error}")).unwrap()
+    LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, any_snapshot(), |error| panic!("{error}")).unwrap()
 }
 
 /// Waits until the second segment is prepared. After that, there are no fsyncs but those that the test causes.
@@ -47,7 +54,7 @@ async fn wait_until_quiet(files: &SimulatedDisk) {
     tokio::task::spawn_blocking(move || files.wait_for_renamed(next)).await.unwrap();
 }
 
-async fn ids(log: &mut LogStore) -> Vec<LogId> {
+pub(super) async fn ids(log: &mut LogStore) -> Vec<LogId> {
     log.try_get_log_entries(0..).await.unwrap().into_iter().map(|entry| entry.log_id).collect()
 }
 
@@ -105,7 +112,7 @@ async fn nothing_is_acknowledged_after_a_failed_fsync() {
     let files = SimulatedDisk::new();
     let (failed, failure) = std::sync::mpsc::channel();
     let on_failure = move |error: wal::WalError| failed.send(error.to_string()).unwrap();
-    let mut log = LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, on_failure).unwrap();
+    let mut log = LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, any_snapshot(), on_failure).unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     wait_until_quiet(&files).await;
     files.fail(wal::simulated_disk::DiskOperation::Sync, 0, std::io::ErrorKind::StorageFull);
@@ -192,7 +199,7 @@ async fn a_gap_between_snapshot_and_log_is_refused() {
     assert!(matches!(open().check_continues(Some(6)), Err(Error::Snapshot { .. })));
     std::fs::remove_file(directory.path().join("snapshot")).unwrap();
     let error = open().check_continues(Some(0)).unwrap_err().to_string();
-    assert!(error.contains("snapshot") && error.contains("restore"), "{error}");
+    assert!(error.contains("snapshot") && error.contains("--join"), "{error}");
 }
 
 /// Guards against snapshots that lose leases, fencing tokens or users, and against refusing a snapshot of an earlier
