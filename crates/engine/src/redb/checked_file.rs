@@ -76,6 +76,8 @@ impl CheckedFile {
         let (path, checksums_path) = (folder.join("pages"), folder.join("checksums"));
         let (pages, mut checksums) = (open(&path)?, open(&checksums_path)?);
         let pages_bytes = pages.metadata().map_err(EngineError::io("read", &path))?.len();
+        // A killed process may have left its last header in the page cache. redb will overwrite what the one before needs.
+        checksums.sync_data().map_err(EngineError::io("sync", &checksums_path))?;
         let mut content = Vec::new();
         checksums.read_to_end(&mut content).map_err(EngineError::io("read", &checksums_path))?;
         let mut state = State {

@@ -1,7 +1,8 @@
 //! The files of a store on sled.
 //!
 //! ```text
-//! checkpoint   how far sled's log was durable at the last checkpoint
+//! checkpoint   how far sled's log is durable
+//! replay/      only while the store is being opened
 //! sled/        sled's own files
 //! ```
 //!
@@ -9,6 +10,7 @@
 
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat, sync_file};
 use crate::{EngineError, EngineKind};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -58,6 +60,23 @@ impl Directory {
     pub(super) fn sync(&self) -> Result<(), EngineError> {
         sync_file(&self.sled().join("conf"))?;
         self.0.sync()
+    }
+
+    /// Sled's snapshots, by the LSN up to which they reach.
+    pub(super) fn snapshots(&self) -> Result<BTreeMap<i64, PathBuf>, EngineError> {
+        let sled = self.sled();
+        let mut snapshots = BTreeMap::new();
+        for entry in fs::read_dir(&sled).map_err(EngineError::io("list", &sled))? {
+            let path = entry.map_err(EngineError::io("list", &sled))?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if let Some(lsn) = name.strip_prefix("snap.") {
+                let lsn = i64::from_str_radix(lsn, 16).map_err(|_| {
+                    EngineError::corrupt(format!("{} isn't a valid name of a snapshot", path.display()))
+                })?;
+                snapshots.insert(lsn, path);
+            }
+        }
+        Ok(snapshots)
     }
 
     /// Removes what remains of a snapshot that sled was writing when it crashed. Sled would mistake it for the newest

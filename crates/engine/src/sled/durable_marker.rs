@@ -1,7 +1,10 @@
-//! Remembers how far sled's log was durable at the last checkpoint, in a file of our own.
+//! Remembers how far sled's log is durable, in a file of our own.
 //!
 //! The file has two slots, each with a checksum, which are written in turn. If a write is torn, the previous marker is
 //! still there.
+//!
+//! A second copy of the checksum follows the slot if [`DurableMarker::limits_reuse`] is set. Version 0.2.0 neither reads nor
+//! writes these bytes, so they don't match a marker of that version.
 
 use crate::EngineError;
 use std::fs::File;
@@ -20,11 +23,13 @@ pub(super) struct DurableMarker {
     pub stable_lsn: i64,
     /// The LSN up to which the newest snapshot reaches. Sled replays its log from there.
     pub snapshot_lsn: Option<i64>,
+    /// Whether sled has only given up segments from before `stable_lsn`, as [`durability`](super::durability) ensures.
+    pub limits_reuse: bool,
 }
 
 impl DurableMarker {
     /// Nothing is durable yet.
-    const NOTHING: DurableMarker = DurableMarker { stable_lsn: -1, snapshot_lsn: None };
+    const NOTHING: DurableMarker = DurableMarker { stable_lsn: -1, snapshot_lsn: None, limits_reuse: false };
 }
 
 /// The file with the newest marker.
@@ -50,9 +55,13 @@ impl MarkerFile {
             }
             file => file.map_err(EngineError::io("open", path))?,
         };
-        let newest = [read_slot(&file, path, 0)?, read_slot(&file, path, 1)?].into_iter().flatten().max_by_key(|s| s.0);
-        match newest {
-            Some(newest) => Ok(MarkerFile { file, newest }),
+        let slots = [read_slot(&file, path, 0)?, read_slot(&file, path, 1)?];
+        match slots.into_iter().flatten().max_by_key(|slot| slot.0) {
+            Some((count, mut marker)) => {
+                // A damaged slot may have held a later marker.
+                marker.limits_reuse &= slots.iter().all(Option::is_some);
+                Ok(MarkerFile { file, newest: (count, marker) })
+            }
             None => Err(EngineError::corrupt(format!("{} doesn't match its checksum", path.display()))),
         }
     }
@@ -60,10 +69,17 @@ impl MarkerFile {
     /// Writes a new marker, durably.
     pub(super) fn write(&mut self, marker: &DurableMarker) -> io::Result<()> {
         let count = self.newest.0 + 1;
-        self.file.write_all_at(&encode(count, marker), (count % 2) * SLOT_STRIDE_BYTES)?;
+        let slot = encode(count, marker);
+        let flag = if marker.limits_reuse { &slot[..4] } else { &[] };
+        self.file.write_all_at(&[&slot, flag].concat(), (count % 2) * SLOT_STRIDE_BYTES)?;
         self.file.sync_data()?;
         self.newest = (count, *marker);
         Ok(())
+    }
+
+    /// Whether no marker was ever written.
+    pub(super) fn is_empty(&self) -> bool {
+        self.newest.0 == 0
     }
 
     pub(super) fn newest(&self) -> &DurableMarker {
@@ -94,7 +110,11 @@ fn read_slot(file: &File, path: &Path, index: u64) -> Result<Option<(u64, Durabl
         bytes.copy_from_slice(&slot[at..at + 8]);
         i64::from_le_bytes(bytes)
     };
-    let marker = DurableMarker { stable_lsn: number(12), snapshot_lsn: (number(20) != 0).then(|| number(28)) };
+    let mut flag = [0; 4];
+    let flag_bytes = file.read_at(&mut flag, index * SLOT_STRIDE_BYTES + SLOT_BYTES as u64);
+    let limits_reuse = flag[..flag_bytes.map_err(EngineError::io("read", path))?] == slot[..4];
+    let snapshot_lsn = (number(20) != 0).then(|| number(28));
+    let marker = DurableMarker { stable_lsn: number(12), snapshot_lsn, limits_reuse };
     let count = number(4) as u64;
     Ok((encode(count, &marker) == slot).then_some((count, marker)))
 }
@@ -103,13 +123,31 @@ fn read_slot(file: &File, path: &Path, index: u64) -> Result<Option<(u64, Durabl
 mod tests {
     use super::*;
 
+    /// Guards against cutting the log at a marker that sled's reuse of segments may have passed.
+    #[test]
+    fn only_the_newest_marker_of_this_version_limits_reuse() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("marker");
+        let limits_reuse = || MarkerFile::open(&path).unwrap().newest().limits_reuse;
+        let mut file = MarkerFile::create(&path).unwrap();
+        for (stable_lsn, limits) in [(1, false), (2, true), (3, true), (4, false), (5, true), (6, true)] {
+            file.write(&DurableMarker { stable_lsn, snapshot_lsn: None, limits_reuse: limits }).unwrap();
+            assert_eq!(limits_reuse(), limits, "marker {stable_lsn}");
+        }
+        file.file.write_all_at(b"rot", 12).unwrap();
+        assert!(!limits_reuse());
+    }
+
     /// Guards against a torn or damaged write that destroys the older marker, or is trusted.
     #[test]
     fn a_damaged_slot_leaves_the_note_before() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("marker");
-        let markers = [(7, None), (8, Some(3)), (-1, Some(i64::MAX))]
-            .map(|(stable_lsn, snapshot_lsn)| DurableMarker { stable_lsn, snapshot_lsn });
+        let markers = [(7, None), (8, Some(3)), (-1, Some(i64::MAX))].map(|(stable_lsn, snapshot_lsn)| DurableMarker {
+            stable_lsn,
+            snapshot_lsn,
+            limits_reuse: false,
+        });
         let mut file = MarkerFile::create(&path).unwrap();
         for marker in &markers {
             file.write(marker).unwrap();

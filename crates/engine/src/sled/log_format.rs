@@ -11,13 +11,21 @@
 
 use super::SEGMENT_BYTES;
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
 
 pub(super) const SEGMENT_HEADER_BYTES: usize = 20;
 /// No message starts in the last bytes of a segment.
 pub(super) const MESSAGE_HEADER_BYTES_MAX: usize = 32;
+/// A disk writes this many bytes completely or not at all.
+const SECTOR_BYTES: usize = 512;
 
 pub(super) const KIND_CAP: u8 = 2;
 const KIND_BATCH_MANIFEST: u8 = 3;
+/// Messages that make all earlier ones of their page useless.
+pub(super) const KINDS_REPLACE: [u8; 4] = [4, 5, 6, 8];
+pub(super) const KIND_LINK: u8 = 10;
 const KIND_MAX: u8 = 11;
 /// Messages whose content is in a separate file.
 pub(super) const KINDS_BLOB: [u8; 3] = [7, 9, 11];
@@ -54,69 +62,101 @@ impl LogSegmentHeader {
     }
 }
 
+pub(super) fn read_header(file: &File, offset: u64) -> io::Result<LogSegmentHeader> {
+    let mut header = [0; SEGMENT_HEADER_BYTES];
+    file.read_exact_at(&mut header, offset)?;
+    Ok(LogSegmentHeader::parse(&header))
+}
+
+pub(super) fn encode_header(lsn: i64, stable_lsn: i64) -> Vec<u8> {
+    let numbers = [(lsn ^ i64::MAX).to_le_bytes(), (stable_lsn ^ i64::MAX).to_le_bytes()].concat();
+    [&(!crc32fast::hash(&numbers)).to_le_bytes(), &numbers[..]].concat()
+}
+
 /// Where the valid messages of a segment end.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum SegmentEnd {
-    /// At the end of the segment.
-    Whole,
+    /// The segment is full. From this byte on it has only padding.
+    Whole(usize),
     /// At this byte, which is followed by something else.
     BadAt(usize),
     /// At this byte, with a kind of message that this program never causes.
     Blob(usize),
 }
 
-pub(super) fn walk(content: &[u8], lsn: i64) -> SegmentEnd {
-    let segment_number = (lsn / SEGMENT_BYTES as i64) as u64;
+/// Checks the messages of a segment in order. Calls `replaced` for each page that one of them replaces.
+pub(super) fn walk(content: &[u8], lsn: i64, mut replaced: impl FnMut(u64)) -> SegmentEnd {
     let mut at = SEGMENT_HEADER_BYTES;
     while at + MESSAGE_HEADER_BYTES_MAX <= SEGMENT_BYTES {
-        match LogMessage::parse(content.get(at..).unwrap_or_default()) {
-            Some(message) if message.segment_number == segment_number => match message.kind {
-                KIND_CAP => return SegmentEnd::Whole,
-                kind if KINDS_BLOB.contains(&kind) => return SegmentEnd::Blob(at),
-                _ => at += message.bytes,
-            },
-            _ => return SegmentEnd::BadAt(at),
+        let message = LogMessage::parse(content.get(at..).unwrap_or_default(), lsn).filter(LogMessage::is_intact);
+        let Some(message) = message else { return SegmentEnd::BadAt(at) };
+        match message.kind {
+            KIND_CAP => return SegmentEnd::Whole(at),
+            kind if KINDS_BLOB.contains(&kind) => return SegmentEnd::Blob(at),
+            kind if KINDS_REPLACE.contains(&kind) => replaced(message.page),
+            _ => {}
         }
+        at += message.bytes();
     }
-    SegmentEnd::Whole
+    SegmentEnd::Whole(SEGMENT_BYTES)
 }
 
-/// The LSNs of later segments that have messages here. They were about to replace this segment, but their header was
-/// never written.
-pub(super) fn newer_segments(content: &[u8], lsn: i64) -> BTreeSet<i64> {
-    let messages = (0..content.len()).filter_map(|at| LogMessage::parse(&content[at..]));
-    let lsns = messages.filter_map(|m| i64::try_from(m.segment_number).ok()?.checked_mul(SEGMENT_BYTES as i64));
-    lsns.filter(|newer| *newer > lsn).collect()
+/// The pages that a damaged segment is known to have messages for.
+pub(super) fn pages_in_damaged(content: &[u8], lsn: i64) -> BTreeSet<u64> {
+    let mut pages = BTreeSet::new();
+    let (mut at, mut is_message_start) = (SEGMENT_HEADER_BYTES, true);
+    while at < content.len() {
+        let message = LogMessage::parse(&content[at..], lsn);
+        let is_intact = message.as_ref().is_some_and(LogMessage::is_intact);
+        // The header of a bad message still names its page, unless a torn write can have changed a part of it.
+        let known = message.filter(|message| {
+            is_intact || (is_message_start && at % SECTOR_BYTES + message.header.len() <= SECTOR_BYTES)
+        });
+        if let Some(message) = &known
+            && (message.kind == KIND_LINK || KINDS_REPLACE.contains(&message.kind))
+        {
+            pages.insert(message.page);
+        }
+        at += known.filter(|_| is_intact).map_or(1, |message| message.bytes());
+        is_message_start = is_intact;
+    }
+    pages
 }
 
-/// A message with a matching checksum.
-struct LogMessage {
+/// A message whose checksum isn't compared yet.
+struct LogMessage<'a> {
     kind: u8,
-    segment_number: u64,
-    /// Length, including the header.
-    bytes: usize,
+    page: u64,
+    header: &'a [u8],
+    body: &'a [u8],
 }
 
-impl LogMessage {
-    fn parse(input: &[u8]) -> Option<LogMessage> {
-        let (crc, rest) = input.split_first_chunk::<4>()?;
-        let (&kind, mut rest) = rest.split_first()?;
+impl LogMessage<'_> {
+    /// `None` unless `input` begins like a message of the segment at `lsn`.
+    fn parse(input: &[u8], lsn: i64) -> Option<LogMessage<'_>> {
+        let (&kind, mut rest) = input.get(4..)?.split_first()?;
         if kind == 0 || kind > KIND_MAX {
             return None;
         }
         let length = usize::try_from(take_varint(&mut rest)?).ok()?;
-        let segment_number = take_varint(&mut rest)?;
-        take_varint(&mut rest)?;
-        let body = rest.get(..length)?;
-        if kind == KIND_BATCH_MANIFEST && length != 8 {
+        let is_of_segment = take_varint(&mut rest)? == (lsn / SEGMENT_BYTES as i64) as u64;
+        if !is_of_segment || (kind == KIND_BATCH_MANIFEST && length != 8) {
             return None;
         }
-        let header_bytes = input.len() - rest.len();
+        let page = take_varint(&mut rest)?;
+        Some(LogMessage { kind, page, header: &input[..input.len() - rest.len()], body: rest.get(..length)? })
+    }
+
+    fn is_intact(&self) -> bool {
+        let (crc, header) = self.header.split_at(4);
         let mut hasher = crc32fast::Hasher::new();
-        hasher.update(body);
-        hasher.update(&input[crc.len()..header_bytes]);
-        let is_whole = *crc == (!hasher.finalize()).to_le_bytes();
-        is_whole.then_some(LogMessage { kind, segment_number, bytes: header_bytes + length })
+        hasher.update(self.body);
+        hasher.update(header);
+        crc == (!hasher.finalize()).to_le_bytes()
+    }
+
+    fn bytes(&self) -> usize {
+        self.header.len() + self.body.len()
     }
 }
 

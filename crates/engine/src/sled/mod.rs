@@ -3,8 +3,10 @@
 //! All keyspaces share one tree ([`layout`]). Per partition there is only a header in memory. This version of sled has
 //! some pitfalls, found by reading its source:
 //!
-//! - On Linux, `flush()` calls `sync_file_range`, which isn't an fsync. So [`checkpoint`](SledEngine::checkpoint) also
-//!   calls `fdatasync`, on a file descriptor that was opened before the first write.
+//! - On Linux, sled takes `sync_file_range` for an fsync, and reuses segments once it has returned. [`sync_hook`] replaces
+//!   that call, and [`durability`] syncs before sled reuses anything, and at each checkpoint.
+//! - Sled believes its segments' headers when it opens, and never syncs a directory. [`log_check`] and [`recovery`] do
+//!   that part of its work.
 //! - The background flusher only logs errors. It is switched off, and the server calls `checkpoint`. Segments are
 //!   cleaned up during normal writes anyway.
 //! - After a failed write in one of sled's threads, `flush()` may wait forever. Its threads can also deadlock.
@@ -37,6 +39,7 @@
 //! memory exceeds the cache size (170 MiB at 120 MB/s).
 
 mod directory;
+mod durability;
 mod durable_marker;
 mod failure;
 mod fair_rwlock;
@@ -44,6 +47,9 @@ mod keyspace_headers;
 mod layout;
 mod log_check;
 mod log_format;
+mod recovery;
+#[cfg(target_os = "linux")]
+mod sync_hook;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -57,6 +63,7 @@ use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics
 use ::sled::Db;
 use bytes::Bytes;
 use directory::Directory;
+use durability::Durability;
 use durable_marker::MarkerFile;
 use failure::{corrupt_record, sled_error};
 use fair_rwlock::FairRwLock;
@@ -66,7 +73,7 @@ use std::fmt;
 use std::fs::File;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
 use std::time::{Duration, Instant};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 use watchdog::Watchdog;
@@ -83,17 +90,12 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An engine on disk. The top of `sled/mod.rs` describes what it has to watch out for.
 pub struct SledEngine {
     db: Db,
-    /// For `fdatasync`. Opened before the first write, so that no write error is missed.
-    file: File,
+    durability: Arc<Durability>,
     path: PathBuf,
-    /// The LSN up to which the newest snapshot reaches. The next start replays the log from there.
-    snapshot_lsn: Option<i64>,
     /// Allows one writer at a time. Must be locked before `keyspaces`.
     writer: Mutex<()>,
     /// Makes the calls that may hang.
     watchdog: Watchdog,
-    /// Remembers what is durable. Allows one sync at a time.
-    marker_file: Mutex<MarkerFile>,
     /// Locked for writing while a batch is written. Readers hold it too, so a record and its chunks always match.
     keyspaces: FairRwLock<KeyspaceStates>,
     /// The first failed write. After that, every call returns the error.
@@ -123,28 +125,33 @@ impl SledEngine {
         let path = directory.sled_file();
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&path);
         let file = file.map_err(EngineError::io("open", &path))?;
-        let marker_file = match contents {
+        let mut marker_file = match contents {
             Contents::Fresh => MarkerFile::create(&directory.marker_file())?,
             Contents::Store => MarkerFile::open(&directory.marker_file())?,
         };
         if contents == Contents::Store {
-            log_check::check_log(&directory, &file, marker_file.newest())?;
+            recovery::recover(&directory, &file, &mut marker_file)?;
         }
-        let db = open_sled(&directory, options)?;
-        if db.context.pagecache.log.stable_offset() < marker_file.newest().stable_lsn {
+        let durable_lsn = marker_file.newest().stable_lsn;
+        let durability = Durability::begin(file, marker_file, log_check::newest_snapshot(&directory)?);
+        let durability = durability.map_err(EngineError::io("open", &path))?;
+        let db = open_sled(&directory.sled(), options).map_err(|error| sled_error("open", &path, error))?;
+        if db.context.pagecache.log.stable_offset() < durable_lsn {
             return Err(EngineError::corrupt(format!("sled has lost durable data in {}", path.display())));
         }
+        // Sled has erased its free segments. Their old messages must be gone before new ones get the same LSNs.
+        durability.file().sync_data().map_err(EngineError::io("sync", &path))?;
+        watchdog::flush(&db).map_err(|error| sled_error("write", &path, error))?;
+        assert!(!durability::IS_HOOKED || durability.has_marker(), "the linker has ignored sync_hook.rs");
         directory.sync()?;
         let watchdog = Watchdog::start("sled-write").map_err(EngineError::io("start a thread for", &path))?;
         let engine = SledEngine {
             keyspaces: FairRwLock::new(keyspace_headers::read(&db, &path)?),
             db,
-            file,
+            durability,
             path,
-            snapshot_lsn: log_check::newest_snapshot(&directory)?,
             writer: Mutex::new(()),
             watchdog,
-            marker_file: Mutex::new(marker_file),
             failure: StoreFailure::default(),
             cache_bytes: options.cache_bytes,
             directory,
@@ -275,8 +282,8 @@ impl Engine for SledEngine {
     fn checkpoint(&self) -> Result<(), EngineError> {
         self.usable()?;
         watchdog::flush(&self.db).map_err(|error| self.fail("write", error))?;
-        let mut marker_file = self.marker_file.lock().map_err(|_| write_panicked())?;
-        self.make_durable(&mut marker_file)
+        let written_lsn = self.db.context.pagecache.log.stable_offset();
+        self.durability.sync_through(written_lsn).map_err(|error| self.fail("sync", error.into()))
     }
 
     fn statistics(&self) -> Statistics {
@@ -285,7 +292,7 @@ impl Engine for SledEngine {
             KeyspaceState::Sound(header) if !header.deleting => Some((*keyspace, header.counts)),
             _ => None,
         });
-        let disk_bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
+        let disk_bytes = self.durability.file().metadata().map_or(0, |metadata| metadata.len());
         let memory_bytes = self.cache_bytes.min(disk_bytes) + disk_bytes / DISK_BYTES_PER_INDEX_BYTE;
         Statistics { keyspaces: keyspaces.collect(), disk_bytes, memory_bytes }
     }
@@ -293,9 +300,9 @@ impl Engine for SledEngine {
 
 /// Opens sled itself. Sled's threads keep its own lock for a moment after an engine is dropped. We hold the directory's
 /// lock, so it is safe to wait.
-fn open_sled(directory: &Directory, options: &EngineOptions) -> Result<Db, EngineError> {
+fn open_sled(folder: &Path, options: &EngineOptions) -> ::sled::Result<Db> {
     let config = ::sled::Config::new()
-        .path(directory.sled())
+        .path(folder)
         .segment_size(SEGMENT_BYTES)
         .cache_capacity(options.cache_bytes / MEMORY_PER_CACHED_BYTE)
         .flush_every_ms(None)
@@ -317,7 +324,7 @@ fn open_sled(directory: &Directory, options: &EngineOptions) -> Result<Db, Engin
             {
                 std::thread::sleep(Duration::from_millis(5));
             }
-            result => return result.map_err(|error| sled_error("open", &directory.sled_file(), error)),
+            result => return result,
         }
     }
 }

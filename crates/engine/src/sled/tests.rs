@@ -95,3 +95,56 @@ fn records_without_a_header_are_damage() {
     engine.delete(GOING).unwrap();
     assert_eq!(engine.keyspaces().unwrap(), []);
 }
+
+/// Replaces a megabyte of values.
+fn rewrite(engine: &SledEngine, seq: u64) {
+    let mut batch = ApplyBatch { through: EntryId { term: Term(1), seq: Seq(seq) }, ..batch(STAYING, 100) };
+    batch.changes.iter_mut().for_each(|change| change.seq = Seq(seq));
+    engine.apply(&[batch]).unwrap();
+    watchdog::flush(&engine.db).unwrap();
+}
+
+/// Guards against sled reusing a segment because of writes that no sync has covered.
+#[test]
+fn the_marker_reaches_what_a_header_calls_stable() {
+    use log_format::{LogSegmentHeader, read_header};
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    (1..=10).for_each(|seq| rewrite(&engine, seq));
+    let file = engine.durability.file();
+    let offsets = (0..file.metadata().unwrap().len()).step_by(SEGMENT_BYTES);
+    let claims = offsets.filter_map(|offset| match read_header(file, offset).unwrap() {
+        LogSegmentHeader::Used { stable_lsn, .. } => Some(stable_lsn),
+        _ => None,
+    });
+    let claimed_lsn = claims.max().unwrap();
+    let marker = *MarkerFile::open(&engine.directory.marker_file()).unwrap().newest();
+    assert!(claimed_lsn > 2 * SEGMENT_BYTES as i64, "{claimed_lsn}: too little was written");
+    assert!(marker.stable_lsn >= claimed_lsn || !durability::IS_HOOKED, "{marker:?} is before {claimed_lsn}");
+}
+
+/// Guards against a power cut during a start, which finds segments erased that the only durable snapshot needs.
+#[test]
+fn the_new_snapshot_is_in_place_before_segments_are_erased() {
+    let temporary = tempfile::tempdir().unwrap();
+    let engine = open(temporary.path());
+    (1..=20).for_each(|seq| rewrite(&engine, seq));
+    engine.checkpoint().unwrap();
+    drop(engine);
+    let directory = Directory::lock(temporary.path()).unwrap();
+    let erased_segments = |path: &Path| {
+        let content = std::fs::read(path).unwrap();
+        content.chunks(SEGMENT_BYTES).filter(|segment| segment.iter().all(|byte| *byte == 0)).count()
+    };
+    let path = directory.sled_file();
+    let file = File::options().read(true).write(true).open(&path).unwrap();
+    let mut marker_file = MarkerFile::open(&directory.marker_file()).unwrap();
+    recovery::recover(&directory, &file, &mut marker_file).unwrap();
+    let snapshots = directory.snapshots().unwrap();
+    assert_eq!((snapshots.len(), erased_segments(&path)), (1, 0));
+    drop(directory);
+    let engine = open(temporary.path());
+    assert_eq!(engine.directory.snapshots().unwrap(), snapshots, "sled has written another snapshot");
+    assert_eq!(engine.applied(STAYING).unwrap().seq, Seq(20));
+    assert!(erased_segments(&path) > 0, "there was nothing to erase");
+}

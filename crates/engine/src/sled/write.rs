@@ -1,10 +1,9 @@
 //! Everything that changes the store.
 
-use super::durable_marker::{DurableMarker, MarkerFile};
 use super::failure::corrupt_record;
 use super::keyspace_headers::{self, HeaderChanges, KeyspaceState};
 use super::layout::{self, StoredRecord};
-use super::{SledEngine, log_format, watchdog};
+use super::{SledEngine, watchdog};
 use crate::keyspace_header::KeyspaceHeader;
 use crate::store_failure::write_panicked;
 use crate::{ApplyBatch, EngineError, Keyspace, VersionedChange, check_sizes};
@@ -130,7 +129,6 @@ impl SledEngine {
     fn write(&self, mut batch: Batch, changes: HeaderChanges) -> Result<(), EngineError> {
         // Checked here, because a reader may wait forever for the failed write, and this function then for the reader.
         self.db.context.global_error().map_err(|error| self.fail("write", error))?;
-        self.mark_progress()?;
         let mut keyspaces = self.keyspaces.write().map_err(|_| write_panicked())?;
         keyspace_headers::add(&mut batch, &keyspaces, &changes);
         // Sled can't undo a half-finished batch. After an error, nothing in the store can be trusted.
@@ -143,28 +141,5 @@ impl SledEngine {
             };
         }
         Ok(())
-    }
-
-    /// Writes at least one marker for every segment of sled's log, which [`log_check`](super::log_check) relies on. During a batch, sled
-    /// only gives up segments from before the one that was current when the batch started.
-    fn mark_progress(&self) -> Result<(), EngineError> {
-        let mut marker_file = self.marker_file.lock().map_err(|_| write_panicked())?;
-        if log_format::segment_of(self.written_lsn()) > log_format::segment_of(marker_file.newest().stable_lsn) {
-            self.make_durable(&mut marker_file)?;
-        }
-        Ok(())
-    }
-
-    /// Makes durable what sled has written so far, and remembers how far that is.
-    pub(super) fn make_durable(&self, marker_file: &mut MarkerFile) -> Result<(), EngineError> {
-        // Read before the sync, which makes at least this much durable.
-        let marker = DurableMarker { stable_lsn: self.written_lsn(), snapshot_lsn: self.snapshot_lsn };
-        self.file.sync_data().map_err(|error| self.fail("sync", error.into()))?;
-        marker_file.write(&marker).map_err(|error| self.fail("write the marker of", error.into()))
-    }
-
-    /// The LSN up to which sled has written its log.
-    fn written_lsn(&self) -> i64 {
-        self.db.context.pagecache.log.stable_offset()
     }
 }

@@ -5,17 +5,17 @@ use crate::support::{copy, data_files, one_busy_store, open};
 use bytes::Bytes;
 use engine::{ApplyBatch, Engine, EngineError, EngineKind, Keyspace, VersionedChange};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 
 test_each_engine!(
     a_killed_process_leaves_a_prefix,
     a_full_disk_ends_in_an_error_and_loses_nothing,
-    #[ignore = "slow"]
-    a_power_failure_leaves_a_prefix_or_is_noticed,
+    a_power_cut_leaves_at_least_the_last_checkpoint,
 );
 
 const KEYSPACES: [Keyspace; 2] = [keyspace(1, 1), keyspace(9, 3)];
@@ -235,60 +235,83 @@ fn a_full_disk_ends_in_an_error_and_loses_nothing(kind: EngineKind) {
     }
 }
 
-/// Guards against relying on data that was never synced. A power failure keeps any combination of the files' blocks that
-/// have changed since the checkpoint.
-fn a_power_failure_leaves_a_prefix_or_is_noticed(kind: EngineKind) {
-    const BLOCK_BYTES: usize = 4096;
+/// What a power cut leaves of a file that was `synced`, and `written` since: any mix of their sectors, and any length
+/// between theirs. `seed` chooses.
+fn after_power_cut(kind: EngineKind, synced: &[u8], written: &[u8], seed: u64) -> Vec<u8> {
+    let unit_bytes = [512, 4096, 4096, 1 << 16, 1 << 20][(mixed(seed) % 5) as usize];
+    let lost_of_256 = [0, 1, 1, 16, 128, 240, 255][(mixed(seed + 1) % 7) as usize];
+    let longer = written.len().saturating_sub(synced.len());
+    let added = match mixed(seed + 2) % 4 {
+        0 => 0,
+        // redb extends its file in one step.
+        1 if kind == EngineKind::Sled => mixed(seed + 3) as usize % (longer + 1) / 512 * 512,
+        _ => longer,
+    };
+    let mut left = synced.to_vec();
+    left.resize(synced.len() + added, 0);
+    for (index, (old, new)) in (4..).zip(left.chunks_mut(unit_bytes).zip(written.chunks(unit_bytes))) {
+        if mixed(seed + index) % 256 >= lost_of_256 {
+            let bytes = old.len().min(new.len());
+            old[..bytes].copy_from_slice(&new[..bytes]);
+        }
+    }
+    left
+}
+
+/// Applies entries after `seq`. On sled they end with the next segment's header, because the engine syncs then.
+fn write_without_checkpoint(engine: &dyn Engine, store: &Path, seq: &mut u64) {
+    let headers = || {
+        let Ok(file) = fs::File::open(store.join("sled/db")) else { return Vec::new() };
+        let header = |segment: u64| {
+            let mut header = [0; 20];
+            file.read_exact_at(&mut header, segment << 21).ok().map(|()| header)
+        };
+        (0..).map_while(header).collect()
+    };
+    let before = headers();
+    for _ in 0..30 {
+        *seq += 1;
+        step(engine, *seq);
+        if headers().iter().any(|header| !before.contains(header)) {
+            break;
+        }
+    }
+}
+
+/// Guards against relying on data that was never synced. The store must open, whatever was lost. Each round continues on
+/// what the last power cut has left.
+fn a_power_cut_leaves_at_least_the_last_checkpoint(kind: EngineKind) {
     let _alone = one_busy_store(kind);
     let directory = tempfile::tempdir().unwrap();
-    let [live, at_checkpoint, tried] = ["live", "checkpoint", "tried"].map(|name| directory.path().join(name));
-    let engine = open(kind, &live, CACHE_BYTES).unwrap();
+    let [live, synced, tried] = ["live", "synced", "tried"].map(|name| directory.path().join(name));
+    let mut engine = open(kind, &live, CACHE_BYTES).unwrap();
     let mut seq = 0;
-    let (mut refused, mut beyond) = (0, 0);
-    for round in 0..rounds(6) {
-        for _ in 0..40 {
+    for round in 0..rounds(3) {
+        for _ in 0..40 + mixed(round) % 20 {
             seq += 1;
             step(engine.as_ref(), seq);
         }
         engine.checkpoint().unwrap();
         let durable = seq;
-        copy(&live, &at_checkpoint);
-        for _ in 0..mixed(round) % 60 {
-            seq += 1;
-            step(engine.as_ref(), seq);
+        copy(&live, &synced);
+        write_without_checkpoint(engine.as_ref(), &live, &mut seq);
+        let read = |store: &Path, name| fs::read(store.join(name)).unwrap();
+        let written: Vec<_> = data_files(kind).iter().map(|name| read(&live, name)).collect();
+        drop(engine);
+        for choice in 0..6 {
+            copy(&synced, &tried);
+            for (number, (name, written)) in (0..).zip(data_files(kind).iter().zip(&written)) {
+                let seed = mixed(round << 16 | choice << 8 | number);
+                fs::write(tried.join(name), after_power_cut(kind, &read(&synced, name), written, seed >> 1)).unwrap();
+            }
+            let engine = open(kind, &tried, CACHE_BYTES).unwrap_or_else(|error| panic!("{round} {choice}: {error}"));
+            seq = verify(engine.as_ref()).unwrap_or_else(|wrong| panic!("{round} {choice}: {wrong}"));
+            assert!(seq >= durable, "{round} {choice}: applied {seq}, durable {durable}");
         }
-        for choice in 0..8 {
-            copy(&at_checkpoint, &tried);
-            let keep_of_eight = mixed(round << 8 | choice) % 9;
-            for (number, name) in (0..).zip(data_files(kind)) {
-                let before = fs::read(at_checkpoint.join(name)).unwrap();
-                let after = fs::read(live.join(name)).unwrap();
-                let file = File::options().write(true).open(tried.join(name)).unwrap();
-                if kind == EngineKind::Redb && choice % 2 == 0 {
-                    // redb extends its file in one step, long before it needs the space.
-                    file.set_len(after.len().max(before.len()) as u64).unwrap();
-                }
-                let length = file.metadata().unwrap().len() as usize;
-                for (index, block) in after.chunks(BLOCK_BYTES).enumerate() {
-                    let at = index * BLOCK_BYTES;
-                    let fits = kind == EngineKind::Sled || at < length;
-                    let drawn = mixed(round << 40 | choice << 32 | number << 24 | index as u64) % 8;
-                    if fits && before.get(at..at + block.len()) != Some(block) && drawn < keep_of_eight {
-                        file.write_all_at(block, at as u64).unwrap();
-                    }
-                }
-            }
-            match open(kind, &tried, CACHE_BYTES) {
-                Ok(engine) => {
-                    let applied =
-                        verify(engine.as_ref()).unwrap_or_else(|wrong| panic!("round {round} {choice}: {wrong}"));
-                    assert!(applied >= durable, "round {round}: applied {applied}, durable {durable}");
-                    beyond += applied - durable;
-                }
-                Err(EngineError::Corrupt { .. }) => refused += 1,
-                Err(other) => panic!("round {round} {choice}: {other}"),
-            }
+        copy(&tried, &live);
+        engine = open(kind, &live, CACHE_BYTES).unwrap();
+        if seq % 10 == 9 {
+            engine.delete(short_lived(seq)).unwrap();
         }
     }
-    println!("refused {refused}, entries kept beyond checkpoints {beyond}");
 }
