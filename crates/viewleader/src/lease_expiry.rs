@@ -1,4 +1,4 @@
-//! Ends expired leases while this member leads.
+//! Ends expired leases while this member leads, and tells the group how old the others are.
 //!
 //! [`LeaseClock`] has the rules. This module gives it the time and proposes what it finds. A member that was suspended,
 //! and does not know yet that another one leads, proposes in vain: the group checks each expiry again.
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::LeaseId;
-use viewcore::coordination::{LeaseClock, Request};
+use viewcore::coordination::{LeaseClock, Leases, LedTime, Request};
 use viewcore::{Command, Done};
 
 /// A lease may end later than its TTL by this much.
@@ -21,7 +21,7 @@ const EXPIRED_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct LeaseExpiry {
     began: Instant,
-    clock: Arc<Mutex<LeaseClock>>,
+    clock: Arc<Mutex<(LeaseClock, LedTime)>>,
 }
 
 impl LeaseExpiry {
@@ -29,22 +29,14 @@ impl LeaseExpiry {
     /// must be applied.
     pub(crate) fn begin(group: &Group, ended: CancellationToken) -> LeaseExpiry {
         let clock = LeaseClock::begin(0, group.lock_table().read().leases());
-        let expiry = LeaseExpiry { began: Instant::now(), clock: Arc::new(Mutex::new(clock)) };
+        let expiry = LeaseExpiry { began: Instant::now(), clock: Arc::new(Mutex::new((clock, LedTime::default()))) };
         tokio::spawn(expiry.clone().run(group.clone(), ended));
         expiry
     }
 
     /// The time until the lease expires if it is not renewed; 0 if it has ended.
     pub(crate) fn remaining_ms(&self, group: &Group, lease: LeaseId) -> u64 {
-        let now_ms = self.now_ms();
-        let table = group.lock_table().read();
-        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
-        clock.observe(now_ms, table.leases());
-        clock.remaining_ms(now_ms, lease).unwrap_or_default()
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+        self.with_clock(group, |clock, now_ms, _| clock.remaining_ms(now_ms, lease).unwrap_or_default())
     }
 
     async fn run(self, group: Group, ended: CancellationToken) {
@@ -55,29 +47,39 @@ impl LeaseExpiry {
                 () = ended.cancelled() => return,
                 _ = tick.tick() => {}
             }
-            let expired = self.expired(&group);
-            if expired.is_empty() {
+            let requests = self.due(&group);
+            if requests.is_empty() {
                 continue;
             }
-            let proposal = group.propose(Command::Coordinate(vec![Request::Expire(expired)]));
+            let proposal = group.propose(Command::Coordinate(requests));
             let outcome = tokio::select! {
                 () = ended.cancelled() => return,
                 outcome = proposal => outcome,
             };
             match outcome {
-                Ok(Ok(Done::Coordinated(outcomes))) => tracing::debug!(?outcomes, "ended expired leases"),
+                Ok(Ok(Done::Coordinated(outcomes))) => tracing::debug!(?outcomes, "the leases are up to date"),
                 Ok(other) => tracing::debug!(?other, "could not end expired leases; trying again"),
                 Err(error) => tracing::debug!(%error, "could not end expired leases; trying again"),
             }
         }
     }
 
-    fn expired(&self, group: &Group) -> Vec<(LeaseId, u64)> {
+    /// The expired leases, and the report of the time that has passed.
+    fn due(&self, group: &Group) -> Vec<Request> {
+        self.with_clock(group, |clock, now_ms, leases| {
+            let expired = clock.expired(now_ms, leases, EXPIRED_MAX);
+            let expire = (!expired.is_empty()).then_some(Request::Expire(expired));
+            expire.into_iter().chain(clock.report(now_ms, leases).map(Request::from)).collect()
+        })
+    }
+
+    /// Brings the clock up to date, and passes it on with its time and the leases.
+    fn with_clock<T>(&self, group: &Group, then: impl FnOnce(&mut LeaseClock, u64, &Leases) -> T) -> T {
         let table = group.lock_table().read();
+        let (clock, time) = &mut *self.clock.lock().unwrap_or_else(PoisonError::into_inner);
         // The time must be read after the leases. Otherwise the TTL of a new renewal would start too early.
-        let now_ms = self.now_ms();
-        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_ms = time.advance(self.began.elapsed().as_millis() as u64);
         clock.observe(now_ms, table.leases());
-        clock.expired(now_ms, table.leases(), EXPIRED_MAX)
+        then(clock, now_ms, table.leases())
     }
 }

@@ -3,6 +3,7 @@
 //! All renewals are numbered from one counter. So an expiry can name the renewal that it was based on, and the leader's
 //! clock can ask for all renewals since a number. Lease IDs are never reused.
 
+use super::lease_ages::{LeaseAges, TimeReport};
 use super::{Claim, Refusal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,9 @@ pub struct Leases {
     /// because older ones lack them.
     #[serde(skip)]
     owners: BTreeMap<LeaseId, String>,
+    /// Snapshots contain these separately, too.
+    #[serde(skip)]
+    ages: LeaseAges,
 }
 
 /// The stored part of [`Leases`]. The indexes are rebuilt from it.
@@ -53,7 +57,7 @@ impl From<Stored> for Leases {
     fn from(Stored { minted, renewals, leases }: Stored) -> Self {
         let by_renewal = leases.iter().map(|(id, lease)| (lease.renewal, *id)).collect();
         let by_request = leases.iter().map(|(id, lease)| (lease.request, *id)).collect();
-        Leases { minted, renewals, leases, by_renewal, by_request, owners: BTreeMap::new() }
+        Leases { minted, renewals, leases, by_renewal, by_request, owners: BTreeMap::new(), ages: LeaseAges::default() }
     }
 }
 
@@ -74,6 +78,21 @@ impl Leases {
 
     pub(super) fn set_owners(&mut self, owners: BTreeMap<LeaseId, String>) {
         self.owners = owners;
+    }
+
+    /// How long ago the leases were renewed.
+    pub fn ages(&self) -> &LeaseAges {
+        &self.ages
+    }
+
+    /// A member of version 0.2 passes on the ages that it has received, also when their leases have been renewed since.
+    pub(super) fn set_ages(&mut self, ages: LeaseAges) {
+        self.ages = ages;
+        self.ages.retain(&self.by_renewal);
+    }
+
+    pub(super) fn grow_older(&mut self, report: TimeReport) {
+        self.ages.apply(report, &self.by_renewal);
     }
 
     /// All leases in the order of their IDs.
@@ -127,8 +146,9 @@ impl Leases {
         newer.filter_map(|(_, id)| self.leases.get(id).map(|lease| (*id, lease)))
     }
 
-    /// Leaves out this many IDs, as if their leases had ended.
+    /// Leaves out this many IDs, as if their leases had ended. Renewals may be lost too, so every TTL begins again.
     pub(super) fn skip(&mut self, count: u32) {
+        self.ages = LeaseAges::default();
         self.minted = self.minted.saturating_add(count.into());
     }
 
@@ -162,6 +182,7 @@ impl Leases {
         let Some(renewed) = self.leases.get_mut(&lease) else { return false };
         self.renewals += 1;
         self.by_renewal.remove(&renewed.renewal);
+        self.ages.forget(renewed.renewal);
         renewed.renewal = self.renewals;
         self.by_renewal.insert(renewed.renewal, lease);
         true
@@ -170,6 +191,7 @@ impl Leases {
     pub(super) fn remove(&mut self, lease: LeaseId) -> Option<Lease> {
         let removed = self.leases.remove(&lease)?;
         self.by_renewal.remove(&removed.renewal);
+        self.ages.forget(removed.renewal);
         self.by_request.remove(&removed.request);
         self.owners.remove(&lease);
         Some(removed)

@@ -18,8 +18,9 @@
 //! names the renewal that it counted from. If the client has renewed the lease since, the proposal has no effect. So a
 //! leader that was suspended or cut off can't end a lease too early.
 //!
-//! An expired lease stays alive a little longer: until the next tick of the clock, and the commit of the proposal. Each
-//! leader election restarts the lease's TTL.
+//! An expired lease stays alive a little longer: until the next tick of the clock, and the commit of the proposal. Time
+//! without a leader does not count. A new leader continues with the ages that earlier ones have reported ([`lease_ages`]), so
+//! each change of the leader prolongs a lease by at most [`lease_clock::MARGIN_MS`].
 //!
 //! # Fencing tokens
 //!
@@ -29,12 +30,14 @@
 //! storage nodes which grants have ended ([`Locks::ended_grants`]), so that they need not remember every lock.
 
 mod claim;
+pub mod lease_ages;
 pub mod lease_clock;
 pub mod leases;
 pub mod locks;
 
 pub use claim::Claim;
-pub use lease_clock::LeaseClock;
+pub use lease_ages::{LeaseAges, TimeReport};
+pub use lease_clock::{LeaseClock, LedTime};
 pub use leases::{Lease, Leases};
 pub use locks::{Holding, Lock, Locks};
 
@@ -62,7 +65,8 @@ pub enum Request {
     KeepAlive(Vec<LeaseId>),
     /// Ends a lease now.
     Revoke(LeaseId),
-    /// Ends expired leases. Each comes with the renewal that the leader's clock counted from.
+    /// Ends expired leases. Each comes with the renewal that the leader's clock counted from. Also carries a
+    /// [`TimeReport`].
     Expire(Vec<(LeaseId, u64)>),
     /// Takes a lock.
     Acquire {
@@ -232,6 +236,11 @@ impl Coordination {
         self.leases.set_owners(owners);
     }
 
+    /// Restores the ages of the leases from a snapshot.
+    pub fn set_lease_ages(&mut self, ages: LeaseAges) {
+        self.leases.set_ages(ages);
+    }
+
     /// Applies one request. The names of all locks that got another holder or queue are added to `touched`. Like
     /// [`ClusterState::apply`](crate::ClusterState::apply), this is deterministic.
     ///
@@ -253,6 +262,9 @@ impl Coordination {
             }
             Request::Revoke(lease) => Ok(Done::Revoked(self.end_lease(*lease, touched))),
             Request::Expire(expired) => {
+                if let Some(report) = TimeReport::read(expired) {
+                    self.leases.grow_older(report);
+                }
                 let is_over = |(lease, renewal): &&(LeaseId, u64)| self.leases.is_over(*lease, *renewal);
                 let over: Vec<LeaseId> = expired.iter().filter(is_over).map(|(lease, _)| *lease).collect();
                 Ok(Done::Expired(over.into_iter().filter(|lease| self.end_lease(*lease, touched)).count()))

@@ -4,6 +4,7 @@
 
 mod history;
 mod leader_scripts;
+mod lease_ages;
 mod leases_and_locks;
 mod operations;
 mod placement;

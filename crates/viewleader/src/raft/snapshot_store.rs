@@ -22,6 +22,8 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use types::access::Users;
 use types::{DirectoryKey, FencingToken, LeaseId, NodeId};
+use viewcore::coordination::LeaseAges;
+use viewcore::coordination::lease_ages::NO_LEASE;
 use viewcore::{ClusterState, Coordination, Security};
 
 const FILE: &str = "snapshot";
@@ -53,6 +55,7 @@ pub(super) struct SnapshotContent {
     pub(super) directory_keys: BTreeMap<NodeId, DirectoryKey>,
     pub(super) security: Security,
     pub(super) users: Arc<Users>,
+    /// Also has the ages of the leases, as the owner of [`NO_LEASE`]. Members of version 0.2 would refuse another field.
     pub(super) lease_owners: BTreeMap<LeaseId, String>,
     pub(super) retired_tokens: FencingToken,
 }
@@ -99,6 +102,9 @@ impl SnapshotContent {
         highest_member_id: MemberId,
         coordination: &Coordination,
     ) -> SnapshotContent {
+        let mut lease_owners = coordination.lease_owners().clone();
+        let ages = Some(coordination.leases().ages()).filter(|ages| **ages != LeaseAges::default());
+        lease_owners.extend(ages.and_then(|ages| serde_json::to_string(ages).ok()).map(|ages| (NO_LEASE, ages)));
         SnapshotContent {
             state: state.clone(),
             highest_member_id,
@@ -106,7 +112,7 @@ impl SnapshotContent {
             directory_keys: state.directory_keys.clone(),
             security: state.security.clone(),
             users: state.users.clone(),
-            lease_owners: coordination.lease_owners().clone(),
+            lease_owners,
             retired_tokens: coordination.retired_tokens(),
         }
     }
@@ -120,9 +126,12 @@ impl SnapshotContent {
             directory_keys,
             security,
             users,
-            lease_owners,
+            mut lease_owners,
             retired_tokens,
         } = self;
+        // Without ages, leases only last longer.
+        let ages = lease_owners.remove(&NO_LEASE).and_then(|ages| serde_json::from_str(&ages).ok());
+        coordination.set_lease_ages(ages.unwrap_or_default());
         (state.directory_keys, state.security, state.users) = (directory_keys, security, users);
         coordination.set_lease_owners(lease_owners);
         coordination.set_retired_tokens(retired_tokens);

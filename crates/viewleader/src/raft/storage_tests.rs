@@ -9,6 +9,7 @@ use daemon::DataDirectory;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
 use openraft::{CommittedLeaderId, EntryPayload};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -227,12 +228,22 @@ async fn snapshots_contain_leases_and_older_ones_can_be_read() {
     let retire = viewcore::coordination::Request::RetireTokens(types::FencingToken(1 << 40));
     let retire = Command::Coordinate(vec![retire]);
     let entry = |index, command| Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(command) };
-    machine.apply([entry(6, grant), entry(7, add), entry(8, retire)]).await.unwrap();
+    let report = viewcore::coordination::TimeReport { elapsed_ms: 300, last_renewal: 1 };
+    let reports = Command::Coordinate(vec![report.into(); 2]);
+    machine.apply([entry(6, grant), entry(7, add), entry(8, retire), entry(9, reports)]).await.unwrap();
     let applied = machine.lock_table().read().clone();
+    assert_eq!(applied.leases().ages().age_ms(1), 300);
     assert_eq!(applied.leases().owner(types::LeaseId(1)), Some("ann"));
     let users = machine.watch_users().borrow().clone();
     assert!(users.get("ann").is_some());
-    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    // Version 0.2 decodes these fields, and refuses anything after them.
+    type Keys = BTreeMap<types::NodeId, types::DirectoryKey>;
+    type Added = (viewcore::Security, types::access::Users, BTreeMap<types::LeaseId, String>, types::FencingToken);
+    super::codec::decode::<(viewcore::ClusterState, u64, viewcore::Coordination, Keys, Added)>(
+        snapshot.snapshot.get_ref(),
+    )
+    .unwrap();
     drop(machine);
     let machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
     assert_eq!(*machine.lock_table().read(), applied);

@@ -3,9 +3,10 @@
 use crate::support::cuttable_links::Links;
 use crate::support::{Cluster, Member, soon};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
+use viewcore::coordination::lease_clock::MARGIN_MS;
 use wire::v1;
 use wire::v1::coordination_client::CoordinationClient;
 use wire::v1::coordination_reply::Reply;
@@ -92,4 +93,28 @@ async fn a_restarted_leader_reads_everything_that_it_has_acknowledged() {
     cluster.members[behind].start();
     cluster.members[leader].start();
     assert!(remaining_ms(&cluster.members[leader], lease).await.is_some(), "lease {lease} is gone");
+}
+
+/// Guards against a lease that gets its full TTL again when the group restarts, and against counting the time in between.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_keeps_its_age_when_the_whole_group_restarts() {
+    const TTL_MS: u64 = 600_000;
+    let mut cluster = Cluster::started(1);
+    cluster.leader().await;
+    let member = &mut cluster.members[0];
+    let began = Instant::now();
+    let lease = grant(member, 1, TTL_MS).await;
+    soon("the lease to age", async {
+        while remaining_ms(member, lease).await.unwrap() > TTL_MS - 3000 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    member.kill().await;
+    let down = Duration::from_millis(1500);
+    tokio::time::sleep(down).await;
+    member.start();
+    let age_ms = TTL_MS - remaining_ms(member, lease).await.unwrap();
+    let up_ms = (began.elapsed() - down).as_millis() as u64;
+    assert!((3000 - MARGIN_MS..=up_ms).contains(&age_ms), "{age_ms} ms old after {up_ms} ms with a leader");
 }
