@@ -7,7 +7,7 @@
 //! Without a command, `dhtctl` opens a [`shell`] on a terminal.
 //!
 //! The binary contains both servers: `dhtctl viewleader` and `dhtctl storaged`. The playground starts itself under
-//! these names.
+//! these names. `dhtctl lock` starts itself as the guard of its [`job`].
 
 mod admin;
 mod cli;
@@ -16,6 +16,7 @@ mod commands;
 mod contexts;
 mod examples;
 mod global_flags;
+mod job;
 mod key_lines;
 mod key_writer;
 mod output;
@@ -35,6 +36,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     match arguments.get(1).and_then(|word| word.to_str()) {
         Some("viewleader") => viewleader::cli::main(arguments.split_off(1)),
         Some("storaged") => storaged::cli::main(arguments.split_off(1)),
+        Some(job::guard::COMMAND) => job::guard::main(arguments.split_off(1)),
         None if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() => {
             let shell = async { shell::run(cli::commands(), cli::default_flags()?).await };
             daemon::main_with("dhtctl", shell)

@@ -223,9 +223,22 @@ impl Lease {
         coordination.revoke(id).await
     }
 
+    /// Until when the lease is certainly valid, unless it is revoked; `None` if it has ended. Each renewal moves this time.
+    pub fn valid_until(&self) -> Option<Instant> {
+        self.end_of(*self.state.borrow())
+    }
+
+    /// Resolves once [`Lease::valid_until`] differs from `known`.
+    pub async fn changed(&self, known: Option<Instant>) {
+        if self.state.clone().wait_for(|state| self.end_of(*state) != known).await.is_err() {
+            // The renewals have ended.
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Counted from when the last successful renewal was sent. The viewleader starts counting later.
-    fn valid_until(&self) -> Option<Instant> {
-        match *self.state.borrow() {
+    fn end_of(&self, state: LeaseState) -> Option<Instant> {
+        match state {
             LeaseState::RenewedAt(sent_at) => Some(sent_at + self.ttl - self.ttl / SAFETY_MARGIN_DIVISOR),
             LeaseState::Gone => None,
         }

@@ -1,28 +1,24 @@
 //! `lock NAME -- COMMAND…` and `elect NAME VALUE [-- COMMAND…]`: run a command only while a lock is held.
 //!
-//! The command ends when the lock's lease is lost, by this machine's clock, which is a little before the viewleaders
-//! end it. It gets SIGTERM first and SIGKILL later. Without a terminal it runs in its own process group, so that its
-//! children end with it. If `dhtctl` itself is suspended or killed, nothing ends the command. The fencing token in
-//! `DHT_LOCK_TOKEN` protects against that.
+//! [`job`] makes sure that the command has ended before the lock is free.
 
 use crate::client_errors::to_failure;
-use crate::commands::locks::{WaitFlags, acquire};
+use crate::commands::locks::{WaitFlags, acquire, wait_for_lock};
 use crate::global_flags::{ClusterFlags, GlobalFlags};
+use crate::job::{self, guard::lock_lost};
 use crate::output::{self, Format, duration};
 use crate::waiting;
 use bytes::Bytes;
 use clap::Args;
-use client::{HeldLock, Lease, LockRequest};
+use client::{Coordination, HeldLock, Lease, LockRequest, LockStatus};
 use daemon::{Exit, Failure};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::json;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
-use std::time::Duration;
-use tokio::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+/// The pause after the lock could not be observed.
+const OBSERVE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Flags that `lock` and `elect` share.
 #[derive(Clone, Debug, Args)]
@@ -30,7 +26,7 @@ pub(crate) struct HoldFlags {
     /// How soon other clients get the lock if this machine fails.
     #[arg(long, value_name = "TIME", value_parser = daemon::settings::duration, default_value = "10s")]
     ttl: Duration,
-    /// How long the command may take to end after SIGTERM, before it is killed.
+    /// How long the command may take to end after SIGTERM, before it is killed. It is killed earlier if the lock ends.
     #[arg(long, value_name = "TIME", value_parser = daemon::settings::duration, default_value = "2s")]
     grace: Duration,
     /// The name of the holder. [default: the name of this machine, with the process ID]
@@ -86,21 +82,28 @@ async fn hold(
     command: Vec<OsString>,
 ) -> Result<Exit, Failure> {
     let coordination = globals.coordination(&flags.cluster)?;
+    let mut wait = flags.wait.longest();
+    if let Some(client) = flags.client.as_ref().filter(|_| !command.is_empty()) {
+        let began = Instant::now();
+        wait_for_namesake(&coordination, name, client, wait).await?;
+        wait = wait.map(|wait| wait.saturating_sub(began.elapsed()));
+    }
     let lease = coordination.grant(flags.ttl).await.map_err(to_failure)?;
     // The lease makes the name unique, so that two runs never count as one client.
     let client =
         flags.client.clone().unwrap_or_else(|| format!("{}/{}/{}", hostname(), std::process::id(), lease.id()));
-    let request = LockRequest { client, ends_with_lease: true, value, wait: flags.wait.longest() };
+    let request = LockRequest { client, ends_with_lease: true, value, wait };
     let outcome = match acquire(&coordination, name, &lease, request).await {
-        Ok(held) => match command.split_first() {
-            Some((program, arguments)) => run(program, arguments, &held, &lease, flags.grace).await,
-            None => stay_elected(globals.output, &held, &lease).await,
-        },
+        Ok(held) if command.is_empty() => stay_elected(globals.output, &coordination, &held, &lease).await,
+        Ok(held) => {
+            waiting::end();
+            job::run(&command, (&held, &lease), flags.grace, taken(&coordination, &held)).await
+        }
         Err(failure) => Err(failure),
     };
-    if lease.is_held() {
+    if let Some(until) = lease.valid_until().filter(|_| lease.is_held()) {
         // Otherwise the next client would have to wait for the lease to end.
-        if let Err(error) = lease.revoke().await {
+        if let Ok(Err(error)) = tokio::time::timeout_at(until, lease.revoke()).await {
             output::note(&format!(
                 "could not release {name}, so it is released after {}: {error}",
                 duration(flags.ttl)
@@ -110,7 +113,12 @@ async fn hold(
     outcome
 }
 
-async fn stay_elected(format: Format, held: &HeldLock, lease: &Lease) -> Result<Exit, Failure> {
+async fn stay_elected(
+    format: Format,
+    coordination: &Coordination,
+    held: &HeldLock,
+    lease: &Lease,
+) -> Result<Exit, Failure> {
     let HeldLock { name, client, token } = held;
     match format {
         Format::Table => output::text(&format!("{client} won {name}; fencing token {}", token.0))?,
@@ -119,65 +127,44 @@ async fn stay_elected(format: Format, held: &HeldLock, lease: &Lease) -> Result<
     }
     tokio::select! {
         () = lease.lost() => Err(lock_lost(name)),
+        () = taken(coordination, held) => Err(lock_lost(name)),
         _ = daemon::shutdown::requested(false) => Ok(Exit::Done),
     }
 }
 
-async fn run(
-    program: &OsString,
-    arguments: &[OsString],
-    held: &HeldLock,
-    lease: &Lease,
-    grace: Duration,
-) -> Result<Exit, Failure> {
-    waiting::end();
-    // With a terminal, the command must stay in the foreground process group to read input.
-    let own_group = !std::io::stdin().is_terminal();
-    let mut command = Command::new(program);
-    command.args(arguments).env("DHT_LOCK_NAME", &held.name).env("DHT_LOCK_TOKEN", held.token.0.to_string());
-    if own_group {
-        command.process_group(0);
-    }
-    let cannot_run = |error: std::io::Error| {
-        Failure::usage(format!("can't run {}: {error}; the lock was released", program.display()))
-    };
-    let mut child = command.kill_on_drop(true).spawn().map_err(cannot_run)?;
-    let stopped = tokio::select! {
-        ended = child.wait() => return Ok(exit_code(ended.map_err(cannot_run)?)),
-        () = lease.lost() => Err(lock_lost(&held.name)),
-        _ = daemon::shutdown::requested(false) => Ok(()),
-    };
-    let status = end(&mut child, own_group, grace).await.map_err(cannot_run)?;
-    stopped.map(|()| exit_code(status))
-}
-
-/// Sends SIGTERM, and SIGKILL after the grace period.
-async fn end(child: &mut Child, own_group: bool, grace: Duration) -> std::io::Result<ExitStatus> {
-    let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-    // Sending fails if the process has already ended.
-    let send = |signal| match pid {
-        Some(pid) if own_group => drop(kill_process_group(pid, signal)),
-        Some(pid) => drop(kill_process(pid, signal)),
-        None => {}
-    };
-    send(Signal::TERM);
-    let ended = tokio::time::timeout(grace, child.wait()).await;
-    // Its children may still be running.
-    send(Signal::KILL);
-    match ended {
-        Ok(status) => status,
-        Err(_) => child.wait().await,
+/// Resolves when the lock has been taken from its holder, for example with `lock_release` or `lease revoke`.
+async fn taken(coordination: &Coordination, held: &HeldLock) {
+    let is_other = |holder: Option<&LockStatus>| holder.is_none_or(|holder| holder.token != held.token);
+    while wait_for_holder(coordination, &held.name, is_other).await.is_err() {
+        tokio::time::sleep(OBSERVE_PAUSE).await;
     }
 }
 
-/// The command's exit code. As in shells, it is 128 plus the signal's number if a signal ended the command.
-fn exit_code(status: ExitStatus) -> Exit {
-    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
-    Exit::Other(u8::try_from(code).unwrap_or(u8::MAX))
+/// Waits while an earlier run under the same name holds the lock. Asking for it would take it from that run's command.
+async fn wait_for_namesake(
+    coordination: &Coordination,
+    name: &str,
+    client: &str,
+    longest: Option<Duration>,
+) -> Result<(), Failure> {
+    let is_other =
+        |holder: Option<&LockStatus>| holder.is_none_or(|lock| lock.client != client || lock.lease.is_none());
+    if is_other(coordination.lock_status(name).await.map_err(to_failure)?.as_ref()) {
+        return Ok(());
+    }
+    let freed = tokio::time::timeout(longest.unwrap_or(Duration::MAX), wait_for_holder(coordination, name, is_other));
+    let held = |_| Err(client::Error::Held { holder: client.to_owned() });
+    wait_for_lock(name, async { freed.await.unwrap_or_else(held) }).await
 }
 
-fn lock_lost(name: &str) -> Failure {
-    Failure::unavailable(format!("{name} is lost: its lease could not be renewed in time; see dhtctl status"))
+async fn wait_for_holder(
+    coordination: &Coordination,
+    name: &str,
+    is_wanted: impl Fn(Option<&LockStatus>) -> bool,
+) -> Result<(), client::Error> {
+    let mut observer = coordination.observe(name).await?;
+    while !is_wanted(observer.next().await?.as_ref()) {}
+    Ok(())
 }
 
 fn hostname() -> String {

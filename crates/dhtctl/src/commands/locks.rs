@@ -121,8 +121,16 @@ pub(crate) async fn acquire(
     lease: &Lease,
     request: LockRequest,
 ) -> Result<HeldLock, Failure> {
+    wait_for_lock(name, coordination.lock(name, lease, request)).await
+}
+
+/// Waits for `answer`, and fails like [`acquire`].
+pub(crate) async fn wait_for_lock<T>(
+    name: &str,
+    answer: impl Future<Output = Result<T, client::Error>>,
+) -> Result<T, Failure> {
     let answer = tokio::select! {
-        answer = coordination.lock(name, lease, request) => answer,
+        answer = answer => answer,
         // The caller revokes the lease, which removes the client from the queue.
         _ = daemon::shutdown::requested(false) => {
             return Err(Failure::new(Exit::NotFound, format!("stopped while waiting for {name}; it was not acquired")));

@@ -9,7 +9,8 @@ use e2e::storage_node::StorageNode;
 use e2e::{Playground, Role, await_health, is_long_run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -221,7 +222,6 @@ async fn change_leaders(playground: &Playground) -> Result<()> {
             let others: Vec<String> = leaders.iter().filter(|other| **other != address).cloned().collect();
             await_condition("there is a new leader", || Ok(leader(&others)?.is_some_and(|(_, newer)| newer > term)))?;
         } else {
-            // The leader returns in time to lead again in the same term.
             playground.kill(&old)?;
             playground.await_restart(&old)?;
             await_leader(&leaders)?;
@@ -346,6 +346,101 @@ async fn hold_while_running(playground: &Playground) -> Result<()> {
             Ok(pids.iter().all(|pid| !std::path::Path::new(&format!("/proc/{pid}")).exists()))
         })?;
     }
+    Ok(())
+}
+
+/// Writes a line to the file `$1` when SIGTERM arrives, and goes on. It has a child that ignores SIGTERM, and an orphan. Prints
+/// the IDs of the guard and of these three.
+const STUBBORN_JOB: &str = r#"
+    trap '' TERM; sleep 60 & child=$!; orphan=$(sleep 60 >/dev/null & echo $!)
+    trap 'echo warned >> "$1"' TERM; echo $PPID $$ $child $orphan; wait; wait"#;
+
+/// Guards against two jobs under one lock, however the first holder ends, and against a job that gets no grace period.
+#[test]
+fn a_job_has_ended_before_the_next_one_begins() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let (leaders, directory) = (playground.leaders()?, playground.directory());
+    let endings = ["TERM", "HUP", "QUIT", "KILL", "STOP", "guard", "namesake"];
+    std::thread::scope(|scope| {
+        let start = |(ending, on_terminal)| {
+            let (leaders, name) = (&leaders, format!("{ending}-{on_terminal}"));
+            scope.spawn(move || hand_over(leaders, directory, &name, ending, on_terminal).context(name))
+        };
+        [false, true].into_iter().try_for_each(|on_terminal| {
+            let trials = endings.map(|ending| start((ending, on_terminal)));
+            trials.into_iter().try_for_each(|trial| trial.join().ok().context("a trial has panicked")?)
+        })
+    })
+}
+
+fn hand_over(leaders: &[String], directory: &Path, name: &str, ending: &str, on_terminal: bool) -> Result<()> {
+    let warned = directory.join(name);
+    // With the longest grace period, a killed holder's job runs until just before the lease ends.
+    let line = format!(
+        "lock {name} --ttl 6s --grace {} --client",
+        if matches!(ending, "KILL" | "STOP") { "1h" } else { "1s" }
+    );
+    // The test itself may run with some signals ignored.
+    let mut first = Command::new("env");
+    first.arg("--default-signal").arg(dhtctl()).args(line.split(' ')).args(["ann", "--leaders", &leaders.join(",")]);
+    first.args(["--", "sh", "-c", STUBBORN_JOB, "sh"]).arg(&warned).current_dir(directory).stdout(Stdio::piped());
+    first.stdin(std::fs::File::open(if on_terminal { "/dev/ptmx" } else { "/dev/null" })?);
+    let mut first = Holder { name: name.to_owned(), child: first.spawn()?, told: Arc::default() };
+    let mut pids = String::new();
+    BufReader::new(first.child.stdout.take().context("stdout is piped")?).read_line(&mut pids)?;
+    let (guard, job) = pids.trim().split_once(' ').context("the job did not start")?;
+    match ending {
+        "guard" => signal(guard.parse()?, "KILL")?,
+        "namesake" => first.signal("KILL")?,
+        signal => first.signal(signal)?,
+    }
+    let mut second = command(leaders, &format!("{line} {}", if ending == "namesake" { "ann" } else { "bob" }));
+    let survivors = format!("for pid in {job}; do if [ -e /proc/$pid ]; then echo $pid; fi; done");
+    let output = second.args(["--", "sh", "-c", &survivors]).output()?;
+    ensure!(output.status.success() && output.stdout.is_empty(), "processes of the first job are left: {output:?}");
+    ensure!(std::fs::read_to_string(&warned).context("the job got no SIGTERM")? == "warned\n", "too many signals");
+    Ok(())
+}
+
+/// Guards against a job that goes on after an operator has released its lock.
+#[test]
+fn a_job_ends_when_its_lock_is_taken_away() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let leaders = playground.leaders()?;
+    let mut holder = command(&leaders, "lock cron --ttl 1h --grace 1h --client ann");
+    holder.args(["--", "sh", "-c", "trap '' TERM; echo began; sleep 20; echo survived"]);
+    let mut holder = holder.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut said = BufReader::new(holder.stdout.take().context("stdout is piped")?).lines();
+    ensure!(said.next().transpose()?.as_deref() == Some("began"), "the job did not start");
+    run(&leaders, "lock_release cron ann", 0)?;
+    ensure!(said.next().is_none(), "the job has survived");
+    let output = holder.wait_with_output()?;
+    let is_explained = String::from_utf8_lossy(&output.stderr).contains("cron is lost");
+    ensure!(output.status.code() == Some(UNAVAILABLE) && is_explained, "{output:?}");
+    Ok(())
+}
+
+/// Guards against a job that can't read its terminal, against children that outlive a finished job, and against ending a daemon
+/// that it has started.
+#[test]
+fn a_job_uses_the_terminal_and_leaves_only_daemons_behind() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1"], &[])?;
+    let directory = playground.directory();
+    let job = r#"
+        (trap '' HUP; exec sleep 60) & echo $! > child
+        setsid sh -c 'echo $$ > daemon; exec sleep 60' & until [ -s daemon ]; do sleep 0.05; done
+        read code < /dev/tty; exit $code"#;
+    std::fs::write(directory.join("job.sh"), job)?;
+    let line = format!("{} lock cron --leaders {} -- sh job.sh", dhtctl().display(), playground.leaders()?.join(","));
+    let mut terminal = Command::new("script");
+    terminal.args(["-qec", &line, "/dev/null"]).current_dir(directory).stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut terminal = terminal.spawn()?;
+    terminal.stdin.as_mut().context("stdin is piped")?.write_all(b"7\n")?;
+    await_condition("the job has read its terminal", || Ok(terminal.try_wait()?.is_some()))?;
+    ensure!(terminal.wait()?.code() == Some(7), "the job's exit code is lost");
+    let pid = |name| Ok::<i32, anyhow::Error>(std::fs::read_to_string(directory.join(name))?.trim().parse()?);
+    signal(pid("daemon")?, "KILL").context("the daemon was ended")?;
+    ensure!(!Path::new(&format!("/proc/{}", pid("child")?)).exists(), "the child is left");
     Ok(())
 }
 
