@@ -53,6 +53,9 @@ pub(crate) struct RunFlags {
     /// Inject every fault this many times instead of running for a fixed time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: Option<u32>,
+    /// Shorten the faults and the pauses between them to a tenth. The cluster still recovers after each fault.
+    #[arg(long)]
+    pub(crate) rapid: bool,
     /// Determines the order, targets and durations of the faults. Random by default.
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
@@ -239,6 +242,9 @@ impl RunFlags {
         if let Some(preferred) = self.preferred_primary {
             words.push(format!("--preferred-primary={preferred}"));
         }
+        if self.rapid {
+            words.push("--rapid".to_owned());
+        }
         if self.netns {
             words.push("--netns".to_owned());
         }
@@ -268,13 +274,13 @@ mod tests {
     #[test]
     fn the_recorded_command_repeats_the_run() {
         let line = "dht-chaos run --minutes 2 --nodes 4 --faults kill,cut --workloads sets --clients 2 --floor 7 \
-                    --engine redb,sled --secure --preferred-primary";
+                    --engine redb,sled --secure --preferred-primary --rapid";
         let Command::Run(flags) = parse(line).unwrap().command else { panic!("not a run") };
         let Command::Run(again) = parse(&flags.command(9)).unwrap().command else { panic!("not a run") };
         assert_eq!(again.command(9), flags.command(9));
         assert_eq!((again.duration(), again.seed), (Some(Duration::from_secs(120)), Some(9)));
         assert_eq!(again.kinds(true).unwrap(), [FaultKind::Kill, FaultKind::Cut]);
-        assert!(again.secure(false));
+        assert!(again.secure(false) && again.rapid);
     }
 
     /// Guards against a matrix that leaves out a fault, and against replaying it as a different run.

@@ -19,6 +19,13 @@ pub(crate) struct PlannedFault {
     pub(crate) seed: u64,
 }
 
+impl PlannedFault {
+    /// The same fault, with a tenth of the time before and during it.
+    pub(crate) fn rapid(self) -> PlannedFault {
+        PlannedFault { quiet: self.quiet / 10, hold: self.hold / 10, ..self }
+    }
+}
+
 /// An endless sequence of faults. Each round contains every fault once, in random order.
 pub(crate) struct FaultSchedule {
     kinds: Vec<FaultKind>,

@@ -42,6 +42,8 @@ use std::process::ExitCode;
 
 /// Marks the servers that the harness has started.
 const CHILD_VARIABLE: &str = "DHT_CHAOS_CHILD";
+/// Marks the servers whose disk can lose power.
+const TRACED_VARIABLE: &str = "DHT_CHAOS_TRACED";
 
 /// Runs the command line in `arguments`, which begin with the program's name. If a server's name follows, this process
 /// becomes that server; this is how the harness starts servers.
@@ -52,11 +54,18 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         _ => return daemon::main_with("dht-chaos", run(arguments)),
     };
     if std::env::var_os(CHILD_VARIABLE).is_some()
-        && let Err(failure) = cluster::die_with_parent()
+        && let Err(failure) = cluster::die_with_parent().and_then(|()| report_calls())
     {
         return daemon::main_with("dht-chaos", async { Err(failure) });
     }
     server(faults::environment(), arguments.split_off(1))
+}
+
+fn report_calls() -> Result<(), Failure> {
+    if std::env::var_os(TRACED_VARIABLE).is_none() {
+        return Ok(());
+    }
+    faults::power::report_calls().map_err(|error| Failure::unavailable(format!("cannot prepare for power cuts: {error}")))
 }
 
 async fn run(arguments: Vec<OsString>) -> Result<Exit, Failure> {

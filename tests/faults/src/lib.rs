@@ -13,9 +13,10 @@
 //! harness proves that a fault had an effect. An unreadable control file injects nothing, which the harness notices by
 //! the missing proof.
 //!
-//! Network faults happen outside of the servers, in proxies and network namespaces.
+//! Two kinds of faults happen outside of the servers: [`power`] cuts, and network faults in proxies and network namespaces.
 
 mod disk;
+pub mod power;
 
 use daemon::Environment;
 use disk::FaultyFiles;

@@ -5,6 +5,7 @@ use super::{ServerRole, TestCluster};
 use crate::error::Error;
 use client::{ClusterStatus, Moves};
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Without any progress for this long, the cluster will not recover.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(120);
@@ -80,6 +81,19 @@ impl TestCluster {
             // count.
             timeout.waited(looked.elapsed().min(ANSWER_MAX + POLL_INTERVAL));
         }
+    }
+
+    /// Whether a server answers `/readyz` with 200. The viewleaders may not have noticed yet that it was restarted.
+    pub(crate) async fn is_ready(&self, index: usize) -> bool {
+        let address = self.slot(index).http.to_string();
+        let ask = async {
+            let mut stream = self.leaders.connector().stream(&address).await.ok()?;
+            stream.write_all(format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).await.ok()?;
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).await.ok()?;
+            Some(status.ends_with(b"200"))
+        };
+        tokio::time::timeout(ANSWER_MAX, ask).await == Ok(Some(true))
     }
 
     /// The running storage nodes that are the primary of a partition.

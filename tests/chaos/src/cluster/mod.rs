@@ -3,9 +3,11 @@
 //!
 //! - All servers end with the harness, however it ends, even if they are stopped at that time ([`die_with_parent`]).
 //! - A fault announces which servers may end ([`TestCluster::expect_down`]). Any other server that ends fails the run.
-//! - Only the main thread starts processes, because the kernel ties a child process to the thread that started it.
+//! - The kernel ties a child process to the thread that started it. So only the main thread starts processes, or a tracer
+//!   that lives as long as its process.
 
 mod access;
+mod disks;
 mod health;
 mod process;
 mod server_slot;
@@ -53,6 +55,8 @@ pub(crate) struct ClusterShape {
     pub(crate) namespaces: bool,
     /// Whether all connections are encrypted.
     pub(crate) secure: bool,
+    /// Whether the disks can lose power. The servers are then traced, which slows them down.
+    pub(crate) power_cuts: bool,
 }
 
 /// The cluster. All processes are killed when it is dropped.
@@ -61,6 +65,7 @@ pub(crate) struct TestCluster {
     pub(crate) shape: ClusterShape,
     slots: Vec<ServerSlot>,
     processes: Vec<Option<ServerProcess>>,
+    disks: Vec<disks::ServerDisk>,
     network: ClusterNetwork,
     access: ClusterAccess,
     leaders: Leaders,
@@ -105,6 +110,7 @@ impl TestCluster {
             leaders: access.leaders()?,
             access,
             processes: slots.iter().map(|_| None).collect(),
+            disks: slots.iter().map(|slot| disks::ServerDisk::new(slot, shape.power_cuts)).collect::<Result<_, _>>()?,
             expected_down: vec![false; slots.len()],
             joins: vec![false; slots.len()],
             shape,
@@ -166,8 +172,13 @@ impl TestCluster {
 
     /// Starts the process of a slot with the files that it already has.
     pub(crate) async fn start_at(&mut self, index: usize) -> Result<(), Error> {
+        self.start_with(index, &[]).await
+    }
+
+    /// As [`TestCluster::start_at`], with faults that are there from the beginning.
+    pub(crate) async fn start_with(&mut self, index: usize, faults: &[(Fault, i64)]) -> Result<(), Error> {
+        self.inject(index, faults)?;
         let slot = &self.slots[index];
-        slot.control.set(&[]).map_err(Error::file(slot.control.path()))?;
         let log = File::options().create(true).append(true).open(&slot.log).map_err(Error::file(&slot.log))?;
         // This refers to the running program even if its file has been replaced.
         let program = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
@@ -184,7 +195,10 @@ impl TestCluster {
             .stderr(Stdio::from(log))
             // Ctrl-C should only reach the harness, which ends the servers itself.
             .process_group(0);
-        self.processes[index] = Some(ServerProcess::start(command)?);
+        self.processes[index] = Some(match self.disk(index) {
+            Some(disk) => ServerProcess::start_on(disk, command)?,
+            None => ServerProcess::start(command)?,
+        });
         self.expected_down[index] = false;
         self.network.open(index).await
     }
@@ -243,6 +257,19 @@ impl TestCluster {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Kills several processes at the same instant.
+    ///
+    /// # Errors
+    /// As [`TestCluster::kill`]. All are gone even then.
+    pub(crate) async fn kill_together(&mut self, indices: &[usize]) -> Result<(), Error> {
+        indices.iter().filter_map(|index| self.processes[*index].as_ref()).for_each(|process| process.send(Signal::KILL));
+        let mut killed = Ok(());
+        for index in indices {
+            killed = killed.and(self.kill(*index).await);
+        }
+        killed
     }
 
     /// Asks a process to shut down (SIGTERM) and waits until it has.
@@ -373,7 +400,7 @@ impl TestCluster {
             if let Ok(process) = self.process(index) {
                 // Stopped processes cannot shut down. Those that do not end are killed below.
                 let _gone = process.signal(Signal::CONT, ProcessState::Running).await;
-                process.request_end();
+                process.send(Signal::TERM);
             }
         }
         for index in self.running(None) {

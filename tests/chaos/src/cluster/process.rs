@@ -2,8 +2,10 @@
 
 use crate::error::Error;
 use daemon::Failure;
+use faults::power::{Disk, TracedProcess};
 use rustix::process::{Pid, Signal};
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 use tokio::process::{Child, ChildStdin, Command};
@@ -17,12 +19,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub(crate) struct ServerProcess {
     pub(crate) pid: u32,
-    /// The server runs with `--exit-with-parent` and ends when this pipe is closed.
-    _pipe: ChildStdin,
     /// The exit status, once the process has ended.
     ended: watch::Receiver<Option<ExitStatus>>,
-    /// A task that waits for the end of the process and kills it when dropped.
-    _watch: tokio::task::JoinSet<()>,
+    owner: Owner,
+}
+
+/// Waits for the end of the process, and kills it when dropped. It also holds the server's stdin: the server runs with
+/// `--exit-with-parent` and ends when that pipe is closed.
+#[derive(Debug)]
+enum Owner {
+    Task { _pipe: ChildStdin, _waiting: tokio::task::JoinSet<()> },
+    Tracer(TracedProcess),
 }
 
 /// The state of a process according to the kernel.
@@ -43,19 +50,36 @@ impl ServerProcess {
         let (sender, ended) = watch::channel(None);
         let mut waiting = tokio::task::JoinSet::new();
         waiting.spawn(wait(child, sender));
-        Ok(ServerProcess { pid, _pipe: pipe, ended, _watch: waiting })
+        Ok(ServerProcess { pid, ended, owner: Owner::Task { _pipe: pipe, _waiting: waiting } })
+    }
+
+    /// Starts a server whose disk can lose power.
+    pub(super) fn start_on(disk: &Disk, mut command: Command) -> Result<ServerProcess, Error> {
+        command.env(crate::TRACED_VARIABLE, "1");
+        let (sender, ended) = watch::channel(None);
+        let traced = disk.spawn(command.into_std(), move |status| _ = sender.send_replace(Some(status)));
+        let traced = traced.map_err(Error::machine("start a server"))?;
+        Ok(ServerProcess { pid: traced.id(), ended, owner: Owner::Tracer(traced) })
     }
 
     pub(crate) fn state(&self) -> ProcessState {
         if self.ended.borrow().is_some() {
             return ProcessState::Gone;
         }
-        // The file contains "pid (name) state …", and the name may contain parentheses.
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        match stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next()) {
+        match state_letter(Path::new(&format!("/proc/{}", self.pid))) {
             None | Some('Z' | 'X') => ProcessState::Gone,
-            Some('T' | 't') => ProcessState::Stopped,
+            Some('T' | 't') if self.all_threads_are_stopped() => ProcessState::Stopped,
             Some(_) => ProcessState::Running,
+        }
+    }
+
+    fn all_threads_are_stopped(&self) -> bool {
+        match &self.owner {
+            Owner::Tracer(traced) => traced.is_paused(),
+            Owner::Task { .. } => {
+                let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().flatten();
+                threads.all(|thread| matches!(state_letter(&thread.path()), Some('T' | 't')))
+            }
         }
     }
 
@@ -70,10 +94,7 @@ impl ServerProcess {
     /// [`Error::NotLanded`] if it does not.
     pub(crate) async fn signal(&mut self, signal: Signal, then: ProcessState) -> Result<(), Error> {
         let began = Instant::now();
-        if let Some(pid) = self.number().filter(|_| self.ended().is_none()) {
-            // Fails only if the process has ended, which the loop notices.
-            let _gone = rustix::process::kill_process(pid, signal);
-        }
+        self.send(signal);
         loop {
             let state = self.state();
             if state == then {
@@ -90,11 +111,11 @@ impl ServerProcess {
         Ok(())
     }
 
-    /// Sends SIGTERM without waiting.
-    pub(super) fn request_end(&self) {
+    /// Sends a signal without waiting.
+    pub(super) fn send(&self, signal: Signal) {
         if let Some(pid) = self.number().filter(|_| self.ended().is_none()) {
             // Fails only if the process has already ended.
-            let _gone = rustix::process::kill_process(pid, Signal::TERM);
+            let _gone = rustix::process::kill_process(pid, signal);
         }
     }
 
@@ -107,6 +128,13 @@ impl ServerProcess {
         // The sender is dropped only after it has sent the status.
         let _gone = self.ended.wait_for(Option::is_some).await;
     }
+}
+
+/// The state of a process or thread, given its directory in `/proc`.
+fn state_letter(directory: &Path) -> Option<char> {
+    // The file contains "pid (name) state …", and the name may contain parentheses.
+    let stat = std::fs::read_to_string(directory.join("stat")).ok()?;
+    stat.rsplit(')').next()?.trim_start().chars().next()
 }
 
 async fn wait(mut child: Child, ended: watch::Sender<Option<ExitStatus>>) {

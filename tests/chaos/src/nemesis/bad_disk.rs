@@ -61,7 +61,7 @@ pub(super) async fn fails(context: &mut FaultContext<'_>, role: ServerRole, faul
 }
 
 /// Makes viewleaders write. Storage nodes already have the clients' writes. Only returns if this fails.
-async fn keep_writing(role: ServerRole, leaders: Leaders) -> Error {
+pub(super) async fn keep_writing(role: ServerRole, leaders: Leaders) -> Error {
     if role == ServerRole::Storaged {
         return std::future::pending().await;
     }

@@ -47,6 +47,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>, role: ServerRole) -> Res
     // After a crash, damage at the end of a log could not be told apart from an interrupted write, so the server shuts
     // down cleanly.
     context.cluster.terminate(target).await?;
+    context.cluster.expect_damage(target);
     let flipped = flip(context, target, role)?;
     let log_length_before = log_text(context, target).len();
     let before = match known {

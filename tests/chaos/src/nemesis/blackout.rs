@@ -1,4 +1,4 @@
-//! Kills all servers at once, like a power failure. Everything acknowledged must be on disk.
+//! Kills all servers at once. Unlike in a power cut, their unsynced writes survive.
 
 use super::FaultContext;
 use crate::error::Error;

@@ -41,7 +41,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     await_holding(context, joined, |partitions| partitions == 0).await?;
     context.cluster.terminate_accepting(spare, &[Exit::Done, Exit::Denied]).await?;
     node_wipe::operate(context, &Operation::SetDuty { node: joined, duty: Duty::Removed }).await?;
-    node_wipe::remove_directory(context, spare)?;
+    context.cluster.remove_directory(spare)?;
     context.end();
     let killed = context.name(killed);
     Ok(format!("{joined} received {held} partitions and handed them back; {killed} was killed meanwhile"))

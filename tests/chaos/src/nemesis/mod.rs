@@ -20,6 +20,7 @@ mod network_cuts;
 mod new_authority;
 mod node_wipe;
 mod pause;
+mod power_cut;
 mod restart;
 mod viewleader_wipe;
 
@@ -41,6 +42,9 @@ pub(crate) enum FaultKind {
     CrashLoop,
     Blackout,
     LeadersDown,
+    PowerOne,
+    PowerMajority,
+    PowerAll,
     Cut,
     OneWay,
     Split,
@@ -72,8 +76,11 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
     (FaultKind::Restart, "restart", "restart one server cleanly"),
     (FaultKind::Rolling, "rolling", "restart all servers one after the other, as for an upgrade"),
     (FaultKind::CrashLoop, "crash-loop", "kill one server repeatedly while it starts"),
-    (FaultKind::Blackout, "blackout", "kill all servers at once, like a power failure"),
+    (FaultKind::Blackout, "blackout", "kill all servers at once"),
     (FaultKind::LeadersDown, "leaders-down", "kill all viewleaders"),
+    (FaultKind::PowerOne, "power-one", "cut the power of one server: it loses a part of what it has not synced"),
+    (FaultKind::PowerMajority, "power-majority", "cut the power of most storage nodes and most viewleaders"),
+    (FaultKind::PowerAll, "power-all", "cut the power of all servers"),
     (FaultKind::Cut, "cut", "cut one server off from all others"),
     (FaultKind::OneWay, "one-way", "keep one server from sending, or from receiving"),
     (FaultKind::Split, "split", "split the servers into two halves"),
@@ -109,6 +116,10 @@ impl FaultKind {
         all.find(|(_, known)| *known == name).map(|(kind, _)| kind)
     }
 
+    pub(crate) fn cuts_power(self) -> bool {
+        matches!(self, FaultKind::PowerOne | FaultKind::PowerMajority | FaultKind::PowerAll)
+    }
+
     /// Injects the fault, removes it, and returns a description of its effect.
     ///
     /// # Errors
@@ -123,6 +134,9 @@ impl FaultKind {
             FaultKind::CrashLoop => crash_loop::run(context).await,
             FaultKind::Blackout => blackout::run(context).await,
             FaultKind::LeadersDown => leaders_down::run(context).await,
+            FaultKind::PowerOne => power_cut::run(context, power_cut::Extent::One).await,
+            FaultKind::PowerMajority => power_cut::run(context, power_cut::Extent::Majority).await,
+            FaultKind::PowerAll => power_cut::run(context, power_cut::Extent::All).await,
             FaultKind::Cut => network_cuts::run(context, network_cuts::CutShape::Isolated).await,
             FaultKind::OneWay => network_cuts::run(context, network_cuts::CutShape::OneWay).await,
             FaultKind::Split => network_cuts::run(context, network_cuts::CutShape::Halves).await,
@@ -187,6 +201,15 @@ impl FaultContext<'_> {
         let running = self.cluster.running(role);
         let chosen = self.random.choose(&running).copied();
         chosen.ok_or_else(|| Error::NotLanded("no suitable server is running".to_owned()))
+    }
+
+    /// Picks different running servers of a role. `count` turns the number of candidates into the number to pick.
+    fn choose_several(&mut self, role: ServerRole, count: impl FnOnce(usize) -> usize) -> Vec<usize> {
+        let mut running = self.cluster.running(Some(role));
+        self.random.shuffle(&mut running);
+        running.truncate(count(running.len()));
+        running.sort_unstable();
+        running
     }
 
     fn name(&self, index: usize) -> String {

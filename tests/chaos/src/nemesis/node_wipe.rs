@@ -22,16 +22,11 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
 
 /// Deletes the files of a server that has ended, starts it as a new node, and removes the old node from the cluster.
 pub(super) async fn replace(context: &mut FaultContext<'_>, target: usize, old: NodeId) -> Result<NodeId, Error> {
-    remove_directory(context, target)?;
+    context.cluster.remove_directory(target)?;
     context.cluster.start_at(target).await?;
     let new = await_node_id(context, target, Some(old)).await?;
     operate(context, &Operation::SetDuty { node: old, duty: Duty::Removed }).await?;
     Ok(new)
-}
-
-pub(super) fn remove_directory(context: &FaultContext<'_>, target: usize) -> Result<(), Error> {
-    let directory = &context.cluster.slot(target).data_dir;
-    std::fs::remove_dir_all(directory).map_err(Error::file(directory))
 }
 
 /// Waits until a node other than `old` has registered from this slot.

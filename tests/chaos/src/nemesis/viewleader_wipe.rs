@@ -1,6 +1,6 @@
 //! A viewleader loses its data directory, including its votes. It can therefore only return as a new member.
 
-use super::{FaultContext, node_wipe};
+use super::FaultContext;
 use crate::cluster::ServerRole;
 use crate::error::Error;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub(super) async fn wiped(context: &mut FaultContext<'_>) -> Result<String, Erro
 
 /// Deletes the files of a member that has ended, and lets a new member join at the same address.
 pub(super) async fn replace(context: &mut FaultContext<'_>, target: usize, old: u64) -> Result<u64, Error> {
-    node_wipe::remove_directory(context, target)?;
+    context.cluster.remove_directory(target)?;
     context.cluster.join_existing_group(target);
     context.cluster.start_at(target).await?;
     await_member_id(context, target, Some(old)).await

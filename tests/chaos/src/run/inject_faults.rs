@@ -55,6 +55,7 @@ impl RunPlan<'_> {
             let count = self.flags.rounds.map_or(usize::MAX, |rounds| rounds as usize * self.kinds.len());
             let mut came = Vec::new();
             for planned in schedule.take(count) {
+                let planned = if self.flags.rapid { planned.rapid() } else { planned };
                 if ends.is_some_and(|ends| Instant::now() + planned.quiet + planned.hold > ends) {
                     break;
                 }

@@ -62,8 +62,9 @@ pub(crate) async fn run(flags: &RunFlags) -> Result<Exit, Failure> {
         return Err(asked);
     }
     let index = report_files::ReportDirectory::prepare(&flags.report)?;
+    let shape = shape(flags, seed, secure, &kinds);
     let mut cluster = match flags.attach.is_empty() {
-        true => Some(TestCluster::new(shape(flags, seed, secure), &mut Random::part(seed, DRAWS_NETWORK)).await?),
+        true => Some(TestCluster::new(shape, &mut Random::part(seed, DRAWS_NETWORK)).await?),
         false => None,
     };
     let display = ProgressDisplay::new(flags.live, Instant::now());
@@ -106,7 +107,7 @@ pub(crate) async fn run(flags: &RunFlags) -> Result<Exit, Failure> {
     Ok(exit_code(report.verdict))
 }
 
-fn shape(flags: &RunFlags, seed: u64, secure: bool) -> ClusterShape {
+fn shape(flags: &RunFlags, seed: u64, secure: bool, kinds: &[FaultKind]) -> ClusterShape {
     let mut random = Random::part(seed, DRAWS_ENGINES);
     let engine = |number: u8| match flags.engine.iter().cycle().nth(number.into()) {
         Some(chosen) => *chosen,
@@ -122,6 +123,7 @@ fn shape(flags: &RunFlags, seed: u64, secure: bool) -> ClusterShape {
         preferred_primary: flags.preferred_primary.unwrap_or_else(|| Random::part(seed, DRAWS_PRIMARIES).below(3) == 0),
         namespaces: flags.netns,
         secure,
+        power_cuts: kinds.iter().any(|kind| kind.cuts_power()),
     }
 }
 
@@ -263,7 +265,7 @@ impl RunPlan<'_> {
         for (_, workload) in workloads {
             workload.read_back(patient).await?;
         }
-        cluster.map_or(Ok(()), TestCluster::check_processes)
+        cluster.map_or(Ok(()), |cluster| cluster.check_processes().and_then(|()| cluster.check_no_damage()))
     }
 }
 

@@ -1,5 +1,8 @@
 //! Clients increment counters with compare-and-set. Every value read must include all acknowledged increments and can
 //! only exceed them by increments with an unknown outcome.
+//!
+//! The workload `bulk` does the same with many large values. It makes the storage nodes checkpoint their engines, reuse
+//! space and trim their logs every second or so.
 
 use super::timed_request::{RequestOutcome, TimedRequest, get, put};
 use super::{Workload, WorkloadClient, never_read_back, read_all};
@@ -13,24 +16,29 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use types::Condition;
 
-const COUNTERS: usize = 3;
-
 struct CountersWorkload {
     prefix: String,
+    counters: usize,
+    /// A value is its number, repeated this often.
+    copies: usize,
     history: Mutex<Vec<Operation>>,
     /// The counters after the run, once they have been read.
     at_end: Mutex<Option<BTreeMap<Bytes, i64>>>,
 }
 
 pub(super) fn make(prefix: &str) -> Arc<dyn Workload> {
-    Arc::new(CountersWorkload { prefix: prefix.to_owned(), history: Mutex::default(), at_end: Mutex::default() })
+    CountersWorkload::make(prefix.to_owned(), 3, 1)
+}
+
+pub(super) fn make_bulk(prefix: &str) -> Arc<dyn Workload> {
+    CountersWorkload::make(format!("{prefix}bulk-"), 128, 4096)
 }
 
 impl Workload for CountersWorkload {
     fn client(self: Arc<Self>, mut worker: WorkloadClient) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while worker.next().await {
-                let key = self.key(worker.random.below(COUNTERS));
+                let key = self.key(worker.random.below(self.counters));
                 self.increment(&worker, &key).await;
             }
         })
@@ -40,7 +48,7 @@ impl Workload for CountersWorkload {
         Box::pin(async move {
             let keys = self.keys();
             let found = read_all(client, keys.clone()).await?;
-            let value = |found: Option<client::Found>| found.map_or(0, |found| number(&found.value));
+            let value = |found: Option<client::Found>| found.map_or(0, |found| self.number(&found.value));
             let at_end = keys.into_iter().zip(found).map(|(key, found)| (key.into(), value(found))).collect();
             *self.at_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(at_end);
             Ok(())
@@ -64,8 +72,23 @@ impl Workload for CountersWorkload {
 }
 
 impl CountersWorkload {
+    fn make(prefix: String, counters: usize, copies: usize) -> Arc<dyn Workload> {
+        Arc::new(CountersWorkload { prefix, counters, copies, history: Mutex::default(), at_end: Mutex::default() })
+    }
+
+    fn value(&self, number: i64) -> String {
+        format!("{number:>8}").repeat(self.copies)
+    }
+
+    /// A value that no client has written becomes a number that no counter can have.
+    fn number(&self, value: &[u8]) -> i64 {
+        let first = str::from_utf8(&value[..value.len() / self.copies]).ok();
+        let number = first.and_then(|text| text.trim_start().parse().ok());
+        number.filter(|number| self.value(*number).as_bytes() == value).unwrap_or(i64::MIN)
+    }
+
     fn keys(&self) -> Vec<String> {
-        (0..COUNTERS).map(|which| self.key(which)).collect()
+        (0..self.counters).map(|which| self.key(which)).collect()
     }
 
     fn key(&self, which: usize) -> String {
@@ -76,10 +99,10 @@ impl CountersWorkload {
     async fn increment(&self, worker: &WorkloadClient, key: &str) {
         let read = get(worker, key).await;
         let RequestOutcome::Done(found) = &read.outcome else { return };
-        let value = found.as_ref().map_or(0, |found| number(&found.value));
+        let value = found.as_ref().map_or(0, |found| self.number(&found.value));
         self.record(worker, key, &read, Action::Read(value), check::Outcome::Done);
         let condition = found.as_ref().map_or(Condition::Absent, |found| Condition::Version(found.version));
-        let written = put(worker, key, (value + 1).to_string(), condition).await;
+        let written = put(worker, key, self.value(value + 1), condition).await;
         let outcome = match &written.outcome {
             RequestOutcome::Done(PutOutcome::Done(_)) => check::Outcome::Done,
             RequestOutcome::Done(PutOutcome::ConditionFailed(_)) | RequestOutcome::NotDone => check::Outcome::NotDone,
@@ -105,9 +128,4 @@ impl CountersWorkload {
             outcome,
         });
     }
-}
-
-/// A value that is not a number becomes one that no counter can have.
-fn number(value: &[u8]) -> i64 {
-    std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(i64::MIN)
 }

@@ -56,6 +56,7 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("bank", "transfer money in transactions: no money appears or disappears", bank::make),
     ("redis", "increment counters with a Redis client: no increment is lost or applied twice", redis_commands::make),
     ("appends", "append to lists with compare-and-set: strictly serializable", appends::make),
+    ("bulk", "like counters, with values of 32 KiB: keeps the storage engines and the log busy", counters::make_bulk),
 ];
 
 /// What a client of a workload works with.

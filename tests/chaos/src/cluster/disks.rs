@@ -1,0 +1,83 @@
+//! The disks of the servers: which can lose power, and which may be damaged because a fault has flipped bits there.
+
+use super::{ServerSlot, TestCluster};
+use crate::error::Error;
+use faults::power::Disk;
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+
+#[derive(Debug)]
+pub(super) struct ServerDisk {
+    /// `None` in a run without power cuts.
+    power: Option<Disk>,
+    /// Flipped bits may be noticed at any later time, so this lasts until the directory is removed.
+    may_be_damaged: bool,
+    /// How much of the server's log has been searched for reports of damage.
+    log_checked: Cell<u64>,
+}
+
+impl ServerDisk {
+    pub(super) fn new(slot: &ServerSlot, power_cuts: bool) -> Result<ServerDisk, Error> {
+        let power = power_cuts.then(|| Disk::new(&slot.data_dir)).transpose().map_err(Error::file(&slot.data_dir))?;
+        Ok(ServerDisk { power, may_be_damaged: false, log_checked: Cell::new(0) })
+    }
+}
+
+impl TestCluster {
+    /// The disk of a slot, if it can lose power.
+    pub(crate) fn disk(&self, index: usize) -> Option<&Disk> {
+        self.disks[index].power.as_ref()
+    }
+
+    /// Call this before changing a server's files. No power cut will undo the change, or anything before it.
+    pub(crate) fn sync_disk(&self, index: usize) {
+        self.disk(index).inspect(|disk| disk.sync_all());
+    }
+
+    /// Call this before flipping bits in a server's files.
+    pub(crate) fn expect_damage(&mut self, index: usize) {
+        self.sync_disk(index);
+        self.disks[index].may_be_damaged = true;
+    }
+
+    /// Deletes the files of a server that has ended.
+    pub(crate) fn remove_directory(&mut self, index: usize) -> Result<(), Error> {
+        self.sync_disk(index);
+        self.check_no_damage()?;
+        self.disks[index].may_be_damaged = false;
+        let directory = &self.slots[index].data_dir;
+        std::fs::remove_dir_all(directory).map_err(Error::file(directory))
+    }
+
+    /// Checks that no storage node with a sound disk has reported a damaged replica or moved its store aside. The other
+    /// replicas would repair that, so the clients would not notice.
+    ///
+    /// # Errors
+    /// [`Error::Cluster`] with the line of the log.
+    pub(crate) fn check_no_damage(&self) -> Result<(), Error> {
+        let nodes = self.slots.iter().zip(&self.disks).skip(self.shape.viewleaders.into());
+        for (slot, disk) in nodes.filter(|(slot, _)| slot.log.exists()) {
+            let lines = new_lines(slot, &disk.log_checked).map_err(Error::file(&slot.log))?;
+            if let Some(line) = lines.lines().find(|line| reports_damage(line)).filter(|_| !disk.may_be_damaged) {
+                return Err(Error::Cluster(format!("{} reports damage, although no bit was flipped: {line}", slot.name)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The complete lines of a server's log after `checked`, which is advanced.
+fn new_lines(slot: &ServerSlot, checked: &Cell<u64>) -> std::io::Result<String> {
+    let (mut log, mut bytes) = (File::open(&slot.log)?, Vec::new());
+    log.seek(SeekFrom::Start(checked.get()))?;
+    log.read_to_end(&mut bytes)?;
+    bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+    checked.set(checked.get() + bytes.len() as u64);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Servers log "damaged" for a part of the data and "corrupt" for a store that they move aside.
+fn reports_damage(line: &str) -> bool {
+    (line.contains("ERROR") || line.contains("WARN")) && (line.contains("damaged") || line.contains("corrupt"))
+}
