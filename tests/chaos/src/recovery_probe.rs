@@ -10,7 +10,7 @@ use client::Client;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
-use types::{Condition, PartitionId};
+use types::{Condition, PartitionId, View};
 
 const SLOW_ROUND: Duration = Duration::from_millis(1_000);
 /// The pause between two rounds.
@@ -34,7 +34,7 @@ impl RecoveryProbe {
     pub(crate) fn start(client: Client, prefix: &str) -> RecoveryProbe {
         let rounds: Arc<Mutex<Vec<ProbeRound>>> = Arc::default();
         let mut running = JoinSet::new();
-        let (keys, kept) = (keys(&client, prefix), rounds.clone());
+        let (keys, kept) = (key_per_partition(&client.view(), prefix), rounds.clone());
         running.spawn(async move {
             loop {
                 let round = one_round(&client, &keys).await;
@@ -73,9 +73,7 @@ fn recovery(rounds: &[ProbeRound], began: Instant, whole: Instant) -> Option<Dur
     Some((last - began).max(longest.unwrap_or_default()))
 }
 
-/// One key per partition.
-fn keys(client: &Client, prefix: &str) -> Vec<String> {
-    let view = client.view();
+pub(crate) fn key_per_partition(view: &View, prefix: &str) -> Vec<String> {
     let partitions = view.configurations.len();
     let mut keys: Vec<Option<String>> = vec![None; partitions];
     let mut missing = partitions;

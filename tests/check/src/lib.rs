@@ -5,7 +5,7 @@
 //!
 //! * [`register`]: keys with versions and conditions. Their history must be linearizable.
 //! * [`append`]: transactions that append to lists and read them. They must be strictly serializable.
-//! * [`sets`], [`counters`], [`bank`], [`locks`], [`watches`]: simple checks of one guarantee each.
+//! * [`sets`], [`counters`], [`bank`], [`locks`], [`watches`], [`ttls`]: simple checks of one guarantee each.
 //!
 //! [`report`] is the result of a run: as data, as JSON, and as a web page.
 //!
@@ -23,6 +23,7 @@ pub mod random;
 pub mod register;
 pub mod report;
 pub mod sets;
+pub mod ttls;
 pub mod watches;
 
 pub use anomaly::{Anomaly, Outcome};

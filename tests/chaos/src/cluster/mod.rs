@@ -318,6 +318,25 @@ impl TestCluster {
         }
     }
 
+    /// Waits for a process that has to exit with this code.
+    ///
+    /// # Errors
+    /// [`Error::Cluster`] if it ends in another way, or is still running after `at_most`.
+    pub(crate) async fn await_exit(&mut self, index: usize, exit: Exit, at_most: Duration, when: &str) -> Result<(), Error> {
+        self.expected_down[index] = true;
+        let process = self.process(index)?;
+        let _still_running = tokio::time::timeout(at_most, process.wait_for_end()).await;
+        let Some(status) = process.ended() else {
+            return Err(Error::Cluster(format!("{} keeps running {when}", self.slots[index].name)));
+        };
+        self.network.close(index);
+        self.processes[index] = None;
+        match status.code() == Some(exit.code().into()) {
+            true => Ok(()),
+            false => Err(self.unexpected_exit(index, status, when)),
+        }
+    }
+
     /// The error for a process that should not have ended like this, with the last line of its log.
     fn unexpected_exit(&self, index: usize, status: ExitStatus, when: &str) -> Error {
         let slot = &self.slots[index];

@@ -11,7 +11,6 @@ mod bad_disk;
 mod bad_links;
 mod bit_flips;
 mod blackout;
-mod clock_jump;
 mod crash_loop;
 mod join_and_leave;
 mod kill;
@@ -22,7 +21,9 @@ mod node_wipe;
 mod pause;
 mod power_cut;
 mod restart;
+mod reverted_disk;
 mod viewleader_wipe;
+mod wrong_clocks;
 
 use crate::cluster::{ServerRole, TestCluster};
 use crate::error::Error;
@@ -56,12 +57,15 @@ pub(crate) enum FaultKind {
     DiskFull,
     Flip,
     Wipe,
+    Revert,
     LeaderFsyncSlow,
     LeaderFsyncFails,
     LeaderDiskFull,
     LeaderFlip,
     LeaderWipe,
     Clock,
+    LeaderClock,
+    AllClocks,
     Members,
     Rotate,
     EmptyCut,
@@ -92,12 +96,15 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
     (FaultKind::DiskFull, "disk-full", "fill the disk of a storage node; the node must exit"),
     (FaultKind::Flip, "flip", "flip bits in the files of a stopped storage node"),
     (FaultKind::Wipe, "wipe", "delete the data of a storage node; it returns as a new node"),
+    (FaultKind::Revert, "revert", "start a storage node on an old copy of its directory; it must exit"),
     (FaultKind::LeaderFsyncSlow, "leader-fsync-slow", "slow down the fsyncs of a viewleader"),
     (FaultKind::LeaderFsyncFails, "leader-fsync-fails", "make an fsync of a viewleader fail; it must exit"),
     (FaultKind::LeaderDiskFull, "leader-disk-full", "fill the disk of a viewleader; it must exit"),
     (FaultKind::LeaderFlip, "leader-flip", "flip a bit in the files of a stopped viewleader; it must not use them"),
     (FaultKind::LeaderWipe, "leader-wipe", "delete the data of a viewleader; it returns as a new member"),
-    (FaultKind::Clock, "clock", "move the wall clock of a storage node by hours"),
+    (FaultKind::Clock, "clock", "move the wall clock of a storage node by hours or days"),
+    (FaultKind::LeaderClock, "leader-clock", "move the wall clock of a viewleader by hours or days"),
+    (FaultKind::AllClocks, "all-clocks", "move all wall clocks by hours or days, and correct them again"),
     (FaultKind::Members, "members", "add and remove a storage node, change weights, abort moves, kill a server"),
     (FaultKind::Rotate, "rotate", "replace the certificate authority of an encrypted cluster, and kill a server"),
 ];
@@ -155,7 +162,10 @@ impl FaultKind {
             FaultKind::LeaderDiskFull => bad_disk::fails(context, ServerRole::Viewleader, Fault::DiskFull).await,
             FaultKind::LeaderFlip => bit_flips::run(context, ServerRole::Viewleader).await,
             FaultKind::LeaderWipe => viewleader_wipe::wiped(context).await,
-            FaultKind::Clock => clock_jump::run(context).await,
+            FaultKind::Clock => wrong_clocks::one(context, ServerRole::Storaged).await,
+            FaultKind::LeaderClock => wrong_clocks::one(context, ServerRole::Viewleader).await,
+            FaultKind::AllClocks => wrong_clocks::all(context).await,
+            FaultKind::Revert => reverted_disk::run(context).await,
             FaultKind::Members => join_and_leave::run(context).await,
             FaultKind::Rotate => new_authority::run(context).await,
         }

@@ -14,16 +14,19 @@ mod redis_commands;
 mod registers;
 mod sets;
 mod timed_request;
+mod ttls;
 mod watches;
 
 use crate::error::Error;
 use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
 use crate::random::Random;
 use check::report::{Verdict, WorkloadResult};
+use check::ttls::AllClocksWrong;
 use client::{Client, Connector, Coordination};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use std::sync::Arc;
+pub(crate) use redis_commands::connect_redis;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use timed_request::RequestOutcome;
@@ -57,6 +60,7 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("redis", "increment counters with a Redis client: no increment is lost or applied twice", redis_commands::make),
     ("appends", "append to lists with compare-and-set: strictly serializable", appends::make),
     ("bulk", "like counters, with values of 32 KiB: keeps the storage engines and the log busy", counters::make_bulk),
+    ("ttls", "write keys with TTLs and read them: none ends early, is served late, or returns", ttls::make),
 ];
 
 /// What a client of a workload works with.
@@ -80,6 +84,7 @@ pub(crate) struct SharedLoad {
     pub(crate) began: Instant,
     pub(crate) meter: LoadMeter,
     stopped: AtomicBool,
+    all_clocks_wrong: Mutex<Vec<AllClocksWrong>>,
 }
 
 /// The pause between two operations. Without it, checking the histories would take longer than the run.
@@ -88,7 +93,12 @@ const READ_AT_A_TIME: usize = 128;
 
 impl SharedLoad {
     pub(crate) fn new(began: Instant, workloads: usize) -> SharedLoad {
-        SharedLoad { began, meter: LoadMeter::new(began, workloads), stopped: AtomicBool::new(false) }
+        SharedLoad { began, meter: LoadMeter::new(began, workloads), stopped: AtomicBool::new(false), all_clocks_wrong: Mutex::default() }
+    }
+
+    /// The times in which no server could know the right time.
+    pub(crate) fn all_clocks_wrong(&self) -> MutexGuard<'_, Vec<AllClocksWrong>> {
+        self.all_clocks_wrong.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the clients to finish their current operation.

@@ -9,7 +9,7 @@ use crate::error::Error;
 use bytes::Bytes;
 use check::counters::{Action, Operation};
 use check::report::WorkloadResult;
-use client::Client;
+use client::{Client, Connector};
 use futures::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, cmd};
@@ -49,7 +49,7 @@ impl Workload for RedisWorkload {
             let (mut connection, mut own_key) = (None, None);
             while worker.next().await {
                 if connection.is_none() {
-                    connection = tokio::time::timeout(CONNECT_MAX, connect(&mut worker)).await.ok().flatten();
+                    connection = connect(&mut worker).await;
                 }
                 let Some(mut open) = connection.take() else { continue };
                 if self.work(&mut worker, &mut open, &mut own_key).await {
@@ -96,15 +96,22 @@ impl Workload for RedisWorkload {
     }
 }
 
-/// Connects to a random node, with TLS if the cluster is encrypted.
+/// Connects to a random node.
 async fn connect(worker: &mut WorkloadClient) -> Option<MultiplexedConnection> {
     let view = worker.client.view();
     let node = view.nodes.values().nth(worker.random.below(view.nodes.len().max(1)))?;
     let (host, _) = node.http_address.rsplit_once(':')?;
-    let config = AsyncConnectionConfig::new().set_response_timeout(ANSWER_MAX);
-    let stream = worker.connector.stream(&format!("{host}:{REDIS_PORT}")).await.ok()?;
-    let settings = RedisConnectionInfo::default();
-    let (connection, driver) = MultiplexedConnection::new_with_config(&settings, stream, config).await.ok()?;
+    connect_redis(&worker.connector, host).await
+}
+
+/// Connects to the Redis port of a node, with TLS if the cluster is encrypted.
+pub(crate) async fn connect_redis(connector: &Connector, host: &str) -> Option<MultiplexedConnection> {
+    let connect = async {
+        let config = AsyncConnectionConfig::new().set_response_timeout(ANSWER_MAX);
+        let stream = connector.stream(&format!("{host}:{REDIS_PORT}")).await.ok()?;
+        MultiplexedConnection::new_with_config(&RedisConnectionInfo::default(), stream, config).await.ok()
+    };
+    let (connection, driver) = tokio::time::timeout(CONNECT_MAX, connect).await.ok()??;
     // It ends with the connection.
     tokio::spawn(driver);
     Some(connection)
