@@ -65,7 +65,8 @@ fn report_calls() -> Result<(), Failure> {
     if std::env::var_os(TRACED_VARIABLE).is_none() {
         return Ok(());
     }
-    faults::power::report_calls().map_err(|error| Failure::unavailable(format!("cannot prepare for power cuts: {error}")))
+    faults::power::report_calls()
+        .map_err(|error| Failure::unavailable(format!("cannot prepare for power cuts: {error}")))
 }
 
 async fn run(arguments: Vec<OsString>) -> Result<Exit, Failure> {

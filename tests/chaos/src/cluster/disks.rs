@@ -60,7 +60,10 @@ impl TestCluster {
         for (slot, disk) in nodes.filter(|(slot, _)| slot.log.exists()) {
             let lines = new_lines(slot, &disk.log_checked).map_err(Error::file(&slot.log))?;
             if let Some(line) = lines.lines().find(|line| reports_damage(line)).filter(|_| !disk.may_be_damaged) {
-                return Err(Error::Cluster(format!("{} reports damage, although no bit was flipped: {line}", slot.name)));
+                return Err(Error::Cluster(format!(
+                    "{} reports damage, although no bit was flipped: {line}",
+                    slot.name
+                )));
             }
         }
         Ok(())

@@ -264,7 +264,10 @@ impl TestCluster {
     /// # Errors
     /// As [`TestCluster::kill`]. All are gone even then.
     pub(crate) async fn kill_together(&mut self, indices: &[usize]) -> Result<(), Error> {
-        indices.iter().filter_map(|index| self.processes[*index].as_ref()).for_each(|process| process.send(Signal::KILL));
+        indices
+            .iter()
+            .filter_map(|index| self.processes[*index].as_ref())
+            .for_each(|process| process.send(Signal::KILL));
         let mut killed = Ok(());
         for index in indices {
             killed = killed.and(self.kill(*index).await);
@@ -322,7 +325,13 @@ impl TestCluster {
     ///
     /// # Errors
     /// [`Error::Cluster`] if it ends in another way, or is still running after `at_most`.
-    pub(crate) async fn await_exit(&mut self, index: usize, exit: Exit, at_most: Duration, when: &str) -> Result<(), Error> {
+    pub(crate) async fn await_exit(
+        &mut self,
+        index: usize,
+        exit: Exit,
+        at_most: Duration,
+        when: &str,
+    ) -> Result<(), Error> {
         self.expected_down[index] = true;
         let process = self.process(index)?;
         let _still_running = tokio::time::timeout(at_most, process.wait_for_end()).await;

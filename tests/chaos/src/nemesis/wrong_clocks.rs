@@ -93,7 +93,10 @@ async fn await_writes(context: &FaultContext<'_>, when: &str) -> Result<(), Erro
         while let Err(why) = write().await {
             context.cluster.check_processes()?;
             if began.elapsed() > REFUSES_MAX {
-                return Err(Error::Cluster(format!("{} keeps refusing Redis writes {when}: {why}", context.name(node))));
+                return Err(Error::Cluster(format!(
+                    "{} keeps refusing Redis writes {when}: {why}",
+                    context.name(node)
+                )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -26,8 +26,8 @@ use client::{Client, Connector, Coordination};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 pub(crate) use redis_commands::connect_redis;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use timed_request::RequestOutcome;
 
@@ -93,7 +93,12 @@ const READ_AT_A_TIME: usize = 128;
 
 impl SharedLoad {
     pub(crate) fn new(began: Instant, workloads: usize) -> SharedLoad {
-        SharedLoad { began, meter: LoadMeter::new(began, workloads), stopped: AtomicBool::new(false), all_clocks_wrong: Mutex::default() }
+        SharedLoad {
+            began,
+            meter: LoadMeter::new(began, workloads),
+            stopped: AtomicBool::new(false),
+            all_clocks_wrong: Mutex::default(),
+        }
     }
 
     /// The times in which no server could know the right time.

@@ -86,7 +86,13 @@ impl TtlWorkload {
         let put = timed(worker, worker.client.put_with_ttl(key.clone(), "alive", ttl, Condition::None, None)).await;
         if let RequestOutcome::Done(PutOutcome::Done(_)) = put.outcome {
             let (ttl_us, written) = (ttl.as_micros() as u64, put.called_us..put.answered_us);
-            self.keys().push(ExpiringKey { client: worker.number, key: key.into(), ttl_us, written, reads: Vec::new() });
+            self.keys().push(ExpiringKey {
+                client: worker.number,
+                key: key.into(),
+                ttl_us,
+                written,
+                reads: Vec::new(),
+            });
         }
     }
 

@@ -30,7 +30,9 @@ enum ChangeKind {
     Write,
     /// A completed write with `O_DSYNC`.
     DurableWrite,
-    Resize { to: u64 },
+    Resize {
+        to: u64,
+    },
 }
 
 /// How a file fares in a power cut. Each finds other bugs: a single hole is easily missed, for example.
