@@ -150,8 +150,12 @@ fn votes_for_entries_that_were_not_sent_do_not_count() {
     let mut node = SingleReplica::serving(None);
     node.put(7);
     node.step(Event::Tick);
-    node.others_have(2);
-    node.receive(2, 3, Body::Seal);
+    let claim = |node: &mut SingleReplica| [2, 3].map(|from| node.receive(from, 2, Body::Prepared { seq: Seq(2) }));
+    assert_eq!(answers(claim(&mut node).concat()), []);
+    node.step(Event::Flush);
+    assert_eq!(answers(node.sync()), [], "the early votes were remembered");
+    let answered = answers(claim(&mut node).concat());
+    assert!(matches!(answered[..], [Answer::Written { .. }]), "the same votes count once it is sent: {answered:?}");
 }
 
 /// Guards against a delayed `Mismatch` after which a follower is never sent anything again.
@@ -182,8 +186,7 @@ fn a_late_mismatch_does_no_harm() {
     );
 }
 
-/// Guards against answered reads that keep a lost `Prepare` from being sent again, or a stuck primary from being
-/// reported.
+/// Guards against answered reads that keep a lost `Prepare` from being sent again.
 #[test]
 fn a_lost_prepare_is_repeated_while_reads_are_answered() {
     let mut node = SingleReplica::serving(None);
@@ -191,7 +194,6 @@ fn a_lost_prepare_is_repeated_while_reads_are_answered() {
     node.step(Event::Flush); // both messages are lost
     node.sync();
     let mut prepares = 0;
-    let mut stuck = 0;
     let mut token = 100;
     for _ in 0..2000 {
         token += 1;
@@ -208,9 +210,8 @@ fn a_lost_prepare_is_repeated_while_reads_are_answered() {
         out.extend(node.receive(3, 2, Body::Confirmed { nonce, promises: PromiseCount(0) }));
         out.extend(node.step(Event::Tick));
         prepares += out.iter().filter(|e| matches!(e, Effect::Send { message: Message { body: Body::Prepare { entries, .. }, .. }, .. } if !entries.is_empty())).count();
-        stuck += out.iter().filter(|e| matches!(e, Effect::ReportStuck { .. })).count();
     }
-    assert!(prepares > 0 || stuck > 0, "after 2000 ticks, the write was neither repeated nor reported");
+    assert!(prepares > 0, "after 2000 ticks, the write was not repeated");
 }
 
 /// P19 (failover). Guards against a primary that is replaced as stuck only because something waits at every tick,
@@ -338,6 +339,8 @@ fn a_takeover_succeeds_over_a_slow_link() {
         outs.extend(node.step(Event::Flush));
         outs.extend(node.sync());
         if !matches!(node.replica.role(), RoleSummary::TakingOver(_)) {
+            assert_eq!(node.replica.role(), RoleSummary::Starting(Term(2)));
+            assert_eq!(node.replica.local.data.log.term_at(last.seq), Some(last.term), "the entry was not adopted");
             return;
         }
     }
@@ -485,7 +488,14 @@ fn a_follower_with_a_new_stream_learns_what_is_committed() {
     node.step(Event::PeerDown { peer: NodeId(2) });
     let mut out = node.step(Event::PeerUp { peer: NodeId(2) });
     out.extend(node.step(Event::Flush));
-    assert!(node.replica.needs_tick() || !out.is_empty(), "follower 2 never learns of the last commit");
+    if node.replica.needs_tick() {
+        out.extend(node.step(Event::Tick));
+    }
+    let tells = |effect: &Effect| match effect {
+        Effect::Send { to: NodeId(2), message } => matches!(message.body, Body::Prepare { committed: Seq(1), .. }),
+        _ => false,
+    };
+    assert!(out.iter().any(tells), "follower 2 never learns of the last commit: {out:?}");
 }
 
 /// P19 (failover). Guards against a stuck primary whose report does not name the silent members.

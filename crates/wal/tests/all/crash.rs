@@ -36,7 +36,16 @@ struct Promise {
 fn run(files: &SimulatedDisk, options: &WalOptions, actions: &[Action]) -> (Promise, Result<(), WalError>) {
     let mut promise = Promise::default();
     let outcome = try_run(files, options, actions, &mut promise);
+    assert_only_the_disk_failed(&outcome);
     (promise, outcome)
+}
+
+/// A power cut makes file operations fail. It never makes the log look damaged.
+#[track_caller]
+fn assert_only_the_disk_failed<T>(outcome: &Result<T, WalError>) {
+    if let Err(error) = outcome {
+        assert!(matches!(error, WalError::Io { .. } | WalError::Failed), "{error}");
+    }
 }
 
 fn try_run(
@@ -169,8 +178,10 @@ fn a_second_crash_during_recovery_keeps_acknowledged_records() {
                 files.power_off_at(second_step);
                 let replayed = open(&files, options.clone());
                 let survived_start = files.steps() <= second_step;
-                if let Ok((_, replayed)) = &replayed {
-                    check_replayed(&promise, replayed);
+                assert_only_the_disk_failed(&replayed);
+                match &replayed {
+                    Ok((_, replayed)) => check_replayed(&promise, replayed),
+                    Err(error) => assert!(!survived_start, "step {step}, {first:?}: the power was still on: {error}"),
                 }
                 drop(replayed);
                 for second in [Survival::Nothing, Survival::Random(second_step)] {
@@ -247,7 +258,7 @@ proptest! {
                 released: first_kept.map_or(begin, |&(_, index)| index),
                 segments: vec![SegmentNumber(0); begin],
             };
-            let _died = try_run(&files, &options, &actions, &mut promise);
+            assert_only_the_disk_failed(&try_run(&files, &options, &actions, &mut promise));
             files = files.restart(Survival::Random(seed));
             let (_, replayed) = open(&files, options).unwrap();
             check_replayed(&promise, &replayed);
@@ -262,6 +273,8 @@ fn a_log_on_real_files_comes_back() {
     let path = parent.path().join("deep/log");
     let options = WalOptions { segment_bytes: 1 << 16, first_segment_bytes: 1 << 13, ..WalOptions::default() };
     let mut expected = Vec::new();
+    // At most this many records may be missing.
+    let mut released = 0;
     for life in 0..4 {
         let mut replayed = Vec::new();
         let mut wal = Wal::open(Arc::new(wal::RealFiles), &path, options.clone(), &mut |_, bytes| {
@@ -270,8 +283,10 @@ fn a_log_on_real_files_comes_back() {
         })
         .unwrap();
         assert_eq!((wal.recovery().created, wal.recovery().closed_cleanly), (life == 0, life % 2 == 1));
-        assert!(expected.ends_with(&replayed) || replayed.ends_with(&expected), "life {life}");
+        assert!(expected.ends_with(&replayed), "life {life}");
+        assert!(replayed.len() >= expected.len() - released, "life {life} has only {} records", replayed.len());
         if life > 1 {
+            released = expected.len();
             wal.release_before(wal.current_segment()).unwrap();
         }
         for index in life * 100..life * 100 + 100 {

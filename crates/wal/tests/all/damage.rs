@@ -99,10 +99,7 @@ fn zeros_from_an_offset_on_are_damage_or_leave_a_prefix() {
                         assert_eq!(left, (0..left.len()).collect::<Vec<_>>(), "{case}");
                         // A frame that ends with zeros anyway isn't lost.
                         let expected = frames.len() - lost;
-                        assert!(
-                            (expected..=expected + 1).contains(&(left.len() + usize::from(closed))) || closed,
-                            "{case}"
-                        );
+                        assert!((expected.min(RECORDS)..=expected + 1).contains(&left.len()), "{case}");
                     }
                     Err(WalError::Damaged { .. }) => assert!(lost > 0 && &path != with_last, "{case}"),
                     Err(_) => panic!("{case}"),

@@ -239,6 +239,9 @@ async fn look_at_instants(client: &Client) -> Result<()> {
         seen.insert(contents);
     }
     ensure!(seen.len() > INSTANTS / 2, "only {} of {INSTANTS} instants differ, which proves little", seen.len());
+    let has_moved =
+        |(key, value): (&String, &Option<String>)| key.starts_with("account-") && *value != Some(EACH.to_string());
+    ensure!(seen.iter().flatten().any(has_moved), "no transfer has succeeded");
     Ok(())
 }
 
@@ -297,7 +300,7 @@ async fn restore(playground: &Playground, backups: &Path, token: u64) -> Result<
 
     let fence = |token| Some(Fence { name: "jobs".into(), token: FencingToken(token) });
     let stale = client.put_fenced("job", "stale", Condition::None, fence(token)).await;
-    ensure!(stale.is_err(), "a holder from the old cluster has written");
+    ensure!(matches!(stale, Err(Error::Fenced { .. })), "a holder from the old cluster was not fenced: {stale:?}");
     let newer = json(&leaders, "lock_get jobs bob")?["token"].as_u64().context("a token")?;
     ensure!(newer > token, "the new token {newer} is not greater than {token}");
     client.put_fenced("job", "x", Condition::None, fence(newer)).await?;

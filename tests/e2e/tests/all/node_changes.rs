@@ -190,6 +190,6 @@ async fn lose_one(playground: &Playground) -> Result<()> {
     // Three nodes remain for three replicas, so none of them can leave.
     let node = spare.registered(&leaders).await?.info.id;
     let refused = leaders.operate(&Operation::SetDuty { node, duty: Duty::Draining }).await;
-    ensure!(refused.is_err(), "a drain that cannot succeed was accepted");
+    ensure!(matches!(refused, Err(client::Error::NotDone { .. })), "an impossible drain was not refused: {refused:?}");
     Ok(())
 }
