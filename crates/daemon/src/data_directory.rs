@@ -31,7 +31,7 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Creates the directory if necessary and locks it.
+    /// Creates the directory if necessary and locks it. Its name and the names in it are then durable.
     ///
     /// # Errors
     /// [`Error::DirectoryInUse`] if another process has locked it.
@@ -62,6 +62,9 @@ impl DataDirectory {
         }
         lock.set_len(0).map_err(failed)?;
         lock.write_all(format!("{}\n", std::process::id()).as_bytes()).map_err(failed)?;
+        // The last process may have been killed between a rename and its sync, and this one will rely on what it reads.
+        sync_directory(&path)?;
+        sync_own_name(&path)?;
         Ok(DataDirectory { path, _lock: lock })
     }
 
@@ -146,6 +149,20 @@ pub(crate) fn create_durably(path: &Path) -> Result<(), Error> {
         Ok(()) => sync_directory(parent),
         Err(_) if path.is_dir() => Ok(()),
         Err(source) => Err(Error::Io { action: "create", path: path.to_owned(), source }),
+    }
+}
+
+/// Syncs the parent of an existing directory. A parent that can't be synced, such as the read-only root of a container,
+/// is left alone: no server has created the directory there.
+fn sync_own_name(path: &Path) -> Result<(), Error> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    match sync_directory(parent_of(path)) {
+        Err(Error::Io { source, .. })
+            if [PermissionDenied, InvalidInput, ReadOnlyFilesystem].contains(&source.kind()) =>
+        {
+            Ok(())
+        }
+        synced => synced,
     }
 }
 

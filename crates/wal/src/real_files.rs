@@ -12,18 +12,18 @@ pub struct RealFiles;
 
 impl Files for RealFiles {
     fn create_directory(&self, directory: &Path) -> io::Result<()> {
-        if directory.is_dir() {
-            return Ok(());
-        }
         let parent = match directory.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        self.create_directory(parent)?;
+        if !parent.is_dir() {
+            self.create_directory(parent)?;
+        }
         match fs::create_dir(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
+        // Also if it exists: the process that created it may have been killed before this sync.
         self.sync_directory(parent)
     }
 
