@@ -38,6 +38,8 @@ pub(crate) use work_directory::{WorkDirectory, clean_up_on_panic};
 const STOP_MAX: Duration = Duration::from_secs(20);
 /// Small segments, so that the log switches and recycles several of them during a run.
 const SEGMENT: &str = "4MiB";
+/// Each new segment leads to a checkpoint, and power cuts should often hit one.
+const SEGMENT_FOR_POWER_CUTS: &str = "1MiB";
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterShape {
@@ -227,7 +229,7 @@ impl TestCluster {
                 let engine = self.shape.engines.get(number).copied().unwrap_or_default();
                 let mut arguments = vec![
                     format!("--leaders={leaders}"),
-                    format!("--segment-size={SEGMENT}"),
+                    format!("--segment-size={}", if self.shape.power_cuts { SEGMENT_FOR_POWER_CUTS } else { SEGMENT }),
                     format!("--engine={engine}"),
                 ];
                 arguments

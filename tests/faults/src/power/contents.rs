@@ -40,11 +40,12 @@ enum ChangeKind {
 enum Fate {
     LosesEverything,
     LosesWholeWrites,
-    LosesOneSectorIn(u64),
+    LosesHalfOfTheSectors,
+    LosesAFewSectors,
 }
 
 const FATES: [Fate; 4] =
-    [Fate::LosesEverything, Fate::LosesWholeWrites, Fate::LosesOneSectorIn(2), Fate::LosesOneSectorIn(200)];
+    [Fate::LosesEverything, Fate::LosesWholeWrites, Fate::LosesHalfOfTheSectors, Fate::LosesAFewSectors];
 
 impl UnsyncedContents {
     pub(super) fn new(file: File) -> UnsyncedContents {
@@ -89,6 +90,7 @@ impl UnsyncedContents {
         let fate = FATES[below(FATES.len() as u64) as usize];
         let length_now = self.file.metadata()?.len();
         let (lengths_kept, length) = self.choose_length(fate, length_now, below);
+        let written_sectors = self.changes.iter().map(|change| change.before.len() as u64 / SECTOR).sum();
         // Sectors whose content is decided, so that older changes must not be undone there.
         let (mut kept, mut lost) = (HashSet::new(), HashSet::new());
         let mut cut_off_at = u64::MAX;
@@ -107,7 +109,8 @@ impl UnsyncedContents {
                     _ if kept.contains(&offset) => false,
                     (_, Fate::LosesEverything) => true,
                     (_, Fate::LosesWholeWrites) => loses_write,
-                    (_, Fate::LosesOneSectorIn(count)) => below(count) == 0,
+                    (_, Fate::LosesHalfOfTheSectors) => below(2) == 0,
+                    (_, Fate::LosesAFewSectors) => below(written_sectors) < 2,
                 };
                 let bytes = cut_off_at.saturating_sub(offset).min(SECTOR) as usize;
                 if !is_undone {

@@ -34,7 +34,7 @@ fn a_synchronous_write_keeps_only_its_own_sectors() {
 
 #[test]
 fn a_direct_write_is_not_durable() {
-    let outcomes = outcomes("write-direct a xxxxxxxx");
+    let outcomes = outcomes("write-direct a xxxxxxxx", 40);
     assert!(outcomes.contains("a=oo") && outcomes.contains("a=xxxxxxxx"), "{outcomes:?}");
 }
 

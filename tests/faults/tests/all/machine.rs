@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// Enough to see each outcome of the scripts here. The seeds are fixed.
-const CUTS: u64 = 100;
+const CUTS_PER_OUTCOME: usize = 14;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Machine {
@@ -72,7 +72,7 @@ fn describe(directory: &Path, prefix: &str, words: &mut Vec<String>) {
 }
 
 /// Everything that power cuts leave after a script. A `|` starts another process.
-pub(crate) fn outcomes(scripts: &str) -> BTreeSet<String> {
+pub(crate) fn outcomes(scripts: &str, cuts: usize) -> BTreeSet<String> {
     let outcome = |seed| {
         let machine = Machine::new();
         scripts.split(" | ").for_each(|script| machine.run(script));
@@ -82,10 +82,11 @@ pub(crate) fn outcomes(scripts: &str) -> BTreeSet<String> {
         assert!(before == after || !losses.is_empty(), "`{before}` became `{after}` without a reported loss");
         after
     };
-    (0..CUTS).map(outcome).collect()
+    (0..cuts as u64).map(outcome).collect()
 }
 
 #[track_caller]
 pub(crate) fn assert_outcomes(scripts: &str, expected: &[&str]) {
-    assert_eq!(outcomes(scripts), expected.iter().map(|files| (*files).to_owned()).collect(), "{scripts}");
+    let outcomes = outcomes(scripts, CUTS_PER_OUTCOME * expected.len());
+    assert_eq!(outcomes, expected.iter().map(|files| (*files).to_owned()).collect(), "{scripts}");
 }
