@@ -36,6 +36,7 @@ fn run(step: &str) -> io::Result<()> {
         ["rename", from, to] => fs::rename(from, to),
         ["remove", name] if Path::new(name).is_dir() => fs::remove_dir_all(name),
         ["remove", name] => fs::remove_file(name),
+        ["symlink", target, name] => std::os::unix::fs::symlink(target, name),
         ["link", from, to] => fs::hard_link(from, to),
         ["pause"] => Ok(rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP)?),
         ["open-data-directory", name] => daemon::DataDirectory::open(name).map(|_| ()).map_err(io::Error::other),

@@ -1,5 +1,6 @@
 //! The system calls that change files or make them durable: a filter that reports them, and what each one means.
 
+use super::names::exists;
 use nix::libc::{self, c_long};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
@@ -39,7 +40,7 @@ enum Shape {
     Sync,
     /// The flags follow the path.
     Open(Name),
-    MakeDirectory(Name),
+    Create(Name),
     Remove(Name),
     Rename(Name, Name),
     /// The servers don't use these on their files.
@@ -61,7 +62,7 @@ const CALLS: &[(c_long, Shape)] = &[
     (libc::SYS_fsync, Shape::Sync),
     (libc::SYS_fdatasync, Shape::Sync),
     (libc::SYS_openat, Shape::Open(Name::At(1))),
-    (libc::SYS_mkdirat, Shape::MakeDirectory(Name::At(1))),
+    (libc::SYS_mkdirat, Shape::Create(Name::At(1))),
     (libc::SYS_unlinkat, Shape::Remove(Name::At(1))),
     (libc::SYS_renameat2, Shape::Rename(Name::At(1), Name::At(3))),
     (libc::SYS_writev, Shape::UnsupportedOnFile(0)),
@@ -75,13 +76,13 @@ const CALLS: &[(c_long, Shape)] = &[
     (libc::SYS_truncate, Shape::UnsupportedOnName(Name::Path(0))),
     (libc::SYS_openat2, Shape::UnsupportedOnName(Name::At(1))),
     (libc::SYS_linkat, Shape::UnsupportedOnName(Name::At(3))),
-    (libc::SYS_symlinkat, Shape::UnsupportedOnName(Name::At(2))),
+    (libc::SYS_symlinkat, Shape::Create(Name::At(2))),
 ];
 
 #[cfg(target_arch = "x86_64")]
 const OLDER_CALLS: &[(c_long, Shape)] = &[
     (libc::SYS_open, Shape::Open(Name::Path(0))),
-    (libc::SYS_mkdir, Shape::MakeDirectory(Name::Path(0))),
+    (libc::SYS_mkdir, Shape::Create(Name::Path(0))),
     (libc::SYS_unlink, Shape::Remove(Name::Path(0))),
     (libc::SYS_rmdir, Shape::Remove(Name::Path(0))),
     (libc::SYS_rename, Shape::Rename(Name::Path(0), Name::Path(1))),
@@ -89,7 +90,7 @@ const OLDER_CALLS: &[(c_long, Shape)] = &[
     (libc::SYS_sendfile, Shape::UnsupportedOnFile(0)),
     (libc::SYS_creat, Shape::UnsupportedOnName(Name::Path(0))),
     (libc::SYS_link, Shape::UnsupportedOnName(Name::Path(1))),
-    (libc::SYS_symlink, Shape::UnsupportedOnName(Name::Path(1))),
+    (libc::SYS_symlink, Shape::Create(Name::Path(1))),
 ];
 
 /// `renameat` and `sendfile`, for which the libc crate has no names here.
@@ -160,14 +161,14 @@ pub(super) fn pending(thread: i32, directory: &Path) -> io::Result<Option<Call>>
                 false => Call::Create(path),
             })
         }
-        Shape::MakeDirectory(at) => name(at)?.map(Call::Create),
+        Shape::Create(at) => name(at)?.map(Call::Create),
         Shape::Remove(at) => name(at)?.map(Call::Remove),
         Shape::Rename(from, to) => {
             let exchanges = stopped.number == libc::SYS_renameat2 && arguments[4] as u32 & libc::RENAME_EXCHANGE != 0;
             match (name(from)?, name(to)?) {
                 (None, None) => None,
                 (Some(from), Some(to)) if from.parent() == to.parent() && !exchanges => {
-                    from.exists().then_some(Call::Rename { from, to })
+                    exists(&from).then_some(Call::Rename { from, to })
                 }
                 (Some(path), _) | (_, Some(path)) => return unsupported(&path),
             }

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 #[derive(Default)]
@@ -32,14 +32,21 @@ enum Entry {
     Directory,
     /// It stays open, so that its content outlives its name.
     File(File),
+    Link(PathBuf),
+}
+
+/// Unlike [`Path::exists`], this does not follow a link.
+pub(super) fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
 }
 
 impl NameChange {
     /// Describes a change that is about to be attempted.
     pub(super) fn before(path: PathBuf, kind: NameChangeKind) -> io::Result<NameChange> {
-        let before = match File::open(&path) {
-            Ok(_) if path.is_dir() => Entry::Directory,
-            Ok(file) => Entry::File(file),
+        let before = match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => Entry::Directory,
+            Ok(found) if found.is_symlink() => Entry::Link(fs::read_link(&path)?),
+            Ok(_) => Entry::File(File::open(&path)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Entry::Nothing,
             Err(error) => return Err(error),
         };
@@ -50,9 +57,9 @@ impl NameChange {
     fn has_happened(&self) -> bool {
         let existed = !matches!(self.before, Entry::Nothing);
         match &self.kind {
-            NameChangeKind::Create => !existed && self.path.exists(),
-            NameChangeKind::Remove => existed && !self.path.exists(),
-            NameChangeKind::Rename { from } => !from.exists(),
+            NameChangeKind::Create => !existed && exists(&self.path),
+            NameChangeKind::Remove => existed && !exists(&self.path),
+            NameChangeKind::Rename { from } => !exists(from),
         }
     }
 
@@ -71,7 +78,7 @@ impl NameChange {
 
     fn undo(self) -> io::Result<()> {
         match &self.kind {
-            NameChangeKind::Create if self.path.is_dir() => fs::remove_dir_all(&self.path)?,
+            NameChangeKind::Create if self.path.symlink_metadata()?.is_dir() => fs::remove_dir_all(&self.path)?,
             NameChangeKind::Create => fs::remove_file(&self.path)?,
             NameChangeKind::Rename { from } => fs::rename(&self.path, from)?,
             NameChangeKind::Remove => {}
@@ -79,6 +86,7 @@ impl NameChange {
         match self.before {
             Entry::Nothing => Ok(()),
             Entry::Directory => fs::create_dir(&self.path),
+            Entry::Link(target) => symlink(target, &self.path),
             Entry::File(mut file) => io::copy(&mut file, &mut File::create_new(&self.path)?).map(|_| ()),
         }
     }

@@ -71,6 +71,12 @@ fn a_directory_returns_with_its_files() {
 }
 
 #[test]
+fn a_symbolic_link_is_a_name_of_its_own() {
+    assert_outcomes("symlink nothing b; remove b", &["a=oo", "a=oo b->nothing"]);
+    assert_outcomes("symlink a b; sync .; write b 0 x", &["a=oo b->a", "a=xo b->a"]);
+}
+
+#[test]
 fn the_next_process_inherits_what_is_unsynced() {
     assert_outcomes("write a 0 x | write a 1 y", &["a=oo", "a=xo", "a=oy", "a=xy"]);
     assert_outcomes("write a 0 x | sync a", &["a=xo"]);

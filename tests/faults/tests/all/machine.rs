@@ -58,6 +58,10 @@ fn describe(directory: &Path, prefix: &str, words: &mut Vec<String>) {
     let paths: BTreeSet<PathBuf> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     for path in paths.iter().filter(|path| !path.ends_with("LOCK")) {
         let name = format!("{prefix}{}", path.file_name().unwrap().display());
+        if let Ok(target) = fs::read_link(path) {
+            words.push(format!("{name}->{}", target.display()));
+            continue;
+        }
         if path.is_dir() {
             words.push(format!("{name}/"));
             describe(path, &format!("{name}/"), words);
