@@ -1,11 +1,12 @@
 //! The disks of the servers: which can lose power, and which may be damaged because a fault has flipped bits there.
 
-use super::{ServerSlot, TestCluster};
+use super::{ServerRole, ServerSlot, TestCluster};
 use crate::error::Error;
 use faults::power::Disk;
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
 
 #[derive(Debug)]
 pub(super) struct ServerDisk {
@@ -59,7 +60,9 @@ impl TestCluster {
         let nodes = self.slots.iter().zip(&self.disks).skip(self.shape.viewleaders.into());
         for (slot, disk) in nodes.filter(|(slot, _)| slot.log.exists()) {
             let lines = new_lines(slot, &disk.log_checked).map_err(Error::file(&slot.log))?;
-            if let Some(line) = lines.lines().find(|line| reports_damage(line)).filter(|_| !disk.may_be_damaged) {
+            let aside = file_names(&slot.data_dir).find(|name| name.contains(".quarantine-"));
+            let damage = lines.lines().find(|line| reports_damage(line)).or(aside.as_deref());
+            if let Some(line) = damage.filter(|_| !disk.may_be_damaged) {
                 return Err(Error::Cluster(format!(
                     "{} reports damage, although no bit was flipped: {line}",
                     slot.name
@@ -68,6 +71,20 @@ impl TestCluster {
         }
         Ok(())
     }
+
+    /// The number of each storage node's oldest log segment. A node drops a segment only after a checkpoint of its engine.
+    pub(crate) fn oldest_segments(&self) -> Vec<u64> {
+        let oldest = |index: usize| {
+            let names = file_names(&self.slots[index].data_dir.join("wal"));
+            names.filter_map(|name| name.strip_suffix(".wal")?.parse().ok()).min().unwrap_or(0)
+        };
+        self.running(Some(ServerRole::Storaged)).into_iter().map(oldest).collect()
+    }
+}
+
+/// Empty if the directory does not exist.
+fn file_names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name().display().to_string())
 }
 
 /// The complete lines of a server's log after `checked`, which is advanced.

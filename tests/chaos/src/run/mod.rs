@@ -261,6 +261,10 @@ impl RunPlan<'_> {
     ) -> Result<(), Error> {
         if let Some(cluster) = cluster {
             cluster.await_healthy().await?;
+            if cluster.shape.power_cuts {
+                self.display
+                    .say(&format!("the logs have been trimmed up to the segments {:?}", cluster.oldest_segments()));
+            }
         }
         for (_, workload) in workloads {
             workload.read_back(patient).await?;

@@ -108,6 +108,37 @@ fn a_matrix_tests_every_workload_with_every_fault() {
     assert_eq!(cells.count(), FAULTS.len() * workloads, "{report}");
 }
 
+/// Guards against a server that loses acknowledged data or its store in a power cut, and against power cuts that never meet
+/// a busy engine.
+#[test]
+#[ignore = "slow"]
+fn power_cuts_lose_nothing_that_was_acknowledged() {
+    let directory = temporary_directory();
+    let line = "run --rapid --rounds 4 --faults power-one,power-majority,power-all --nodes 3 --engine sled,redb \
+                --workloads bulk,sets --secure=false --floor 0";
+    let output = dht_chaos(directory.path(), line).output().unwrap();
+    let said = text(&output);
+    assert_eq!(output.status.code(), Some(0), "{said}");
+    assert_nothing_is_left(directory.path());
+    assert_eq!(report(directory.path())["faults"].as_array().unwrap().len(), 12, "{said}");
+    let oldest = said.lines().find_map(|line| line.split_once("trimmed up to the segments ")).unwrap().1;
+    let oldest: Vec<u64> = serde_json::from_str(oldest).unwrap();
+    assert!(oldest.len() == 3 && oldest.iter().all(|segment| *segment > 1), "{said}");
+}
+
+/// Guards against keys that end by a wrong clock, against writes that stay refused afterwards, and against a node that
+/// serves from an old copy of its disk.
+#[test]
+#[ignore = "slow"]
+fn wrong_clocks_and_old_disks_do_no_harm() {
+    let directory = temporary_directory();
+    let line =
+        "matrix --faults clock,leader-clock,all-clocks,revert --nodes 3 --workloads ttls,sets --clients 2 --floor 0";
+    let output = dht_chaos(directory.path(), line).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_nothing_is_left(directory.path());
+}
+
 /// Guards against a good verdict without enough load.
 #[test]
 #[ignore = "slow"]
