@@ -4,6 +4,7 @@
 //! [`Environment::default`] is the real machine. Tests put another environment into a server's settings, for example
 //! one whose clock jumps or whose disk fails.
 
+use crate::calendar::{Calendar, KnownClocks, WallClock};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -16,7 +17,9 @@ use wire::Connector;
 #[derive(Clone)]
 pub struct Environment {
     /// The current date and time. It may jump forwards and backwards.
-    pub wall_clock: Arc<dyn Fn() -> SystemTime + Send + Sync>,
+    pub wall_clock: WallClock,
+    /// The wall clocks of other servers.
+    pub known_clocks: KnownClocks,
     /// The file system that holds the write-ahead log.
     pub log_files: Arc<dyn Files>,
     /// The source address of connections to other servers. `None` lets the system choose.
@@ -42,7 +45,12 @@ impl Environment {
         Connector::new(self.local_address, self.credentials.clone())
     }
 
-    /// The wall clock in milliseconds since 1970; 0 for earlier dates.
+    /// The time of day for all decisions.
+    pub fn calendar(&self) -> Calendar {
+        Calendar { wall_clock: self.wall_clock.clone(), known: self.known_clocks.clone() }
+    }
+
+    /// The wall clock in milliseconds since 1970; 0 for earlier dates. It may be wrong: see [`Environment::calendar`].
     pub fn wall_clock_ms(&self) -> u64 {
         (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
     }
@@ -52,6 +60,7 @@ impl Default for Environment {
     fn default() -> Environment {
         Environment {
             wall_clock: Arc::new(SystemTime::now),
+            known_clocks: KnownClocks::default(),
             log_files: Arc::new(RealFiles),
             local_address: None,
             host_identity: HostIdentity::default(),

@@ -11,6 +11,8 @@
 //! - [`browser_guard`]: keeps web pages away from the HTTP ports
 //! - [`plain_text`]: makes text from elsewhere harmless for terminals and logs
 //! - [`environment`]: the clock, disk and network address of a server, replaceable in tests
+//! - [`calendar`]: the time of day on which most hosts agree
+//! - [`KnownMarks`]: what storage nodes have confirmed to this server, which gives away a stale copy of one
 //! - [`started_by()`]: how to start a server again
 //! - [`shutdown`] and [`exit`]: when a process ends, and with which exit code and message
 //!
@@ -20,6 +22,7 @@
 pub mod admin;
 mod bounded_stream;
 pub mod browser_guard;
+pub mod calendar;
 pub mod connections;
 pub mod data_directory;
 pub mod durations;
@@ -32,6 +35,7 @@ pub mod gate;
 pub mod grpc_requests;
 mod http_server;
 pub mod identity_directory;
+mod known_marks;
 pub mod listen;
 pub mod logging;
 mod message_limits;
@@ -52,10 +56,12 @@ pub mod traces;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+pub use calendar::Calendar;
 pub use data_directory::DataDirectory;
 pub use environment::Environment;
 pub use error::Error;
 pub use examiner::Examiner;
 pub use exit::{Exit, Failure, main_on, main_with};
+pub use known_marks::KnownMarks;
 pub use settings::CommonFlags;
 pub use started_by::started_by;

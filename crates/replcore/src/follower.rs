@@ -42,6 +42,15 @@ impl LocalReplica {
         Some(end)
     }
 
+    /// P32 (stale copies): whether the primary's log has an entry of a later term in a place that is committed here. Then
+    /// the partition has gone on without something that this replica has, and its state can never match again.
+    pub(crate) fn is_contradicted(&self, prev: EntryId, entries: &[Entry]) -> bool {
+        let committed = self.data.committed;
+        let last_shared =
+            entries.iter().map(|entry| entry.id).take_while(|id| id.seq <= committed).last().unwrap_or(prev);
+        last_shared.seq <= committed && self.data.log.term_at(committed).is_some_and(|term| last_shared.term > term)
+    }
+
     /// Answers a primary whose entries were appended up to `end`. They may not be on disk yet, so the answer waits.
     pub(crate) fn send_prepared(&mut self, to: NodeId, term: Term, end: Seq, held_by_all: Seq) {
         // The members of another term may lack entries that the members of this one have.

@@ -9,7 +9,7 @@
 //!
 //! The *viewleaders* decide which nodes store a partition, and which of its replicas is the *primary*. Each such
 //! decision begins a new *term*. The replicas themselves only move data. `docs/protocol.md` explains the whole
-//! protocol; its rules, P1 to P29, are cited where the code keeps them.
+//! protocol; its rules, P1 to P32, are cited where the code keeps them.
 //!
 //! **A write** takes one round trip and one fsync. The primary checks the request against everything in its log,
 //! appends an entry, and sends it to the other replicas while its own disk is still busy. As soon as a majority has the
@@ -44,13 +44,15 @@
 //! | `primary/` | writes, replication, reads, scans, lifetimes, fencing, transactions, snapshots |
 //! | `message_check.rs` | which messages a replica may see at all |
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
+//! | `stamp_window.rs` | which timestamps of requests a partition accepts |
+//! | `starts.rs` | whether a node runs on a stale copy of its data directory |
 //! | `node_rounds.rs` | one question to another node that confirms the reads of many partitions |
 //! | `event.rs`, `effect.rs`, `message.rs` | what goes in, what comes out, and what replicas say to each other |
 //!
 //! # What is left out
 //!
 //! - Time. A driver sends ticks while [`Replica::needs_tick`] says so. They only cause repetitions and reports, and
-//!   have no influence on safety.
+//!   have no influence on safety. The time of day comes from the driver too, and only ends TTLs.
 //! - Snapshots for a new primary. If it lacks trimmed entries, it asks the viewleaders to choose a replica that has
 //!   them.
 
@@ -76,6 +78,8 @@ mod request_list;
 mod settings;
 mod snapshot_receiver;
 mod stable_hash;
+mod stamp_window;
+mod starts;
 mod state;
 mod takeover;
 mod transaction_message;
@@ -96,6 +100,8 @@ pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
 pub use settings::Settings;
+pub use stamp_window::{StampClock, StampWindow};
+pub use starts::Starts;
 pub use state::{State, StateDamaged};
 pub use transaction_message::{Age, PartResult, TransactionBody, TransactionMessage};
 pub use vouching::vouched_term;

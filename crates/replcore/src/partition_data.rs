@@ -159,6 +159,14 @@ impl PartitionData {
         }
     }
 
+    /// As [`PartitionData::committed_record`], but only the record's version.
+    pub(crate) fn committed_version(&self, key: &RecordKey, state: &dyn State) -> Result<Option<Seq>, StateDamaged> {
+        match self.overlay.newest_at(key, self.committed) {
+            Some(version) => Ok(version.value.is_some().then_some(version.seq)),
+            None => state.version(self.generation, key),
+        }
+    }
+
     // ------------------------------------------------------------------------------------------ the state
 
     /// The next committed changes for the state. `None` if there are none or the last ones are still being applied.

@@ -116,7 +116,7 @@ impl Replica {
     /// Handles an event, and appends what the driver must do to `effects`.
     pub fn step(&mut self, event: Event, state: &dyn State, effects: &mut Vec<Effect>) {
         self.local.outbox.swap_effects(effects);
-        let request = event.request();
+        let (request, is_flush) = (event.request(), matches!(event, Event::Flush));
         if self.handle(event, state).is_err() {
             self.go_out_of_service();
             // The request that has found the damage is the only one without an answer.
@@ -126,6 +126,13 @@ impl Replica {
             && primary.after_event(&mut self.local, state).is_err()
         {
             self.go_out_of_service();
+        }
+        // Reads that the flush has confirmed may have met expired keys.
+        if is_flush
+            && let Role::Primary(primary) = &mut self.role
+            && primary.has_unflushed(&self.local)
+        {
+            primary.flush(&mut self.local);
         }
         self.check_invariants();
         self.local.outbox.swap_effects(effects);
@@ -171,9 +178,12 @@ impl Replica {
         }
         match body {
             Body::Prepare { prev, entries, committed, held_by_all } => {
-                if self.obeys(from, term)
-                    && let Some(end) = self.local.append_after(from, term, prev, entries, committed)
-                {
+                if !self.obeys(from, term) {
+                    return;
+                }
+                if self.local.is_contradicted(prev, &entries) {
+                    self.go_out_of_service();
+                } else if let Some(end) = self.local.append_after(from, term, prev, entries, committed) {
                     self.snapshot_receiver.abandon_if_outdated(&mut self.local);
                     self.local.send_prepared(from, term, end, held_by_all);
                 }

@@ -2,7 +2,7 @@
 
 use crate::effect::Token;
 use bytes::Bytes;
-use types::{Generation, Record, RecordKey, RecordKind, Seq};
+use types::{Generation, Record, RecordKey, RecordKind, Seq, Time};
 
 /// The records that result from the applied entries.
 ///
@@ -25,6 +25,17 @@ pub trait State {
     /// Whether the client of this request can take a value now. If not, nothing is read for it, and it is answered as
     /// overloaded. So a driver can bound the memory of answers although it does not know the size of a value before.
     fn has_room_for_answer(&self, _token: Token) -> bool {
+        true
+    }
+
+    /// P30 (agreed time). A replica asks only when a request meets a key with a TTL. By default no TTL is ever over.
+    fn time(&self) -> Time {
+        Time::exactly(0)
+    }
+
+    /// Whether the key may have a [timer](crate::Effect::StartKeyTimer) whose time of day has come. A driver that knows
+    /// its timers saves the replica a read for all other keys.
+    fn may_have_expired(&self, _key: &Bytes) -> bool {
         true
     }
 

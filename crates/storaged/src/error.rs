@@ -17,7 +17,7 @@ pub enum Error {
     #[error("{0}")]
     BadSetting(String),
     /// The identity file is damaged.
-    #[error("cannot use {}: {reason}; restore the file from a copy, or start with an empty --data-dir to join as a new node", path.display())]
+    #[error("cannot use {}: {reason}; start with an empty --data-dir to join as a new node", path.display())]
     Identity { path: PathBuf, reason: String },
     /// The file with the cluster's users is damaged.
     #[error("cannot use {}: {reason}; delete it while a viewleader runs, which then sends the users again", path.display())]
@@ -28,6 +28,9 @@ pub enum Error {
     /// The viewleaders refuse this node for good.
     #[error("the viewleaders refuse this node: {0}")]
     Refused(String),
+    /// P32 (stale copies).
+    #[error("the data directory {path} is a stale copy: it lacks changes that this node had confirmed to the server at {server}; use the newest directory, or start with an empty --data-dir to join as a new node; only if nothing newer exists, run `dhtctl recover --stale-copy {path}`", path = path.display())]
+    StaleCopy { path: PathBuf, server: String },
     #[error("{0} was removed from the cluster; start with an empty --data-dir to join as a new node")]
     Removed(types::NodeId),
     /// The operating system refused something.
@@ -46,7 +49,7 @@ impl Error {
         match self {
             Error::Daemon(error) => error.exit(),
             Error::BadAddress { .. } | Error::BadSetting(_) => Exit::Usage,
-            Error::Refused(_) | Error::Removed(_) => Exit::Denied,
+            Error::Refused(_) | Error::StaleCopy { .. } | Error::Removed(_) => Exit::Denied,
             Error::Bug(_) => Exit::Bug,
             Error::Wal(_)
             | Error::Engine(_)

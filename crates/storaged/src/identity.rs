@@ -59,6 +59,16 @@ impl Identity {
     /// # Errors
     /// [`Error::Identity`], [`Error::Daemon`]; [`Error::System`] without a random source.
     pub(crate) fn begin(directory: &DataDirectory) -> Result<Identity, Error> {
+        let identity = Identity::next(directory)?;
+        identity.write(directory)?;
+        Ok(identity)
+    }
+
+    /// The identity that the next start would have.
+    ///
+    /// # Errors
+    /// As [`Identity::begin`].
+    pub(crate) fn next(directory: &DataDirectory) -> Result<Identity, Error> {
         let draw = || {
             getrandom::u64()
                 .map_err(|error| Error::System { action: "draw a random number", reason: error.to_string() })
@@ -73,7 +83,7 @@ impl Identity {
         if (cluster == 0) != (before.node == 0) {
             return Err(wrong("it must have both a cluster and a node ID, or neither".to_owned()));
         }
-        let identity = Identity {
+        Ok(Identity {
             cluster: ClusterId(cluster),
             node: NodeId(before.node),
             incarnation: Incarnation(
@@ -81,9 +91,7 @@ impl Identity {
             ),
             boot_nonce: BootNonce(draw()?),
             key: DirectoryKey(if before.key == 0 { draw()?.max(1) } else { before.key }),
-        };
-        identity.write(directory)?;
-        Ok(identity)
+        })
     }
 
     pub(crate) fn has_joined(&self) -> bool {
@@ -100,7 +108,7 @@ impl Identity {
         Ok(joined)
     }
 
-    fn write(&self, directory: &DataDirectory) -> Result<(), Error> {
+    pub(crate) fn write(&self, directory: &DataDirectory) -> Result<(), Error> {
         let kept = IdentityFile {
             cluster: self.cluster.to_string(),
             node: self.node.0,

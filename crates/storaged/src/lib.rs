@@ -92,6 +92,7 @@ mod voucher;
 mod write_pace;
 
 pub use config::Config;
+pub use disk::stale_copy::StaleCopy;
 pub use engine::EngineKind;
 pub use error::Error;
 pub use node::run;

@@ -2,7 +2,7 @@
 //!
 //! The order matters:
 //! 1. All ports are open before anything on disk changes.
-//! 2. The node reads its log and state before it registers.
+//! 2. The node reads its log and state before it registers. P32 (stale copies): it also asks the other servers first.
 //! 3. P20 (node registration): it answers no request before the viewleaders have accepted it.
 //! 4. P5 (views move forward): the view that it gets is on disk before a replica sees it.
 
@@ -25,6 +25,8 @@ use crate::services::leaders::KnownView;
 use crate::user_table::UserTable;
 use crate::viewleaders::ViewleaderEvent;
 use crate::viewleaders::addresses::ViewleaderAddresses;
+use crate::viewleaders::clock_exchange::ClockExchange;
+use crate::viewleaders::inquiry::Inquiry;
 use crate::viewleaders::reports::Reports;
 use crate::viewleaders::session::{NodeDescription, Session};
 use crate::viewleaders::storage_report::StorageReport;
@@ -105,6 +107,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         view: view.subscribe(),
         viewleaders: viewleaders.subscribe(),
         environment: config.environment.clone(),
+        marks: disk.marks.clone(),
     };
     let version = env!("CARGO_PKG_VERSION");
     let routes = Routes::default();
@@ -143,6 +146,8 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         certificate: NodeCertificate::new(config.environment.connector(), directory.clone())?,
         routes: routes.clone(),
         identity: disk.identity,
+        inquiry: Inquiry::new(disk.history.clone()),
+        clocks: ClockExchange::new(config.environment.calendar()),
         view: known,
         users,
         reports: reports.clone(),
@@ -172,6 +177,10 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     node_metrics::describe();
     let joined = disk.join(&directory, &identity, first_view).await?;
     view.send_replace(joined.view.clone());
+    let members = view.subscribe();
+    let is_member = move |node| members.borrow().nodes.contains_key(&node);
+    let keeping_marks = joined.marks.clone().keep(directory.clone(), is_member, stop.clone());
+    let keeping_marks = AbortOnDropHandle::new(tokio::spawn(keeping_marks));
     let mut runtime = NodeRuntime::begin(
         config,
         joined,
@@ -201,6 +210,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     runtime.finish_requests().await;
     drop(session);
     servers.finish().await;
+    keeping_marks.await.map_err(|error| Error::Bug(format!("saving the marks failed: {error}")))?;
     runtime.close().await
 }
 

@@ -70,7 +70,7 @@ impl NodeRuntime {
         failure: Arc<NodeFailure>,
         events: mpsc::Receiver<ViewleaderEvent>,
     ) -> Result<NodeRuntime, Error> {
-        let JoinedDisk { identity, view, partitions, log, engine } = joined;
+        let JoinedDisk { identity, history, marks, view, partitions, log, engine } = joined;
         let (applier, applier_thread) = Applier::spawn(engine.clone(), failure.clone(), progress.clone())?;
         let (snapshot_reader, snapshot_thread) = SnapshotReader::spawn(engine.clone(), failure.clone())?;
         let (scan_reader, scan_thread) = ScanReader::spawn(engine.clone(), failure.clone())?;
@@ -80,7 +80,7 @@ impl NodeRuntime {
         let memory = Arc::new(MemoryAccount::new(budget));
         let unapplied_bytes_max = (config.unapplied_bytes_max as usize).min(budget.replicas() / 2);
         shared_memory::divide(budget.traffic());
-        let clock = Clock::start(config.environment.clone());
+        let clock = Clock::start(&config.environment);
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));
         let voucher = Arc::new(Voucher::default());
@@ -130,6 +130,9 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             connector: connector.clone(),
             routes,
+            calendar: config.environment.calendar(),
+            history,
+            marks,
         });
         let streams = NodeStreams::through(connector);
         streams.set_cluster(identity.cluster);

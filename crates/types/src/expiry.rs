@@ -36,6 +36,15 @@ impl Lifetime {
         }
     }
 
+    /// The opposite of [`Lifetime::begin`]: a time becomes the duration that is left, at least a millisecond.
+    #[must_use]
+    pub fn left_at(self, now_ms: u64) -> Lifetime {
+        match self {
+            Lifetime::Until(time_ms) => Lifetime::Milliseconds(time_ms.saturating_sub(now_ms).max(1)),
+            Lifetime::Milliseconds(_) | Lifetime::Lease(_) => self,
+        }
+    }
+
     /// Encodes the lifetime for the log.
     pub(crate) fn encode(self, out: &mut BytesMut) {
         match self {

@@ -8,10 +8,11 @@
 //! - [`request`], [`transaction`], [`transaction_outcome`] and [`page`]: what clients ask for, and the answers
 //! - [`edit`]: changes that depend on the current value; [`decimal`] adds fractions exactly
 //! - [`hash`]: values with named fields; [`excerpt`] reads some of them
-//! - [`expiry`]: values with a limited lifetime
+//! - [`expiry`]: values with a limited lifetime; [`clocks`]: what time it is, if some clocks may be wrong
 //! - [`operation`] and [`rebalance`]: what operators can change, and the moves of replicas that follow
 //! - [`caller`]: who sends a request; [`access`]: who may do what
 //! - [`trust`]: whose certificates are accepted
+//! - [`log_mark`]: how far a storage node has got with its log
 //! - [`started_by`]: how to start a server again
 //! - [`witnesses`]: which nodes notice that another one has fallen silent
 //! - [`error`] and [`limits`]: error codes, and the limits that servers and clients agree on
@@ -24,6 +25,7 @@
 
 pub mod access;
 pub mod caller;
+pub mod clocks;
 pub mod decimal;
 pub mod edit;
 pub mod encoding;
@@ -35,6 +37,7 @@ pub mod expiry;
 pub mod hash;
 pub mod ids;
 pub mod limits;
+pub mod log_mark;
 pub mod operation;
 pub mod page;
 pub mod position;
@@ -51,6 +54,7 @@ pub mod view;
 pub mod witnesses;
 
 pub use caller::Caller;
+pub use clocks::Time;
 pub use decimal::Decimal;
 pub use edit::{Edit, EditError, HashEdit, NewLifetime, OnlyIf};
 pub use encoding::MalformedBatch;
@@ -63,6 +67,7 @@ pub use ids::{
     BootNonce, ClusterId, DirectoryKey, Epoch, FencingToken, Generation, Incarnation, LeaseId, NodeId, PartitionId,
     Seq, Term,
 };
+pub use log_mark::LogMark;
 pub use operation::{Configure, Operation};
 pub use page::{Page, PageItem, PageQuery};
 pub use position::{PartitionCount, Position};

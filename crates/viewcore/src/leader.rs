@@ -15,7 +15,7 @@ use crate::rebalance_progress;
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::HEARTBEAT_EVERY;
 use types::rebalance::Moves;
-use types::{Epoch, NodeId, PartitionId, Term};
+use types::{BootNonce, Epoch, NodeId, PartitionId, Term};
 
 /// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
 const BALANCE_MOVES_MAX: usize = 32;
@@ -33,6 +33,21 @@ const PROBE_PAUSE_MS: u64 = 100;
 /// P19 (failover): the heartbeat of a node that has waited longer for an answer is no sign of life. The node may be able to
 /// send, but not to receive.
 const UNANSWERED_MAX_MS: u64 = HEARTBEAT_EVERY.as_millis() as u64 * 3 / 4;
+
+/// P32 (stale copies): a new start of a node waits until the last one has been silent for this long, or has closed its session.
+const STILL_HEARD_MS: u64 = 1_000;
+/// If the last start is still heard this long after the new one first asked, they are two processes.
+const SECOND_PROCESS_AFTER_MS: u64 = 3_000;
+
+/// What to do with a new start of a known node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NewStart {
+    Register,
+    /// The last start may still run. The new one should ask again.
+    Wait,
+    /// The last start runs, so the new one runs on a copy of its data directory.
+    Refuse,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderSettings {
@@ -134,6 +149,8 @@ pub struct Leader {
     partitions: PartitionIndex,
     move_queue: MoveQueue,
     lost_changes: LostChanges,
+    /// New starts that wait, and since when.
+    new_starts: BTreeMap<NodeId, (BootNonce, u64)>,
 }
 
 impl Leader {
@@ -155,6 +172,7 @@ impl Leader {
             partitions: PartitionIndex::default(),
             move_queue: MoveQueue::default(),
             lost_changes: LostChanges::default(),
+            new_starts: BTreeMap::new(),
             unrest_ms: now_ms,
             stepped_ms: now_ms,
         }
@@ -178,6 +196,18 @@ impl Leader {
     /// Nodes that claim to have seen later epochs than the group's, though nobody confirms it.
     pub fn claimants(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
         self.lost_changes.unconfirmed(now_ms)
+    }
+
+    /// P32 (stale copies): a copy never displaces a node that is still heard.
+    pub fn judge_new_start(&mut self, now_ms: u64, node: NodeId, nonce: BootNonce) -> NewStart {
+        let waiting = self.new_starts.remove(&node).filter(|(known, _)| *known == nonce);
+        let silent_ms = self.detector.silent_for_ms(node, now_ms).filter(|_| self.sessions.contains(&node));
+        let Some(silent_ms) = silent_ms.filter(|silent_ms| *silent_ms < STILL_HEARD_MS) else {
+            return NewStart::Register;
+        };
+        let since_ms = waiting.map_or(now_ms, |(_, since_ms)| since_ms);
+        self.new_starts.insert(node, (nonce, since_ms));
+        if now_ms >= since_ms + silent_ms + SECOND_PROCESS_AFTER_MS { NewStart::Refuse } else { NewStart::Wait }
     }
 
     /// Reacts to one event. `state` is the newest applied state.

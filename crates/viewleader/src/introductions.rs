@@ -1,13 +1,14 @@
-//! What the viewleaders say about themselves: for the status, and so that the web console finds the other members.
+//! What the viewleaders say about themselves: for the status, to compare their clocks, and so that the web console finds the
+//! other members.
 
 use crate::identity::MemberId;
 use crate::member_channels::MemberChannels;
 use crate::raft::Group;
+use daemon::Environment;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::Credentials;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use types::StartedBy;
@@ -47,7 +48,7 @@ pub(crate) struct Introductions {
     channels: MemberChannels,
     http_addresses: Arc<[String]>,
     started_by: StartedBy,
-    credentials: Credentials,
+    environment: Environment,
     known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
 }
 
@@ -57,11 +58,11 @@ impl Introductions {
         group: Group,
         http_addresses: Vec<String>,
         started_by: StartedBy,
-        credentials: Credentials,
+        environment: Environment,
     ) -> Introductions {
         let channels = MemberChannels::new(group.network().clone());
         let (http_addresses, known) = (http_addresses.into(), Arc::default());
-        Introductions { group, channels, http_addresses, started_by, credentials, known }
+        Introductions { group, channels, http_addresses, started_by, environment, known }
     }
 
     pub(crate) fn channels(&self) -> &MemberChannels {
@@ -70,6 +71,7 @@ impl Introductions {
 
     pub(crate) fn own(&self) -> v1::Introduction {
         let itself = self.group.describe_itself();
+        let credentials = &self.environment.credentials;
         v1::Introduction {
             name: itself.name,
             role: itself.role,
@@ -77,8 +79,9 @@ impl Introductions {
             last_applied: itself.last_applied,
             http_addresses: self.http_addresses.to_vec(),
             started_by: Some(self.started_by.clone().into()),
-            trust_generation: self.credentials.generation(),
-            certificate_expires_s: self.credentials.certificate().map_or(0, |certificate| certificate.expires_s),
+            trust_generation: credentials.generation(),
+            certificate_expires_s: credentials.certificate().map_or(0, |certificate| certificate.expires_s),
+            time_ms: self.environment.wall_clock_ms(),
         }
     }
 
@@ -94,6 +97,7 @@ impl Introductions {
         loop {
             turn.tick().await;
             let addresses = self.group.addresses();
+            self.environment.calendar().expect(self.group.address(), addresses.values().map(String::as_str));
             let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
             self.known.send_modify(|known| {
                 known.retain(|member, _| addresses.contains_key(member));
@@ -121,6 +125,13 @@ impl Introductions {
             return Some(self.own());
         }
         let mut client = ConsoleClient::new(self.channels.channel(address).ok()?);
-        Some(timeout(ANSWER_TIMEOUT, client.introduce(v1::IntroduceRequest {})).await.ok()?.ok()?.into_inner())
+        let calendar = self.environment.calendar();
+        let question = calendar.ask();
+        let answer = timeout(ANSWER_TIMEOUT, client.introduce(v1::IntroduceRequest {})).await.ok()?.ok()?.into_inner();
+        match answer.time_ms {
+            0 => calendar.abstains(address),
+            time_ms => calendar.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
+        }
+        Some(answer)
     }
 }

@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, StartedBy};
+use types::{BootNonce, NodeId, StartedBy};
+use viewcore::leader::NewStart;
 use viewcore::{Cause, ClusterState, Command, Effect, Event, Heartbeat, Leader, LeaderSettings, Refusal, Traffic};
 
 /// The most events that wait for the leader. Senders wait when the queue is full.
@@ -41,6 +42,12 @@ pub(crate) enum LeaderInput {
     SessionEnded {
         node: NodeId,
         session: SessionNumber,
+    },
+    /// A known node wants to register with a higher start count.
+    NewStart {
+        node: NodeId,
+        nonce: BootNonce,
+        answer: oneshot::Sender<NewStart>,
     },
     /// Asks for a copy of the leader's memory.
     Ask(oneshot::Sender<LeaderMemory>),
@@ -219,6 +226,10 @@ impl Task {
                     tracing::info!(%node, "the session of a storage node has ended");
                     self.step(Event::SessionEnded(node));
                 }
+            }
+            LeaderInput::NewStart { node, nonce, answer } => {
+                // The node may have disconnected meanwhile.
+                let _gone = answer.send(self.leader.judge_new_start(self.now_ms(), node, nonce));
             }
             LeaderInput::Ask(answer) => {
                 // The request may have been cancelled meanwhile.

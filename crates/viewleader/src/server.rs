@@ -15,7 +15,7 @@ use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use daemon::identity_directory::IdentityDirectory;
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
-use daemon::{DataDirectory, connections};
+use daemon::{DataDirectory, KnownMarks, connections};
 use futures::Stream;
 use futures::future::BoxFuture;
 use std::io;
@@ -149,7 +149,7 @@ async fn run_member(
     }
     let settings = leader_settings(&config, authority.as_ref())?;
     let group = raft::start(GroupOptions {
-        directory,
+        directory: directory.clone(),
         identity: identity.clone(),
         name: config.name.clone(),
         log_files: config.environment.log_files.clone(),
@@ -162,10 +162,21 @@ async fn run_member(
     let lead = leader_task::lead(group.clone(), settings, history.clone(), publish, stopping.clone());
     let lead = tokio::spawn(lead);
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);
-    let introductions = Introductions::new(group.clone(), http_addresses, started_by, credentials.clone());
+    let introductions = Introductions::new(group.clone(), http_addresses, started_by, config.environment.clone());
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
-    let service =
-        LeadersService::new(group.clone(), leader, history, introductions.clone(), &config, gate, stopping.clone())?;
+    let (marks, state) = (KnownMarks::open(&directory), group.state());
+    let is_member = move |node| state.borrow().node(node).is_some();
+    let keeping_marks =
+        AbortOnDropHandle::new(tokio::spawn(marks.clone().keep(directory, is_member, stopping.clone())));
+    let service = LeadersService::new(
+        group.clone(),
+        leader,
+        history,
+        introductions.clone(),
+        &config,
+        (gate, marks),
+        stopping.clone(),
+    )?;
     let mut server = serve(&group, service.clone(), stopping.clone());
     let mut admin = http.map(|listener| {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.collect()));
@@ -194,6 +205,8 @@ async fn run_member(
     };
     stopping.cancel();
     group.shutdown().await;
+    // A panic has been logged already.
+    let _panicked = keeping_marks.await;
     for task in [Some(server), Some(lead), admin].into_iter().flatten().filter(|task| !task.is_finished()) {
         drain(task).await;
     }

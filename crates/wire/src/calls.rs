@@ -21,7 +21,7 @@ impl Call {
             Call::IdentitySecure | Call::KvHoldWrites | Call::DiagnosisExamine => Needs::Operate,
             Call::LeadersOperate | Call::LeadersRemoveMember | Call::LeadersListUsers => Needs::Operate,
             Call::PeerExchange | Call::RelayReach | Call::RelayTunnel => Needs::Node,
-            Call::LeadersSession => Needs::NewNode,
+            Call::LeadersSession | Call::LeadersLastMark => Needs::NewNode,
             Call::RaftAppendEntries | Call::RaftPreVote | Call::RaftVote | Call::RaftInstallSnapshot => {
                 Needs::Viewleader
             }

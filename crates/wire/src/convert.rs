@@ -37,6 +37,18 @@ pub fn error(code: ErrorCode, message: impl Into<String>) -> v1::Error {
     v1::Error { code: code.number(), message: message.into() }
 }
 
+impl From<types::LogMark> for v1::LogMark {
+    fn from(mark: types::LogMark) -> v1::LogMark {
+        v1::LogMark { incarnation: mark.start.0, position: mark.position }
+    }
+}
+
+impl From<v1::LogMark> for types::LogMark {
+    fn from(mark: v1::LogMark) -> types::LogMark {
+        types::LogMark { start: Incarnation(mark.incarnation), position: mark.position }
+    }
+}
+
 impl From<StartedBy> for v1::StartedBy {
     fn from(started_by: StartedBy) -> Self {
         match started_by {

@@ -124,6 +124,10 @@ impl v1::leaders_server::Leaders for FakeLeaders {
         Err(Status::unavailable("no sessions here"))
     }
 
+    async fn last_mark(&self, _: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        Err(Status::unimplemented("clients do not call this"))
+    }
+
     async fn get_view(&self, request: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
         let view = self.views.borrow();
         let newer = view.epoch.0 > request.get_ref().have_epoch || request.get_ref().have_epoch == 0;

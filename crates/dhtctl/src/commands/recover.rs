@@ -9,8 +9,10 @@ use clap::Args;
 use client::{Moves, Operation, Stranded};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use storaged::StaleCopy;
 use types::{Epoch, NodeId, PartitionId};
 use viewleader::{LastMember, Remains};
 
@@ -36,6 +38,9 @@ pub(crate) struct RecoverFlags {
     /// Let the last viewleader continue alone, if the others have lost their disks. Stop it, and name its data directory.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["partitions", "on", "lost_changes"])]
     last_viewleader: Option<PathBuf>,
+    /// Let a storage node start on a stale copy of its data directory, if nothing newer exists. Name the directory.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["partitions", "on", "lost_changes", "last_viewleader"])]
+    stale_copy: Option<PathBuf>,
     /// Recover without asking.
     #[arg(long)]
     yes: bool,
@@ -57,6 +62,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
     let admin = Admin::new(globals, &flags.cluster)?;
     if flags.lost_changes {
         return accept_lost_changes(globals, &admin, flags.yes).await;
+    }
+    if let Some(data_dir) = &flags.stale_copy {
+        return accept_stale_copy(globals, &admin, data_dir, flags.yes).await;
     }
     if let Some(highest) = flags.partitions.iter().max() {
         let count = admin.view().await?.partition_count.get();
@@ -161,6 +169,49 @@ async fn accept_lost_changes(globals: &GlobalFlags, admin: &Admin, yes: bool) ->
         || "the viewleaders continue; check the partitions: dhtctl status".to_owned(),
         || json!({ "epoch": epoch.0 }),
         || vec![epoch.0.to_string()],
+    )
+}
+
+/// P32 (stale copies): the copy counts only for partitions that have no other living replica.
+async fn accept_stale_copy(globals: &GlobalFlags, admin: &Admin, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
+    let copy = StaleCopy::open(data_dir)?;
+    let ((cluster, node), stranded) = (copy.owner(), admin.moves(None).await?.stranded);
+    let (view, shown) = (admin.view().await?, data_dir.display());
+    let refuse = |why: String| Err(Failure::new(Exit::Denied, format!("{shown} can't be accepted: {why}")));
+    let Some(info) = view.nodes.get(&node).filter(|_| cluster == view.cluster) else {
+        return refuse(format!("it belongs to {node} of cluster {cluster}, which is no node here; check --leaders"));
+    };
+    if info.alive {
+        return refuse(format!("{node} is running at {}, on a newer directory; keep that one", info.address));
+    }
+    let is_last = |stranded: &&Stranded| stranded.survivors.is_empty();
+    let without_replica: BTreeSet<PartitionId> = stranded.iter().filter(is_last).map(|it| it.partition).collect();
+    let stored = view.partition_count.ids().filter(|id| view.configuration(*id).is_some_and(|it| it.names(node)));
+    let (kept, outdated): (Vec<_>, Vec<_>) = stored.partition(|id| without_replica.contains(id));
+    if kept.is_empty() {
+        return refuse(format!(
+            "other nodes have all partitions of {node}; start it with an empty --data-dir, and see dhtctl status"
+        ));
+    }
+    output::note(&format!(
+        "{shown} becomes the data of {node} again. No living node has a replica of {} ({}).\n\
+         Everything that was written to them after the copy was made is lost.\n\
+         Its {} with other replicas will be rebuilt from those.\n\n\
+         If a newer directory of {node} or of another replica exists, start that instead: then nothing is lost.",
+        counted(kept.len(), "partition"),
+        partition_list(&kept),
+        counted(outdated.len(), "partition"),
+    ));
+    if !yes {
+        ask_for_confirmation("accept the stale copy")?;
+    }
+    copy.accept(info.incarnation, &outdated)?;
+    let numbers = |partitions: &[PartitionId]| partitions.iter().map(|partition| partition.0).collect::<Vec<_>>();
+    print(
+        globals.output,
+        || format!("start {node} again. If its partitions still lack a majority then: dhtctl recover"),
+        || json!({ "node": node.0, "kept": numbers(&kept), "rebuilt": numbers(&outdated) }),
+        || vec![node.0.to_string()],
     )
 }
 

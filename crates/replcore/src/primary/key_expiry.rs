@@ -7,10 +7,10 @@
 //!
 //! - **Never early.** P12 (conditions see appended entries): the key is deleted only if it still has the version whose
 //!   timer has run out. Another put creates another version, and needs nothing else to end the old lifetime.
-//! - **Sometimes late.** Timers run only at the primary, from the commit of the put. A new primary starts them all
-//!   again. The hidden record says when the lifetime ends, by the clock of the node that accepted the put. So a lifetime
-//!   goes on after a takeover, and is as exact as the nodes' clocks agree. Records of earlier versions contain a duration
-//!   instead: then a takeover restarts the lifetime.
+//! - **Never served late.** The hidden record contains the time of day at which the lifetime ends, so it goes on after a
+//!   takeover. Timers run only at the primary, and may be late. A request that is faster deletes the key itself
+//!   (`expired_keys.rs`). Records of earlier versions contain a duration instead: only a timer ends those, and a takeover
+//!   restarts it.
 //! - **Edits** of a key, such as an increment, create a new version with the rest of the old lifetime.
 //! - **Leases.** The lifetime can be that of a lease. Then the driver waits until the viewleaders say that the lease
 //!   has ended, and takeovers here make no difference.
@@ -35,6 +35,10 @@ use types::{Change, Expiry, Lifetime, Page, RecordKey, RecordKind, Seq};
 pub(super) struct KeyExpiry {
     /// Timers to start or stop once an entry is committed, in the order of the log.
     appended: VecDeque<(Seq, Effect)>,
+    /// Whether the driver has a timer for each lifetime of earlier terms.
+    has_listed: bool,
+    /// Whether a lifetime has begun or ended in this term.
+    has_changed: bool,
 }
 
 fn hidden_record(key: &Bytes) -> RecordKey {
@@ -59,6 +63,18 @@ pub(super) fn lifetime(
 }
 
 impl KeyExpiry {
+    /// The timers for the last page of hidden records are started.
+    pub(super) fn on_listed(&mut self) {
+        self.has_listed = true;
+    }
+
+    /// False if the key's TTL is certainly not over. This reads nothing from the state.
+    pub(super) fn may_be_over(&self, data: &PartitionData, state: &dyn State, key: &Bytes) -> bool {
+        // The driver may not have heard of the newest changes yet.
+        let is_new = || self.has_changed && data.overlay.newest(&hidden_record(key)).is_some();
+        !self.has_listed || state.may_have_expired(key) || is_new()
+    }
+
     /// Everything up to this entry is committed.
     pub(super) fn on_commit(&mut self, through: Seq, outbox: &mut Outbox) {
         while let Some((_, effect)) = self.appended.pop_front_if(|(seq, _)| *seq <= through) {
@@ -69,6 +85,7 @@ impl KeyExpiry {
     /// These changes are about to be appended: the lifetimes among them belong to the versions that they create.
     pub(super) fn begin(&mut self, changes: &mut [Change], version: Seq) {
         for change in changes.iter_mut().filter(|change| change.key.kind == RecordKind::Expiry) {
+            self.has_changed = true;
             let Some(Ok(Expiry { lifetime, .. })) = change.value.as_ref().map(Expiry::decode) else { continue };
             let expiry = Expiry { version, lifetime };
             change.value = Some(expiry.encode());

@@ -6,8 +6,10 @@
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
 //! - `scans.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
+//! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `snapshot_sender.rs`: fills replicas that need more than the log
 
+mod expired_keys;
 pub(crate) mod fencing;
 mod follower_progress;
 mod key_expiry;
@@ -229,6 +231,11 @@ impl Primary {
         self.send_due_votes(local);
         self.scans.resume(local, &self.transactions.locks);
         Ok(())
+    }
+
+    /// Whether entries were appended since the last flush.
+    pub(crate) fn has_unflushed(&self, local: &LocalReplica) -> bool {
+        local.data.log.last().seq > self.flushed
     }
 
     /// The clients of these requests wait no longer.

@@ -61,6 +61,11 @@ impl Primary {
             self.transactions.wait_for(key, LockWaiter::Mutate(token, proposal));
             return Ok(());
         }
+        // P31 (expired keys). The key is not locked, so only the time can be in the way.
+        if self.delete_expired(local, state, [&mutation.key])?.is_some() {
+            local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable));
+            return Ok(());
+        }
         let key = RecordKey::user(mutation.key.clone());
         // P12 (conditions see appended entries).
         let (version, seen) = local.data.newest_version(&key, state)?;
@@ -167,10 +172,7 @@ impl Primary {
         keys: Vec<(Bytes, Seq)>,
     ) -> Result<(), StateDamaged> {
         if self.uncommitted_bytes <= local.settings.uncommitted_bytes_max {
-            let changes = self.key_expiry.on_expired(local, &self.transactions.locks, state, keys)?;
-            if !changes.is_empty() {
-                self.append(local, Batch { changes, ..Batch::default() });
-            }
+            self.append_expiry(local, state, keys)?;
         }
         Ok(())
     }

@@ -36,6 +36,17 @@ pub(super) enum ReadKind {
     Message { attempt: AttemptId, body: TransactionBody, seen: Seq },
 }
 
+impl ReadKind {
+    /// The keys that it names.
+    pub(super) fn keys(&self) -> &[Bytes] {
+        match self {
+            ReadKind::Key(key) => std::slice::from_ref(key),
+            ReadKind::Keys(keys) => keys,
+            ReadKind::Page(_) | ReadKind::Answer { .. } | ReadKind::Message { .. } => &[],
+        }
+    }
+}
+
 impl WaitingRead {
     pub(super) fn new(token: Token, kind: ReadKind) -> WaitingRead {
         WaitingRead { token: Some(token), kind }

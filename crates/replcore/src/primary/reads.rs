@@ -1,5 +1,6 @@
 //! Reads: confirmed by a majority, then answered from what is committed.
 
+use super::expired_keys::Ttl;
 use super::follower_progress::FollowerProgress;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::{Primary, key_expiry};
@@ -9,14 +10,14 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Record, RecordKey, RecordKind, Seq, Term};
+use types::{ErrorCode, NodeId, Page, PageQuery, Record, RecordKey, RecordKind, Seq, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
     Answered,
     /// It depends on an entry that is not committed yet.
     Uncommitted,
-    /// A transaction has locked one of its keys.
+    /// A transaction has locked one of its keys, or one is being deleted because its TTL is over.
     Locked,
 }
 
@@ -63,7 +64,12 @@ impl Primary {
     ) -> Option<Result<Answer, StateDamaged>> {
         // P22 (lock lifetime): the locks count at the moment when the state is read.
         let is_ready = self.is_serving && vouched == self.term && !self.transactions.locks.hides(key);
-        is_ready.then(|| read_key(local, state, key))
+        match is_ready.then(|| self.committed_ttl(local, state, key))? {
+            Ok(Ttl::Running) => Some(read_key(local, state, key)),
+            // P31 (expired keys).
+            Ok(Ttl::Over | Ttl::InDoubt) => None,
+            Err(damaged) => Some(Err(damaged)),
+        }
     }
 
     // ------------------------------------------------------------------------------------------ rounds
@@ -131,11 +137,16 @@ impl Primary {
         state: &dyn State,
         read: &WaitingRead,
     ) -> Result<ReadStatus, StateDamaged> {
-        let locks = &self.transactions.locks;
+        let keys = read.kind.keys();
+        // P22 (lock lifetime): the locks count at the moment when the state is read.
+        if keys.iter().any(|key| self.transactions.locks.hides(key)) {
+            return Ok(ReadStatus::Locked);
+        }
+        // P31 (expired keys).
+        let ttl = self.expire_for_reader(local, state, keys)?.map_or(Ttl::Running, |(_, ttl)| ttl);
         let answer = match &read.kind {
-            // P22 (lock lifetime): the locks count at the moment when the state is read.
-            ReadKind::Key(key) if locks.hides(key) => return Ok(ReadStatus::Locked),
-            ReadKind::Keys(keys) if keys.iter().any(|key| locks.hides(key)) => return Ok(ReadStatus::Locked),
+            _ if ttl == Ttl::Over => return Ok(ReadStatus::Locked),
+            _ if ttl == Ttl::InDoubt => Answer::Error(ErrorCode::Unavailable),
             ReadKind::Key(_) | ReadKind::Keys(_)
                 if read.token.is_some_and(|token| !state.has_room_for_answer(token)) =>
             {
@@ -193,18 +204,43 @@ impl Primary {
         ended: bool,
     ) -> Result<(), StateDamaged> {
         let page = self.scans.on_scanned(local, (&self.transactions.locks, state), token, applied, (records, ended))?;
-        let Some(page) = page else { return Ok(()) };
+        let Some((query, page)) = page else { return Ok(()) };
         if token == Token::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
         }
         if token != Token::own(self.term, RecordKind::Expiry) {
-            local.outbox.reply(token, Answer::Page(page));
-            return Ok(());
+            return self.answer_page(local, state, token, query, page);
         }
         let resume = page.resume.clone();
         key_expiry::start_timers(page, &mut local.outbox)?;
-        if let Some(after) = resume {
-            self.scans.begin_own(local, self.term, RecordKind::Expiry, after);
+        match resume {
+            Some(after) => self.scans.begin_own(local, self.term, RecordKind::Expiry, after),
+            None => self.key_expiry.on_listed(),
+        }
+        Ok(())
+    }
+
+    /// P31 (expired keys): a page ends before the first key whose TTL is over. If that is its first key, it waits.
+    fn answer_page(
+        &mut self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        token: Token,
+        query: PageQuery,
+        mut page: Page,
+    ) -> Result<(), StateDamaged> {
+        let keys = page.items.iter().map(|item| &item.name).filter(|_| query.kind == RecordKind::User);
+        let expired = self.expire_for_reader(local, state, keys);
+        // The request is in no queue any more, so the end of the term would not answer it.
+        match expired.inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))? {
+            None => local.outbox.reply(token, Answer::Page(page)),
+            Some((0, Ttl::InDoubt)) => local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable)),
+            Some((0, _)) => self.scans.await_commit(token, query, page.at),
+            Some((first, _)) => {
+                page.items.truncate(first);
+                page.resume = page.items.last().map(|item| item.name.clone());
+                local.outbox.reply(token, Answer::Page(page));
+            }
         }
         Ok(())
     }

@@ -38,8 +38,15 @@ const OWN_PAGE_BYTES: usize = 256 << 10;
 pub(super) struct Scans {
     /// The driver is reading the state for them.
     reading: BTreeMap<Token, PageQuery>,
-    /// Their first key, given here, is locked.
-    locked: BTreeMap<Token, (PageQuery, Bytes)>,
+    /// Their first key can't be shown yet.
+    locked: BTreeMap<Token, (PageQuery, Awaited)>,
+}
+
+/// What a page waits for.
+#[derive(Clone, Hash, Debug)]
+enum Awaited {
+    Unlock(Bytes),
+    CommitAfter(Seq),
 }
 
 impl Scans {
@@ -71,7 +78,7 @@ impl Scans {
         self.begin(local, Token::own(term, kind), query);
     }
 
-    /// The driver has read the state as of `applied`. Returns the page if it is complete.
+    /// The driver has read the state as of `applied`. Returns the page with its query if it is complete.
     pub(super) fn on_scanned(
         &mut self,
         local: &mut LocalReplica,
@@ -79,7 +86,7 @@ impl Scans {
         token: Token,
         applied: Seq,
         (records, ended): (Vec<(Bytes, Record)>, bool),
-    ) -> Result<Option<Page>, StateDamaged> {
+    ) -> Result<Option<(PageQuery, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
         let Some(query) = self.reading.remove(&token) else { return Ok(None) };
         if applied < local.data.applied.seq {
@@ -90,7 +97,7 @@ impl Scans {
         if let Some(key) = first_locked(locks, &query, &page) {
             page.items.retain(|item| item.name < key);
             let Some(last) = page.items.last() else {
-                self.locked.insert(token, (query, key));
+                self.locked.insert(token, (query, Awaited::Unlock(key)));
                 return Ok(None);
             };
             page.resume = Some(last.name.clone());
@@ -102,16 +109,24 @@ impl Scans {
                     .inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
             }
         }
-        Ok(Some(page))
+        Ok(Some((query, page)))
     }
 
-    /// Reads the pages again whose first key is no longer locked.
+    /// Reads the page again once an entry after `at` is committed.
+    pub(super) fn await_commit(&mut self, token: Token, query: PageQuery, at: Seq) {
+        self.locked.insert(token, (query, Awaited::CommitAfter(at)));
+    }
+
+    /// Reads the pages again whose wait is over.
     pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) {
         if self.locked.is_empty() {
             return;
         }
         let unlocked: Vec<(Token, PageQuery)> = (self.locked)
-            .extract_if(.., |_, (_, key)| !locks.hides(key))
+            .extract_if(.., |_, (_, awaited)| match awaited {
+                Awaited::Unlock(key) => !locks.hides(key),
+                Awaited::CommitAfter(seq) => local.data.committed > *seq,
+            })
             .map(|(token, (query, _))| (token, query))
             .collect();
         for (token, query) in unlocked {

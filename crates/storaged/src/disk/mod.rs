@@ -3,24 +3,30 @@
 //! ```text
 //! LOCK      held while the node runs
 //! identity  cluster, node id, number of starts
+//! starts    where the log ended at the latest starts
+//! marks     how far the other nodes have confirmed their logs
 //! wal/      the write-ahead log
 //! state/    the engine
 //! users     the cluster's users
 //! audit.…   the audit log
 //! ```
 
+pub(crate) mod log_position;
+pub(crate) mod own_history;
 pub(crate) mod recovery;
 mod replayed_view;
 pub(crate) mod segment_index;
 pub(crate) mod shared_log;
+pub(crate) mod stale_copy;
 
 use crate::config::Config;
+use crate::disk::own_history::OwnHistory;
 use crate::disk::recovery::{RecoveredPartition, ReplayedLog};
 use crate::disk::shared_log::WalSharedLog;
 use crate::error::Error;
 use crate::failure::NodeFailure;
 use crate::identity::{AcceptedIdentity, Identity};
-use daemon::DataDirectory;
+use daemon::{DataDirectory, KnownMarks};
 use engine::Engine;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +36,8 @@ use wal::WalOptions;
 /// The opened directory of a node that the viewleaders have not accepted yet.
 pub(crate) struct NodeDisk {
     pub(crate) identity: Identity,
+    pub(crate) history: Arc<OwnHistory>,
+    pub(crate) marks: KnownMarks,
     pub(crate) replayed: ReplayedLog,
     pub(crate) log: Arc<WalSharedLog>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -38,6 +46,8 @@ pub(crate) struct NodeDisk {
 /// The opened directory of an accepted node: its view is durable, its partitions are read.
 pub(crate) struct JoinedDisk {
     pub(crate) identity: AcceptedIdentity,
+    pub(crate) history: Arc<OwnHistory>,
+    pub(crate) marks: KnownMarks,
     pub(crate) view: Arc<View>,
     pub(crate) partitions: Vec<RecoveredPartition>,
     pub(crate) log: Arc<WalSharedLog>,
@@ -60,7 +70,7 @@ impl NodeDisk {
         let cache_bytes = config.memory().cache() as u64;
         blocking(move || {
             let directory = Arc::new(directory);
-            let (replayed, writer) = recovery::open_log(files, &directory, options, failure)?;
+            let (replayed, writer) = recovery::open_log(files, &directory, options, failure.clone())?;
             let rest = || {
                 let engine = match engine {
                     Some(engine) => engine,
@@ -71,12 +81,15 @@ impl NodeDisk {
                 if let Some(why) = replayed.view.gap() {
                     tracing::error!(why, "the newest view on disk can't be read; the viewleaders will send it again");
                 }
-                Ok((engine, identity))
+                let history =
+                    OwnHistory::begin(directory.clone(), identity.incarnation, replayed.position.clone(), failure)?;
+                Ok((engine, identity, Arc::new(history)))
             };
             match rest() {
-                Ok((engine, identity)) => {
-                    let log = Arc::new(WalSharedLog::new(writer));
-                    Ok((NodeDisk { identity, replayed, log, engine }, directory))
+                Ok((engine, identity, history)) => {
+                    let log = Arc::new(WalSharedLog::new(writer, replayed.position.clone()));
+                    let marks = KnownMarks::open(&directory);
+                    Ok((NodeDisk { identity, history, marks, replayed, log, engine }, directory))
                 }
                 Err(error) => {
                     // The first error is the one that matters.
@@ -98,7 +111,7 @@ impl NodeDisk {
         accepted: &AcceptedIdentity,
         view: Arc<View>,
     ) -> Result<JoinedDisk, Error> {
-        let NodeDisk { identity, replayed, log, engine } = self;
+        let NodeDisk { identity, history, marks, replayed, log, engine } = self;
         // The view first: an identity without a view would look like a log that was lost.
         let known = replayed.view.newest().filter(|_| replayed.view.gap().is_none()).cloned();
         if known.as_ref().is_none_or(|known| known.epoch < view.epoch || known.cluster != view.cluster) {
@@ -116,7 +129,7 @@ impl NodeDisk {
             Ok(replayed.join(engine_to_read.as_ref())?)
         })
         .await?;
-        Ok(JoinedDisk { identity: accepted, view, partitions, log, engine })
+        Ok(JoinedDisk { identity: accepted, history, marks, view, partitions, log, engine })
     }
 
     /// Closes the directory of a node that was never accepted.

@@ -1,5 +1,6 @@
 //! Rebuilds replicas from disk: replays the write-ahead log, and joins it with the engine's state, which lags behind.
 
+use crate::disk::log_position::LogPosition;
 use crate::disk::replayed_view::ReplayedView;
 use crate::disk::segment_index::SegmentIndex;
 use crate::disk::shared_log::{TAG_PARTITION, TAG_VIEW, TAG_VIEW_DELTA};
@@ -24,6 +25,7 @@ const PAGE_BYTES: usize = 1 << 20;
 pub(crate) struct ReplayedLog {
     partitions: BTreeMap<PartitionId, (Recovery, SegmentIndex)>,
     pub(crate) view: ReplayedView,
+    pub(crate) position: LogPosition,
 }
 
 /// One partition as it was before the start.
@@ -44,6 +46,7 @@ impl ReplayedLog {
         if !record.has_remaining() {
             return Err("an empty record".to_owned());
         }
+        self.position.advance(segment, 1);
         match record.get_u8() {
             TAG_PARTITION => {
                 // A copy: entries stay in memory, and a slice would keep the whole frame there.
@@ -75,6 +78,10 @@ impl ReplayedLog {
 
     pub(crate) fn has_partitions(&self) -> bool {
         !self.partitions.is_empty()
+    }
+
+    pub(crate) fn meta(&self, partition: PartitionId) -> ReplicaMeta {
+        self.partitions.get(&partition).map(|(recovery, _)| *recovery.meta()).unwrap_or_default()
     }
 
     /// The highest term that any replica has promised.

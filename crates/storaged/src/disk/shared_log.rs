@@ -3,6 +3,7 @@
 //! A record begins with a tag that says what it holds: something of one partition ([`PersistRecord`]), a whole view, or what
 //! has changed since the view before it.
 
+use crate::disk::log_position::LogPosition;
 use prost::Message as _;
 use replcore::PersistRecord;
 use tokio::sync::{oneshot, watch};
@@ -26,12 +27,13 @@ pub(crate) trait SharedLog: Send + Sync {
 pub(crate) struct WalSharedLog {
     writer: Writer,
     reached: watch::Sender<SegmentNumber>,
+    position: LogPosition,
 }
 
 impl WalSharedLog {
-    pub(crate) fn new(writer: Writer) -> WalSharedLog {
+    pub(crate) fn new(writer: Writer, position: LogPosition) -> WalSharedLog {
         let reached = watch::Sender::new(writer.counters().current_segment);
-        WalSharedLog { writer, reached }
+        WalSharedLog { writer, reached, position }
     }
 
     /// The newest segment.
@@ -46,8 +48,10 @@ impl WalSharedLog {
 
 impl SharedLog for WalSharedLog {
     fn submit(&self, records: Records, done: Done) {
-        let reached = self.reached.clone();
+        let (reached, position, count) = (self.reached.clone(), self.position.clone(), records.len());
         self.writer.submit(records, move |segment| {
+            // P32 (stale copies): first, so that the position covers every answer that this sync lets out.
+            position.advance(segment, count);
             reached.send_if_modified(|newest| {
                 let newer = segment > *newest;
                 *newest = segment.max(*newest);

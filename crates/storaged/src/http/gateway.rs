@@ -82,7 +82,7 @@ impl Gateway {
 
     /// Carries out a request. Retries it while its partition changes hands or another transaction has its keys: a refused
     /// request had no effect, and people with curl have no client library that would retry for them.
-    pub(super) async fn call(&self, visitor: &Visitor, operation: Operation) -> v1::Response {
+    pub(super) async fn call(&self, visitor: &Visitor, mut operation: Operation) -> v1::Response {
         let until = Instant::now() + HANDOVER_MAX;
         let mut pause = PAUSE_MIN;
         loop {
@@ -93,8 +93,11 @@ impl Gateway {
                 Some(Outcome::Error(error)) => Some(ErrorCode::from_number(error.code)),
                 _ => None,
             };
-            let is_momentary =
-                matches!(code, Some(ErrorCode::NotPrimary | ErrorCode::Unavailable | ErrorCode::Conflict));
+            use ErrorCode::{Conflict, NotPrimary, StampTooOld, Unavailable};
+            if code == Some(StampTooOld) {
+                router::renew_stamp(&mut operation, response.server_time_ms);
+            }
+            let is_momentary = matches!(code, Some(NotPrimary | Unavailable | Conflict | StampTooOld));
             if !is_momentary || Instant::now() + pause > until || self.admission.node().is_none() {
                 return response;
             }

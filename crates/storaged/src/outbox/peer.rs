@@ -3,8 +3,10 @@
 //! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat what is not answered. A new [`DeliveryPeriod`] tells them to do so at once.
 
 use crate::codec::replication::wire_bytes;
+use crate::disk::log_position::LogPosition;
 use crate::outbox::shared_memory::{Held, PEERS};
 use bytes::Bytes;
+use daemon::KnownMarks;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker};
@@ -27,11 +29,14 @@ pub(crate) struct DeliveryPeriod(u64);
 pub(crate) struct StreamNumber(u64);
 
 /// This node, as every batch names it, P6 (addressed messages).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SenderIdentity {
     pub(crate) cluster: Bytes,
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
+    /// P32 (stale copies): how far its log is synced, and what the other nodes have said about theirs.
+    pub(crate) synced: LogPosition,
+    pub(crate) marks: KnownMarks,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,9 @@ struct State {
     /// The next batch asks the peer to answer, or answers it.
     ping: bool,
     pong: bool,
+    /// P30 (agreed time): what the next batch asks and answers.
+    clock_question: u64,
+    clock_answer: Option<v1::ClockAnswer>,
     /// When the oldest ping was made that has no answer yet.
     pinged: Option<Instant>,
     /// Messages were sent since the last ping.
@@ -122,7 +130,7 @@ impl PeerOutbox {
         state.up = false;
         state.incarnation = Incarnation(0);
         state.greet = true;
-        (state.ping, state.pong) = (false, false);
+        (state.ping, state.pong, state.clock_answer) = (false, false, None);
         state.messages.clear();
         state.set_bytes(0);
         state.overflowed = false;
@@ -144,6 +152,10 @@ impl PeerOutbox {
         state.periods += 1;
         (state.heard, state.pinged) = (Some(Instant::now()), None);
         state.incarnation = incarnation;
+        // A question for the time may be waiting.
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
         true
     }
 
@@ -203,6 +215,23 @@ impl PeerOutbox {
         wake(writer);
     }
 
+    /// P30 (agreed time): asks the peer for its time.
+    pub(crate) fn ask_clock(&self, question: u64) {
+        let mut state = self.lock();
+        state.clock_question = question;
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+    }
+
+    pub(crate) fn tell_clock(&self, answer: v1::ClockAnswer) {
+        let mut state = self.lock();
+        state.clock_answer = Some(answer);
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+    }
+
     /// Pings once if the peer has sent nothing for a while: for `in_use` if messages were sent to it, otherwise for `idle`.
     pub(crate) fn ping_if_quiet(&self, in_use: Duration, idle: Duration) {
         let state = self.lock();
@@ -242,9 +271,14 @@ impl PeerOutbox {
             return Poll::Ready(None);
         }
         if std::mem::take(&mut state.greet) {
-            return Poll::Ready(Some(self.batch(&mut state, Incarnation(0), Vec::new())));
+            let confirmed = self.sender.marks.of(self.peer).map(Into::into);
+            return Poll::Ready(Some(v1::PeerBatch {
+                confirmed,
+                ..self.batch(&mut state, Incarnation(0), Vec::new())
+            }));
         }
-        if state.messages.is_empty() && !state.ping && !state.pong {
+        let compares_clocks = state.up && (state.clock_question != 0 || state.clock_answer.is_some());
+        if state.messages.is_empty() && !state.ping && !state.pong && !compares_clocks {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -290,6 +324,10 @@ impl PeerOutbox {
             messages,
             ping: std::mem::take(&mut state.ping),
             pong: std::mem::take(&mut state.pong),
+            synced: self.sender.synced.get(),
+            confirmed: None,
+            clock_question: std::mem::take(&mut state.clock_question),
+            clock_answer: state.clock_answer.take(),
             heard_ago_ms: state.heard.map_or(0, |heard| heard.elapsed().as_millis().try_into().unwrap_or(u32::MAX)),
         }
     }
@@ -300,7 +338,7 @@ impl PeerOutbox {
     /// # Errors
     /// One line that says what does not match.
     pub(crate) fn check(&self, batch: &v1::PeerBatch, from: Option<Incarnation>) -> Result<(), String> {
-        let SenderIdentity { cluster, node, incarnation } = &self.sender;
+        let SenderIdentity { cluster, node, incarnation, .. } = &self.sender;
         if batch.cluster != cluster {
             return Err("it is for another cluster".to_owned());
         }
@@ -357,7 +395,12 @@ mod tests {
     fn outbox() -> PeerOutbox {
         PeerOutbox::new(
             NodeId(2),
-            SenderIdentity { cluster: Bytes::from_static(&[7; 16]), node: NodeId(1), incarnation: Incarnation(4) },
+            SenderIdentity {
+                cluster: Bytes::from_static(&[7; 16]),
+                node: NodeId(1),
+                incarnation: Incarnation(4),
+                ..Default::default()
+            },
         )
     }
 

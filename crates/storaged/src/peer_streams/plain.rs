@@ -187,7 +187,10 @@ mod tests {
 
     fn outbox(node: u64, peer: u64) -> PeerOutbox {
         let cluster = Bytes::from_static(&[7; 16]);
-        PeerOutbox::new(NodeId(peer), SenderIdentity { cluster, node: NodeId(node), incarnation: Incarnation(node) })
+        PeerOutbox::new(
+            NodeId(peer),
+            SenderIdentity { cluster, node: NodeId(node), incarnation: Incarnation(node), ..Default::default() },
+        )
     }
 
     fn message(payload_bytes: usize) -> v1::PeerMessage {

@@ -35,6 +35,7 @@ impl PeerStreams {
         view.mark_changed();
         let mut watched: Vec<Watched> = Vec::new();
         let (mut looked, mut late) = (Instant::now(), Instant::now());
+        let mut clock_question = 0;
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -53,6 +54,10 @@ impl PeerStreams {
             let silent = watched.iter_mut().filter_map(|peer| self.look_after(peer, late).then_some(peer.node));
             self.reports.set_silent_peers(silent.collect::<BTreeSet<NodeId>>());
             self.suspect_late_peers();
+            // P30 (agreed time).
+            if self.calendar.ask_again(&mut clock_question) != 0 {
+                self.outboxes.all().iter().for_each(|outbox| outbox.ask_clock(clock_question));
+            }
         }
     }
 

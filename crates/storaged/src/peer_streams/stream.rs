@@ -86,7 +86,8 @@ pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, Str
     }
 }
 
-/// Runs a stream until it ends, and returns why it did. `from` is the peer's start, as it greeted.
+/// Runs a stream until it ends, and returns why it did. `from` is the peer's start, as it greeted. `take_news` sees
+/// each batch before the shards do.
 pub(crate) async fn run(
     outbox: &PeerOutbox,
     number: StreamNumber,
@@ -94,6 +95,7 @@ pub(crate) async fn run(
     mut inbound: Inbound,
     shards: &Shards,
     promises: &PromiseCounter,
+    take_news: impl Fn(&v1::PeerBatch),
 ) -> String {
     if !outbox.open(number, from) {
         return "another stream took its place".to_owned();
@@ -120,6 +122,7 @@ pub(crate) async fn run(
                     return format!("a batch does not match: {why}");
                 }
                 outbox.heard(&batch);
+                take_news(&batch);
                 deliver(outbox, batch, shards, promises).await;
             }
             Ok(None) => return "the peer ended it".to_owned(),

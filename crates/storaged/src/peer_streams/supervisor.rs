@@ -3,6 +3,7 @@
 //! The node with the lower id dials, the other waits. A node that loses a stream finds out why: a refused connection is
 //! evidence for the viewleader that the peer's process has ended. A slow peer is no evidence.
 
+use crate::disk::own_history::OwnHistory;
 use crate::identity::AcceptedIdentity;
 use crate::outbox::peer::PeerOutboxes;
 use crate::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
@@ -11,6 +12,7 @@ use crate::peer_streams::stream::{self, Inbound, Outbound};
 use crate::promise_counter::PromiseCounter;
 use crate::shard_inbox::{ShardInput, Shards};
 use crate::viewleaders::reports::Reports;
+use daemon::{Calendar, KnownMarks};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -20,10 +22,10 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::limits::MESSAGE_BYTES_MAX;
-use types::{Incarnation, NodeId, View};
+use types::{Incarnation, LogMark, NodeId, View};
 use wire::routes::Routes;
 use wire::v1::peer_client::PeerClient;
-use wire::{Connector, connection};
+use wire::{Connector, connection, v1};
 
 /// The pause between two attempts to dial doubles from the first value to the second.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -43,6 +45,9 @@ pub(crate) struct PeerStreams {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) connector: Connector,
     pub(crate) routes: Routes,
+    pub(crate) calendar: Calendar,
+    pub(crate) history: Arc<OwnHistory>,
+    pub(crate) marks: KnownMarks,
 }
 
 impl PeerStreams {
@@ -90,6 +95,8 @@ impl PeerStreams {
             cluster: self.identity.cluster_bytes(),
             node: self.identity.node,
             incarnation: self.identity.incarnation,
+            synced: self.history.position.clone(),
+            marks: self.marks.clone(),
         }
     }
 
@@ -195,10 +202,50 @@ impl PeerStreams {
     /// One line that says why there is no greeting, or what does not match.
     async fn greet(&self, outbox: &PeerOutbox, inbound: &mut Inbound) -> Result<Incarnation, String> {
         let greeting = stream::greeting(inbound).await?;
-        outbox.check(&greeting, None)?;
+        self.take_greeting(outbox, &greeting)
+    }
+
+    /// Checks a peer's greeting, and returns which start of the peer this is.
+    ///
+    /// # Errors
+    /// One line that says what does not match.
+    pub(crate) fn take_greeting(&self, outbox: &PeerOutbox, greeting: &v1::PeerBatch) -> Result<Incarnation, String> {
+        outbox.check(greeting, None)?;
         let from = Incarnation(greeting.from_incarnation);
         self.check_start(outbox.peer(), from)?;
+        let address = self.address(outbox.peer()).unwrap_or_default();
+        // P32 (stale copies).
+        if !self.history.check(greeting.confirmed.map(Into::into), &address) {
+            return Err("it proves that this node runs on a stale copy".to_owned());
+        }
+        if greeting.synced == 0 {
+            self.calendar.abstains(&address);
+        }
         Ok(from)
+    }
+
+    /// Runs a stream after the greetings, until it ends. Returns why it did.
+    pub(crate) async fn run(
+        &self,
+        outbox: &PeerOutbox,
+        number: StreamNumber,
+        from: Incarnation,
+        inbound: Inbound,
+    ) -> String {
+        outbox.ask_clock(self.calendar.ask());
+        let take_news = |batch: &v1::PeerBatch| {
+            // Not from the greeting: a copy must hear the old mark before its own can replace it.
+            self.marks.note(outbox.peer(), LogMark { start: from, position: batch.synced });
+            if let Some(answer) = self.calendar.answer(batch.clock_question, &[]) {
+                outbox.tell_clock(answer);
+            }
+            if let Some(answer) = &batch.clock_answer
+                && let Some(address) = self.address(outbox.peer())
+            {
+                self.calendar.hear(&address, answer);
+            }
+        };
+        stream::run(outbox, number, from, inbound, &self.shards, &self.promises, take_news).await
     }
 
     /// Runs the stream after the greetings. Returns why it ended.
@@ -212,14 +259,14 @@ impl PeerStreams {
     ) -> String {
         self.reports.trust(outbox.peer());
         tracing::info!(peer = %outbox.peer(), address, "the stream to a peer is up");
-        stream::run(outbox, number, from, inbound, &self.shards, &self.promises).await
+        self.run(outbox, number, from, inbound).await
     }
 
     /// P20 (node registration): the view names a newer start of the peer, so this process should be gone.
     ///
     /// # Errors
     /// One line that says which starts these are.
-    pub(crate) fn check_start(&self, peer: NodeId, start: Incarnation) -> Result<(), String> {
+    fn check_start(&self, peer: NodeId, start: Incarnation) -> Result<(), String> {
         let newest = self.newest_incarnation(peer);
         if start < newest {
             return Err(format!("it is start {} of {peer}, the view has {}", start.0, newest.0));

@@ -200,7 +200,7 @@ impl Gateway {
     /// As [`Gateway::call`], after an attempt of [`Gateway::send`]. `failed` is the answer to it, if that counts.
     pub(super) async fn call_again(
         &self,
-        operation: Operation,
+        mut operation: Operation,
         deadline: Instant,
         mut failed: Option<v1::Response>,
     ) -> Result<(Outcome, Held), Reply> {
@@ -246,7 +246,11 @@ impl Gateway {
                 code => code,
             };
             may_be_done |= code == Unknown;
-            let is_momentary = matches!(code, NotPrimary | Unavailable | Conflict | Unknown);
+            let starts_over = code == ErrorCode::StampTooOld && !may_be_done;
+            if starts_over {
+                router::renew_stamp(&mut operation, response.server_time_ms);
+            }
+            let is_momentary = starts_over || matches!(code, NotPrimary | Unavailable | Conflict | Unknown);
             if !is_momentary || Instant::now() + pause >= deadline || self.shared.admission.node().is_none() {
                 let mut visitor = self.visitor().clone();
                 if code == ErrorCode::Refused && !visitor.is_unlimited() && visitor.is_unknown() {

@@ -4,15 +4,15 @@
 //! this node's disk, also before the viewleaders have accepted this start of the node. It may be old, which is safe: nodes
 //! refuse requests that are not theirs, and name a newer view. For everything else the answer names the viewleaders.
 
-use daemon::Environment;
 use daemon::gate::Visitor;
+use daemon::{Environment, KnownMarks};
 use futures::Stream;
 use futures::stream;
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ClusterId, ErrorCode, View};
+use types::{ClusterId, ErrorCode, NodeId, View};
 use wire::convert::{cluster_to_wire, error};
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
@@ -25,6 +25,7 @@ pub(crate) struct KnownView {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) viewleaders: watch::Receiver<Vec<String>>,
     pub(crate) environment: Environment,
+    pub(crate) marks: KnownMarks,
 }
 
 impl KnownView {
@@ -57,7 +58,7 @@ impl Leaders for KnownView {
         let v1::GetViewRequest { have_epoch, linearizable } = request.into_inner();
         let view = self.view.borrow().clone();
         let mut reply = v1::GetViewReply {
-            server_time_ms: self.environment.wall_clock_ms(),
+            server_time_ms: self.environment.calendar().now_ms(),
             member_addresses: self.viewleaders.borrow().clone(),
             ..Default::default()
         };
@@ -72,6 +73,12 @@ impl Leaders for KnownView {
             reply.update = (view.epoch.0 > have_epoch).then(|| update(None, &view));
         }
         Ok(Response::new(reply))
+    }
+
+    async fn last_mark(&self, request: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        let cluster = cluster_to_wire(self.view.borrow().cluster);
+        let mark = self.marks.of(NodeId(request.get_ref().node)).map(Into::into);
+        Ok(Response::new(v1::LastMarkReply { cluster, mark, server_addresses: Vec::new() }))
     }
 
     /// The view if it is newer than the caller's, then every change.

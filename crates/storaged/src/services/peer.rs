@@ -74,9 +74,7 @@ impl AcceptedPeer {
         // The peer's view may be newer than this node's. Then the peer dials again.
         let outbox = peers.outboxes.get(peer);
         let outbox = outbox.ok_or_else(|| Status::unavailable(format!("{peer} is not in this node's view yet")))?;
-        outbox.check(&greeting, None).map_err(Status::failed_precondition)?;
-        let from = Incarnation(greeting.from_incarnation);
-        peers.check_start(peer, from).map_err(Status::failed_precondition)?;
+        let from = peers.take_greeting(&outbox, &greeting).map_err(Status::failed_precondition)?;
         Ok(AcceptedPeer { peers, outbox, from, inbound })
     }
 
@@ -87,7 +85,7 @@ impl AcceptedPeer {
         peers.reports.trust(peer);
         tracing::info!(%peer, "the stream from a peer is up");
         let why = tokio::select! {
-            why = stream::run(&outbox, number, from, inbound, &peers.shards, &peers.promises) => why,
+            why = peers.run(&outbox, number, from, inbound) => why,
             why = sending => why,
         };
         if outbox.detach(number) {

@@ -144,6 +144,18 @@ async fn answer_one(node: &Arc<AcceptedNode>, visitor: &Visitor, request: v1::Re
     .await
 }
 
+/// P28 (request IDs): gives a gateway's write the stamp that its partition has suggested. No attempt of the write may have
+/// taken effect.
+pub(crate) fn renew_stamp(operation: &mut v1::request::Operation, suggested_ms: u64) {
+    use v1::request::Operation::{Delete, Put, Transact};
+    if let Put(v1::Put { request: Some(id), .. })
+    | Delete(v1::Delete { request: Some(id), .. })
+    | Transact(v1::Transact { request: Some(id), .. }) = operation
+    {
+        id.stamp = suggested_ms;
+    }
+}
+
 /// A request that [`send_now`] has sent.
 pub(crate) struct Sent {
     /// P17 (confirmed reads): the answer counts only if this receipt confirms it.

@@ -80,7 +80,7 @@ mod tests {
         let bench = Bench::start(MemoryBudget { bytes: 1 << 30 }, vec![ME, NodeId(2), NodeId(3)]);
         let (asked, mut questions) = mpsc::unbounded_channel();
         for follower in [NodeId(2), NodeId(3)] {
-            let sender = SenderIdentity { cluster: Default::default(), node: ME, incarnation: Incarnation(1) };
+            let sender = SenderIdentity { node: ME, incarnation: Incarnation(1), ..Default::default() };
             let outbox = Arc::new(PeerOutbox::new(follower, sender));
             let (stream, asked) = (outbox.attach(), asked.clone());
             assert!(outbox.open(stream, Incarnation(1)));

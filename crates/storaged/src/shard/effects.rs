@@ -55,7 +55,7 @@ impl Shard {
                 Effect::StartKeyTimer { key, expiry } => {
                     // Counted from now, not from the burst's beginning, and rounded up: a key never expires early.
                     let from = self.context.clock.now().after_ms(1);
-                    self.timers.begin(slot, &key, expiry, from, self.context.clock.calendar_ms());
+                    self.timers.begin(slot, &key, expiry, from);
                 }
                 Effect::StopKeyTimers { keys } => self.timers.over(slot, &keys),
                 Effect::Install { generation, number, records, start } => {
@@ -73,13 +73,17 @@ impl Shard {
             && self.hosted(slot).is_some_and(|hosted| hosted.replica.commits_without_own_disk())
     }
 
-    fn reply(&mut self, slot: usize, partition: PartitionId, token: Token, answer: Answer) {
+    fn reply(&mut self, slot: usize, partition: PartitionId, token: Token, mut answer: Answer) {
         // A request that was answered already is gone.
         let Some(request) = self.pending.take(token) else { return };
         let request = match request.give_back() {
             Ok(()) => return,
             Err(request) => request,
         };
+        if let Answer::Page(page) = &mut answer {
+            let now_ms = self.context.clock.calendar_ms();
+            page.items.iter_mut().for_each(|item| item.lifetime = item.lifetime.map(|it| it.left_at(now_ms)));
+        }
         let code = if let Answer::Error(code) = &answer { Some(*code) } else { None };
         let node = self.context.identity.node;
         let mut response = answers::response(request.number, node, partition, answer, &self.context.view);
@@ -151,7 +155,7 @@ impl Shard {
         let now = self.now;
         let Some(Some(hosted)) = self.replicas.get_mut(slot) else { return };
         hosted.touched = false;
-        self.feeds.feed(slot, &hosted.replica);
+        self.feeds.feed(slot, &hosted.replica, &self.context.clock);
         // The viewleader waits for a learner to catch up, so this is reported at once.
         let report = hosted.serving.is_some() && hosted.reported.filled != hosted.replica.caught_up_learner();
         if !hosted.ticking && hosted.replica.needs_tick() {

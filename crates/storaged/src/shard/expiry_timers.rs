@@ -1,27 +1,31 @@
 //! When keys expire: one timer for each version with a lifetime.
 //!
-//! Timers are ordered by when they are due, so that the shard sleeps until the first one. A million timers take about
-//! 200 MB, summed over all primaries.
+//! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so
+//! those timers follow the calendar when it jumps. A million timers take about 200 MB, summed over all primaries.
 //!
 //! A timer stays until its replica says that it is over, and until then it fires again and again: a refused proposal to
 //! delete a key costs nothing but time. A key that is bound to a lease expires when the viewleaders report that the lease
 //! has ended, and not before.
 
-use crate::clock::Moment;
+use crate::clock::{Clock, Moment};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Expiry, LeaseId, Lifetime, Seq};
+use types::{Expiry, LeaseId, Lifetime, Seq, Time};
 
 /// Most keys that one burst proposes to delete. Each costs a read of the engine.
 const KEYS_MAX: usize = 256;
 /// A key whose deletion was proposed, but not settled, is proposed again after this.
 const AGAIN_MS: u64 = 5_000;
+/// The calendar may jump, so the shard looks at it this often while a TTL runs.
+const SLEEP_MAX_MS: u64 = 1_000;
 
 /// The timers of a shard. A key is named by its replica's slot and its bytes.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryTimers {
     due: BTreeSet<(Moment, usize, Bytes)>,
+    /// Timers that wait for a time of day, in milliseconds since 1970.
+    ends: BTreeSet<(u64, usize, Bytes)>,
     keys: FxHashMap<usize, FxHashMap<Bytes, Timer>>,
     leases: BTreeMap<LeaseId, LeaseKeys>,
     /// Leases that began (true) or ceased (false) to have keys here.
@@ -31,9 +35,34 @@ pub(crate) struct ExpiryTimers {
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     version: Seq,
-    /// `None`: when its lease ends.
+    /// `None`: when its lifetime ends.
     due: Option<Moment>,
-    lease: Option<LeaseId>,
+    lifetime: Lifetime,
+}
+
+impl Timer {
+    fn lease(&self) -> Option<LeaseId> {
+        if let Lifetime::Lease(lease) = self.lifetime { Some(lease) } else { None }
+    }
+}
+
+/// The timers of one replica, as it may ask about them.
+pub(crate) struct SlotTimers<'a> {
+    timers: &'a ExpiryTimers,
+    slot: usize,
+    clock: &'a Clock,
+}
+
+impl SlotTimers<'_> {
+    pub(crate) fn time(&self) -> Time {
+        self.clock.time()
+    }
+
+    /// P31 (expired keys).
+    pub(crate) fn may_have_expired(&self, key: &Bytes) -> bool {
+        let timer = self.timers.keys.get(&self.slot).and_then(|timers| timers.get(key));
+        matches!(timer, Some(Timer { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time().latest_ms)
+    }
 }
 
 /// The keys that are bound to one lease.
@@ -44,9 +73,12 @@ struct LeaseKeys {
 }
 
 impl ExpiryTimers {
-    /// Starts the lifetime of a version, unless a later version of the key is known. Both clocks show the present: the
-    /// calendar says how much of the lifetime is left, and the other one measures it.
-    pub(crate) fn begin(&mut self, slot: usize, key: &Bytes, expiry: Expiry, now: Moment, calendar_ms: u64) {
+    pub(crate) fn of<'a>(&'a self, slot: usize, clock: &'a Clock) -> SlotTimers<'a> {
+        SlotTimers { timers: self, slot, clock }
+    }
+
+    /// Starts the lifetime of a version, unless a later version of the key is known.
+    pub(crate) fn begin(&mut self, slot: usize, key: &Bytes, expiry: Expiry, now: Moment) {
         let known = self.keys.get(&slot).and_then(|timers| timers.get_key_value(key));
         let known = known.map(|(key, timer)| (key.clone(), *timer));
         if known.as_ref().is_some_and(|(_, timer)| timer.version >= expiry.version) {
@@ -56,7 +88,7 @@ impl ExpiryTimers {
         let key = known.as_ref().map_or_else(|| Bytes::copy_from_slice(key), |(key, _)| key.clone());
         let (due, lease) = match expiry.lifetime {
             Lifetime::Milliseconds(ttl_ms) => (Some(now.after_ms(ttl_ms)), None),
-            Lifetime::Until(time_ms) => (Some(now.after_ms(time_ms.saturating_sub(calendar_ms))), None),
+            Lifetime::Until(_) => (None, None),
             Lifetime::Lease(lease) => (self.bind(lease, slot, &key).then_some(now), Some(lease)),
         };
         if let Some((key, timer)) = known {
@@ -65,7 +97,13 @@ impl ExpiryTimers {
         if let Some(due) = due {
             self.due.insert((due, slot, key.clone()));
         }
-        self.keys.entry(slot).or_default().insert(key, Timer { version: expiry.version, due, lease });
+        if let Lifetime::Until(end_ms) = expiry.lifetime {
+            self.ends.insert((end_ms, slot, key.clone()));
+        }
+        self.keys
+            .entry(slot)
+            .or_default()
+            .insert(key, Timer { version: expiry.version, due, lifetime: expiry.lifetime });
     }
 
     /// Binds a key to a lease. Returns whether the lease has ended already.
@@ -83,7 +121,10 @@ impl ExpiryTimers {
         if let Some(due) = timer.due {
             self.due.remove(&(due, slot, key.clone()));
         }
-        if let Some(lease) = timer.lease.filter(|_| timer.lease != stays_on)
+        if let Lifetime::Until(end_ms) = timer.lifetime {
+            self.ends.remove(&(end_ms, slot, key.clone()));
+        }
+        if let Some(lease) = timer.lease().filter(|_| timer.lease() != stays_on)
             && let Some(bound) = self.leases.get_mut(&lease)
         {
             bound.keys.remove(&(slot, key));
@@ -136,25 +177,39 @@ impl ExpiryTimers {
         }
     }
 
-    /// When the first is due.
-    pub(crate) fn next(&self) -> Option<Moment> {
-        self.due.first().map(|(due, _, _)| *due)
+    /// When to look at the timers again. `passed_ms` gives the time of day that has certainly come.
+    pub(crate) fn next(&self, now: Moment, passed_ms: impl FnOnce() -> u64) -> Option<Moment> {
+        let left_ms = self.ends.first().map(|(end_ms, ..)| end_ms.saturating_add(1).saturating_sub(passed_ms()));
+        let end = left_ms.map(|left_ms| now.after_ms(left_ms.min(SLEEP_MAX_MS)));
+        self.due.first().map(|(due, ..)| *due).into_iter().chain(end).min()
     }
 
-    /// Those that are due, by slot, as many as fit a burst.
-    pub(crate) fn take_due(&mut self, now: Moment) -> BTreeMap<usize, Vec<(Bytes, Seq)>> {
+    /// Those that are due, by slot, as many as fit a burst. `passed_ms` is as in [`ExpiryTimers::next`].
+    pub(crate) fn take_due(&mut self, now: Moment, passed_ms: u64) -> BTreeMap<usize, Vec<(Bytes, Seq)>> {
         let mut taken: BTreeMap<usize, Vec<(Bytes, Seq)>> = BTreeMap::new();
         for _ in 0..KEYS_MAX {
-            let Some((due, slot, key)) = self.due.pop_first() else { break };
-            if due > now {
-                self.due.insert((due, slot, key));
-                break;
-            }
+            let first = if self.due.first().is_some_and(|(due, ..)| *due <= now) {
+                self.due.pop_first().map(|(_, slot, key)| (slot, key))
+            } else if self.ends.first().is_some_and(|(end_ms, ..)| *end_ms < passed_ms) {
+                self.ends.pop_first().map(|(_, slot, key)| (slot, key))
+            } else {
+                None
+            };
+            let Some((slot, key)) = first else { break };
             let Some(timer) = self.keys.get_mut(&slot).and_then(|timers| timers.get_mut(&key)) else { continue };
-            let again = now.after_ms(AGAIN_MS);
-            timer.due = Some(again);
-            self.due.insert((again, slot, key.clone()));
-            taken.entry(slot).or_default().push((key, timer.version));
+            match timer.lifetime {
+                // The calendar has gone back since the timer first fired.
+                Lifetime::Until(end_ms) if end_ms >= passed_ms => {
+                    timer.due = None;
+                    self.ends.insert((end_ms, slot, key));
+                }
+                _ => {
+                    let again = now.after_ms(AGAIN_MS);
+                    timer.due = Some(again);
+                    self.due.insert((again, slot, key.clone()));
+                    taken.entry(slot).or_default().push((key, timer.version));
+                }
+            }
         }
         taken
     }
@@ -171,16 +226,19 @@ mod tests {
 
     const CALENDAR_MS: u64 = 1_800_000_000_000;
 
-    /// Guards against a lifetime that starts over when another node takes over.
+    /// Guards against a TTL that starts over when another node takes over, or that ignores a jump of the calendar.
     #[test]
-    fn a_lifetime_that_has_begun_goes_on() {
+    fn a_ttl_ends_at_its_time_of_day() {
         let mut timers = ExpiryTimers::default();
         for (key, left_ms) in [("a", 300), ("b", -1)] {
             let lifetime = Lifetime::until(CALENDAR_MS.saturating_add_signed(left_ms));
-            timers.begin(3, &Bytes::from(key), Expiry { version: Seq(7), lifetime }, Moment(50), CALENDAR_MS);
+            timers.begin(3, &Bytes::from(key), Expiry { version: Seq(7), lifetime }, Moment(50));
         }
-        assert_eq!(timers.take_due(Moment(50))[&3], [(Bytes::from("b"), Seq(7))]);
-        assert_eq!(timers.next(), Some(Moment(350)));
+        assert_eq!(timers.take_due(Moment(50), CALENDAR_MS)[&3], [(Bytes::from("b"), Seq(7))]);
+        assert_eq!(timers.next(Moment(50), || CALENDAR_MS), Some(Moment(351)));
+        assert_eq!(timers.take_due(Moment(51), CALENDAR_MS + 301)[&3], [(Bytes::from("a"), Seq(7))]);
+        let corrected = timers.take_due(Moment(51 + AGAIN_MS), CALENDAR_MS);
+        assert_eq!(corrected[&3], [(Bytes::from("b"), Seq(7))]);
     }
 
     fn expiry(version: u64, ttl_ms: u64) -> Expiry {
@@ -197,12 +255,12 @@ mod tests {
     fn a_key_bound_to_a_lease_expires_when_the_lease_ends() {
         let mut timers = ExpiryTimers::default();
         let (a, b, c) = (Bytes::from("a"), Bytes::from("b"), Bytes::from("c"));
-        timers.begin(3, &a, bound(7, 1), Moment(0), CALENDAR_MS);
-        timers.begin(4, &b, bound(8, 1), Moment(0), CALENDAR_MS);
+        timers.begin(3, &a, bound(7, 1), Moment(0));
+        timers.begin(4, &b, bound(8, 1), Moment(0));
         assert_eq!(timers.take_lease_changes(), [(LeaseId(1), true)]);
         timers.leases_ended(&[LeaseId(2)], Moment(5));
-        assert!(timers.next().is_none() && timers.len() == 2);
-        timers.begin(4, &b, bound(9, 2), Moment(6), CALENDAR_MS);
+        assert!(timers.next(Moment(0), || CALENDAR_MS).is_none() && timers.len() == 2);
+        timers.begin(4, &b, bound(9, 2), Moment(6));
         assert_eq!(
             timers.take_lease_changes(),
             [(LeaseId(2), true)],
@@ -210,19 +268,19 @@ mod tests {
         );
         timers.leases_ended(&[LeaseId(1), LeaseId(1)], Moment(10));
         assert_eq!(
-            timers.take_due(Moment(10)),
+            timers.take_due(Moment(10), CALENDAR_MS),
             BTreeMap::from([(3, vec![(a.clone(), Seq(7))])]),
             "b has another lease"
         );
-        timers.begin(3, &c, bound(10, 1), Moment(11), CALENDAR_MS);
+        timers.begin(3, &c, bound(10, 1), Moment(11));
         assert_eq!(
-            timers.take_due(Moment(11)),
+            timers.take_due(Moment(11), CALENDAR_MS),
             BTreeMap::from([(3, vec![(c.clone(), Seq(10))])]),
             "lease 1 is known to have ended"
         );
         timers.over(3, &[(a, Seq(7)), (c, Seq(10))]);
         assert_eq!(timers.take_lease_changes(), [(LeaseId(1), false)]);
-        timers.begin(4, &b, expiry(11, 100), Moment(20), CALENDAR_MS);
+        timers.begin(4, &b, expiry(11, 100), Moment(20));
         assert_eq!(timers.take_lease_changes(), [(LeaseId(2), false)], "the key was written again without the lease");
         timers.end(4);
         assert!(timers.len() == 0 && timers.leases.is_empty() && timers.due.is_empty() && timers.keys.is_empty());
@@ -233,23 +291,27 @@ mod tests {
     fn a_timer_fires_until_it_is_over() {
         let mut timers = ExpiryTimers::default();
         let (a, b) = (Bytes::from("a"), Bytes::from("b"));
-        timers.begin(3, &a, expiry(7, 100), Moment(0), CALENDAR_MS);
-        timers.begin(3, &b, expiry(8, 50), Moment(0), CALENDAR_MS);
-        timers.begin(3, &a, expiry(9, 500), Moment(10), CALENDAR_MS);
-        timers.begin(3, &a, expiry(7, 1), Moment(10), CALENDAR_MS);
-        assert_eq!((timers.next(), timers.len()), (Some(Moment(50)), 2), "the later version counts");
-        assert!(timers.take_due(Moment(49)).is_empty());
-        assert_eq!(timers.take_due(Moment(50)), BTreeMap::from([(3, vec![(b.clone(), Seq(8))])]));
-        assert!(timers.take_due(Moment(50)).is_empty(), "it does not fire again at once");
-        let later = timers.take_due(Moment(50 + AGAIN_MS));
+        timers.begin(3, &a, expiry(7, 100), Moment(0));
+        timers.begin(3, &b, expiry(8, 50), Moment(0));
+        timers.begin(3, &a, expiry(9, 500), Moment(10));
+        timers.begin(3, &a, expiry(7, 1), Moment(10));
+        assert_eq!(
+            (timers.next(Moment(0), || CALENDAR_MS), timers.len()),
+            (Some(Moment(50)), 2),
+            "the later version counts"
+        );
+        assert!(timers.take_due(Moment(49), CALENDAR_MS).is_empty());
+        assert_eq!(timers.take_due(Moment(50), CALENDAR_MS), BTreeMap::from([(3, vec![(b.clone(), Seq(8))])]));
+        assert!(timers.take_due(Moment(50), CALENDAR_MS).is_empty(), "it does not fire again at once");
+        let later = timers.take_due(Moment(50 + AGAIN_MS), CALENDAR_MS);
         assert_eq!(later[&3], [(a.clone(), Seq(9)), (b.clone(), Seq(8))]);
         timers.over(3, &[(b.clone(), Seq(7)), (a.clone(), Seq(9))]);
         assert_eq!(timers.len(), 1, "the end of another version changes nothing");
         timers.over(3, &[(b, Seq(8))]);
         assert!(timers.len() == 0 && timers.keys.is_empty());
-        timers.begin(3, &a, expiry(1, 1), Moment(0), CALENDAR_MS);
+        timers.begin(3, &a, expiry(1, 1), Moment(0));
         timers.end(3);
-        assert!(timers.next().is_none() && timers.keys.is_empty());
+        assert!(timers.next(Moment(0), || CALENDAR_MS).is_none() && timers.keys.is_empty());
     }
 
     /// Guards against a burst that does nothing but delete expired keys.
@@ -257,9 +319,10 @@ mod tests {
     fn many_expired_keys_are_taken_in_pieces() {
         let mut timers = ExpiryTimers::default();
         for number in 0..1_000u64 {
-            timers.begin(0, &Bytes::from(number.to_string()), expiry(number + 1, 5), Moment(0), CALENDAR_MS);
+            timers.begin(0, &Bytes::from(number.to_string()), expiry(number + 1, 5), Moment(0));
         }
-        let sizes: Vec<usize> = (0..5).map(|_| timers.take_due(Moment(5)).values().map(Vec::len).sum()).collect();
+        let sizes: Vec<usize> =
+            (0..5).map(|_| timers.take_due(Moment(5), CALENDAR_MS).values().map(Vec::len).sum()).collect();
         assert_eq!(sizes, [256, 256, 256, 232, 0]);
     }
 }

@@ -1,8 +1,9 @@
 //! One partition's replica in its shard, and what the shard remembers of it between bursts.
 
+use crate::clock::Moment;
 use crate::disk::segment_index::SegmentIndex;
-use replcore::{MemoryUse, Replica};
-use types::{NodeId, Term};
+use replcore::{MemoryUse, Replica, StampClock, StampWindow};
+use types::{NodeId, Term, Time};
 
 #[derive(Debug)]
 pub(crate) struct HostedReplica {
@@ -22,6 +23,7 @@ pub(crate) struct HostedReplica {
     /// The term in which it serves as primary.
     pub(crate) serving: Option<Term>,
     pub(crate) reported: FollowerReport,
+    stamp_clock: StampClock,
 }
 
 /// What the viewleader was last told of a primary's followers.
@@ -44,6 +46,11 @@ impl HostedReplica {
             segments,
             serving: None,
             reported: FollowerReport::default(),
+            stamp_clock: StampClock::default(),
         }
+    }
+
+    pub(crate) fn stamp_window(&mut self, time: Time, now: Moment) -> StampWindow {
+        self.stamp_clock.window(time, now.0, self.replica.refused_before())
     }
 }

@@ -1,11 +1,12 @@
 //! The applied state of one partition, as its replica reads it in the middle of a step.
 
+use crate::shard::expiry_timers::SlotTimers;
 use crate::shard::pending_requests::PendingRequests;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
 use replcore::{State, StateDamaged, Token};
 use std::cell::{Cell, RefCell};
-use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq};
+use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
 
 /// Page sizes for reading hidden records when a term begins. The shard serves nothing else meanwhile.
 const PAGE_RECORDS: usize = 1024;
@@ -18,6 +19,7 @@ pub(crate) struct PartitionState<'a> {
     partition: PartitionId,
     /// The clients that wait for answers.
     pending: &'a PendingRequests,
+    timers: SlotTimers<'a>,
     /// Bytes of values that this step has read. Its answers have not reached their clients' queues yet.
     read_bytes: Cell<usize>,
     failure: RefCell<Option<EngineError>>,
@@ -28,8 +30,9 @@ impl<'a> PartitionState<'a> {
         engine: &'a dyn Engine,
         partition: PartitionId,
         pending: &'a PendingRequests,
+        timers: SlotTimers<'a>,
     ) -> PartitionState<'a> {
-        PartitionState { engine, partition, pending, read_bytes: Cell::new(0), failure: RefCell::new(None) }
+        PartitionState { engine, partition, pending, timers, read_bytes: Cell::new(0), failure: RefCell::new(None) }
     }
 
     /// The failure of the whole engine, if a read met one.
@@ -65,6 +68,14 @@ impl State for PartitionState<'_> {
         let has_room = request.outbox.has_room_for_answers(self.read_bytes.get());
         request.no_room.set(!has_room);
         has_room
+    }
+
+    fn time(&self) -> Time {
+        self.timers.time()
+    }
+
+    fn may_have_expired(&self, key: &Bytes) -> bool {
+        self.timers.may_have_expired(key)
     }
 
     fn list(&self, generation: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {

@@ -2,7 +2,6 @@
 
 use super::worker::Shard;
 use crate::client_request::ClientRequest;
-use crate::clock;
 use crate::codec::answers;
 use crate::outbox::client::ClientOutbox;
 use crate::shard::partition_state::PartitionState;
@@ -28,12 +27,13 @@ impl Shard {
         if !self.is_token_confirmed(&request) {
             return self.await_token(outbox.clone(), request);
         }
-        let ClientRequest { number, partition, operation, deadline, vouched_term } = request;
+        let ClientRequest { number, partition, mut operation, deadline, vouched_term } = request;
         let slot = self.slot_of(partition);
-        let calendar_ms = self.context.clock.calendar_ms();
-        if let Some(code) = self.refusal(slot, &operation, calendar_ms) {
-            return self.refuse(outbox.clone(), number, partition, code);
-        }
+        let admitted = self.refusal(slot, &operation).map_or_else(|| self.place_in_time(slot, &mut operation), Err);
+        let forget_before = match admitted {
+            Ok(forget_before) => forget_before,
+            Err(code) => return self.refuse(outbox.clone(), number, partition, code),
+        };
         let token = self.pending.insert(PendingRequest {
             outbox: outbox.clone(),
             number,
@@ -50,17 +50,13 @@ impl Shard {
             },
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
-            ClientOperation::Transact(mut transaction, id, stamp) => {
-                transaction.begin_lifetimes(calendar_ms);
+            ClientOperation::Transact(transaction, id, stamp) => {
                 let parts = transaction.split(self.context.view.partition_count);
-                let forget_before = clock::forget_before(calendar_ms, stamp);
                 let proposal = TransactionProposal { id, stamp, parts, forget_before };
                 Event::Transact { token, proposal: Box::new(proposal) }
             }
-            ClientOperation::Mutate(mut mutation, id, stamp) => {
-                mutation.kind.begin_lifetime(calendar_ms);
+            ClientOperation::Mutate(mutation, id, stamp) => {
                 self.burst_bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
-                let forget_before = clock::forget_before(calendar_ms, stamp);
                 let proposal = Proposal { id, stamp, mutation, forget_before };
                 Event::Mutate { token, proposal }
             }
@@ -80,12 +76,18 @@ impl Shard {
         let (ClientOperation::Get(key), Some(term), None) = (operation, vouched_term, self.stops_at) else {
             return false;
         };
-        let Some(Some(hosted)) = self.replicas.get(self.slot_of(*partition)) else { return false };
+        let slot = self.slot_of(*partition);
+        let Some(Some(hosted)) = self.replicas.get(slot) else { return false };
         if !outbox.has_room_for_answers(0) {
             return false;
         }
         let arrived = arrived.unwrap_or_else(|| Answered::begin(operation, *partition));
-        let state = PartitionState::new(self.context.engine.as_ref(), *partition, &self.pending);
+        let state = PartitionState::new(
+            self.context.engine.as_ref(),
+            *partition,
+            &self.pending,
+            self.timers.of(slot, &self.context.clock),
+        );
         let answer = hosted.replica.read_vouched(key, *term, &state);
         if let Some(error) = state.into_failure() {
             self.fail(error.into());
@@ -108,23 +110,35 @@ impl Shard {
     }
 
     /// Why the request is refused before any replica sees it.
-    fn refusal(&mut self, slot: usize, operation: &ClientOperation, calendar_ms: u64) -> Option<ErrorCode> {
+    fn refusal(&mut self, slot: usize, operation: &ClientOperation) -> Option<ErrorCode> {
         if self.stops_at.is_some() {
             return Some(ErrorCode::ShuttingDown);
         }
         let overloaded = operation.changes() && self.backlog.is_overloaded();
         let no_room = self.refusal_for_space(slot, operation);
-        let Some(hosted) = self.hosted(slot) else { return Some(ErrorCode::NotPrimary) };
-        if overloaded {
-            return Some(ErrorCode::Overloaded);
+        if self.hosted(slot).is_none() {
+            return Some(ErrorCode::NotPrimary);
         }
-        if no_room.is_some() {
-            return no_room;
+        if overloaded { Some(ErrorCode::Overloaded) } else { no_room }
+    }
+
+    /// Checks the stamp of a write and begins its TTLs. Returns how far `forgotten_before` may advance with it.
+    fn place_in_time(&mut self, slot: usize, operation: &mut ClientOperation) -> Result<Stamp, ErrorCode> {
+        let Some(stamp) = operation.stamp() else { return Ok(Stamp(0)) };
+        let (time, now) = (self.context.clock.time(), self.now);
+        let window = self.hosted(slot).ok_or(ErrorCode::NotPrimary)?.stamp_window(time, now);
+        let unbegun = (!time.is_settled).then(|| operation.clone());
+        match operation {
+            ClientOperation::Transact(transaction, ..) => transaction.begin_lifetimes(time.latest_ms),
+            ClientOperation::Mutate(mutation, ..) => mutation.kind.begin_lifetime(time.latest_ms),
+            ClientOperation::Get(_) | ClientOperation::Scan(..) | ClientOperation::Collect(_) => {}
+        }
+        // P30 (agreed time): a TTL can't begin while the time is in doubt.
+        if unbegun.is_some_and(|unbegun| unbegun != *operation) {
+            return Err(ErrorCode::Unavailable);
         }
         // P28 (request IDs): a request with a stamp far in the future would be remembered for too long.
-        let refused_before = hosted.replica.refused_before();
-        let is_ahead = |stamp: Stamp| clock::is_too_far_ahead(stamp, calendar_ms, refused_before);
-        operation.stamp().is_some_and(is_ahead).then_some(ErrorCode::StampTooOld)
+        if stamp > window.newest { Err(ErrorCode::StampTooOld) } else { Ok(window.forget_before(stamp)) }
     }
 
     /// P28 (request IDs): a client whose stamp is refused gets one that the partition accepts.
@@ -132,9 +146,9 @@ impl Shard {
         if code != ErrorCode::StampTooOld {
             return;
         }
-        let calendar_ms = self.context.clock.calendar_ms();
+        let (time, now) = (self.context.clock.time(), self.now);
         if let Some(hosted) = self.hosted(slot) {
-            response.server_time_ms = clock::acceptable_ms(calendar_ms, hosted.replica.refused_before());
+            response.server_time_ms = hosted.stamp_window(time, now).suggested.0;
         }
     }
 }

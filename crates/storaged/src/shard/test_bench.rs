@@ -177,7 +177,7 @@ impl Bench {
             voucher: Arc::default(),
             reports: reports.clone(),
             failure: failure.clone(),
-            clock: Clock::start(Environment::default()),
+            clock: Clock::start(&Environment::default()),
             disk_space: disk_space.subscribe(),
         };
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));

@@ -3,7 +3,7 @@
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
 use super::worker::{Shard, TICK_MS};
-use crate::clock::{self, Moment};
+use crate::clock::Moment;
 use crate::shard::hosted_replica::FollowerReport;
 use crate::viewleaders::reports::DOUBTS_MAX;
 use replcore::{DoubtStage, Event, InDoubt};
@@ -117,15 +117,20 @@ impl Shard {
     pub(super) fn next_due(&self) -> Option<Moment> {
         let reads =
             [self.counted_reads.next_due(), self.spare_questions.next_due(), self.prefetches.next_due(self.now)];
-        [self.timers.next(), self.sync_sharing.next_due()].into_iter().chain(reads).flatten().min()
+        [self.next_expiry(), self.sync_sharing.next_due()].into_iter().chain(reads).flatten().min()
+    }
+
+    /// P30 (agreed time): only a time that has certainly come ends a TTL.
+    fn next_expiry(&self) -> Option<Moment> {
+        self.timers.next(self.now, || self.context.clock.time().earliest_ms)
     }
 
     /// Proposes to delete keys whose time is over. Their replicas decide.
     pub(super) fn propose_expired(&mut self) {
-        if self.timers.next().is_none_or(|due| due > self.now) || self.stops_at.is_some() {
+        if self.next_expiry().is_none_or(|due| due > self.now) || self.stops_at.is_some() {
             return;
         }
-        for (slot, keys) in self.timers.take_due(self.now) {
+        for (slot, keys) in self.timers.take_due(self.now, self.context.clock.time().earliest_ms) {
             self.step(slot, Event::KeysExpired { keys });
         }
     }
@@ -133,11 +138,11 @@ impl Shard {
     /// P28 (request IDs): forgets old requests, even if there are no writes, and divides the memory for them.
     pub(super) fn forget_requests(&mut self) {
         self.divide_memory();
-        let calendar_ms = self.context.clock.calendar_ms();
+        let (time, now) = (self.context.clock.time(), self.now);
         for slot in 0..self.replicas.len() {
             let Some(hosted) = self.hosted(slot) else { continue };
             let Some(newest) = hosted.replica.newest_request() else { continue };
-            let before = clock::forget_at_rest(calendar_ms, newest);
+            let before = hosted.stamp_window(time, now).forget_at_rest(newest);
             if hosted.replica.oldest_request().is_some_and(|oldest| oldest < before) {
                 self.step(slot, Event::Forget { before });
             }

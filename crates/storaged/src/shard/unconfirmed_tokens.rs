@@ -36,7 +36,12 @@ impl Shard {
         }
         let slot = self.slot_of(request.partition);
         let Some(Some(hosted)) = self.replicas.get(slot) else { return true };
-        let state = PartitionState::new(self.context.engine.as_ref(), request.partition, &self.pending);
+        let state = PartitionState::new(
+            self.context.engine.as_ref(),
+            request.partition,
+            &self.pending,
+            self.timers.of(self.slot_of(request.partition), &self.context.clock),
+        );
         let has_seen = hosted.replica.has_seen_token(fence, &state);
         if let Some(error) = state.into_failure() {
             self.fail(error.into());

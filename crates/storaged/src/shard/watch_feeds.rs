@@ -7,6 +7,7 @@
 //! Invariants: each part begins where the one before it ended; a part holds the changes of whole entries; a subscription
 //! ends with a reason.
 
+use crate::clock::Clock;
 use crate::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox, to_wire};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges, FeedError, Replica};
@@ -135,13 +136,13 @@ impl WatchFeeds {
     }
 
     /// Gives what was committed since the last call to the subscribers that are up to date.
-    pub(crate) fn feed(&mut self, slot: usize, replica: &Replica) {
+    pub(crate) fn feed(&mut self, slot: usize, replica: &Replica, clock: &Clock) {
         let Some(feed) = self.slots.get_mut(&slot) else { return };
         if feed.keys.is_empty() && feed.prefixes.is_empty() {
             return;
         }
         while replica.serves_through().is_some_and(|committed| committed > feed.fed) {
-            match replica.committed_after(feed.fed, READ_BYTES) {
+            match read(replica, feed.fed, clock) {
                 Ok(fed) => feed.give(&fed),
                 Err(not_fed) => {
                     // The log was trimmed within this burst, or the replica is not the primary any more.
@@ -155,13 +156,13 @@ impl WatchFeeds {
     }
 
     /// Gives each subscriber that is behind and has room a piece of the log. `replica_of` finds a slot's replica.
-    pub(crate) fn catch_up<'a>(&mut self, replica_of: impl Fn(usize) -> Option<&'a Replica>) {
+    pub(crate) fn catch_up<'a>(&mut self, clock: &Clock, replica_of: impl Fn(usize) -> Option<&'a Replica>) {
         let mut behind = std::mem::take(&mut self.behind);
         behind.sort_unstable();
         behind.dedup();
         for slot in behind {
             let (Some(feed), Some(replica)) = (self.slots.get_mut(&slot), replica_of(slot)) else { continue };
-            if feed.catch_up(replica) {
+            if feed.catch_up(replica, clock) {
                 self.behind.push(slot);
             }
             if feed.is_empty() {
@@ -234,14 +235,14 @@ impl Feed {
     }
 
     /// Gives each subscriber that is behind and has room a piece of the log. Returns whether there is more to read.
-    fn catch_up(&mut self, replica: &Replica) -> bool {
+    fn catch_up(&mut self, replica: &Replica, clock: &Clock) -> bool {
         let mut again = false;
         for mut subscriber in std::mem::take(&mut self.lagging) {
             if subscriber.full {
                 self.lagging.push(subscriber);
                 continue;
             }
-            let fed = match replica.committed_after(subscriber.told, READ_BYTES) {
+            let fed = match read(replica, subscriber.told, clock) {
                 Ok(fed) => fed,
                 Err(not_fed) => {
                     subscriber.not_fed(self.partition, not_fed);
@@ -293,6 +294,13 @@ impl Subscriber {
         };
         self.end(partition, end);
     }
+}
+
+/// A piece of the log, with what is left of each TTL by the agreed time.
+fn read(replica: &Replica, after: Seq, clock: &Clock) -> Result<CommittedChanges, FeedError> {
+    let (mut fed, now_ms) = (replica.committed_after(after, READ_BYTES)?, clock.calendar_ms());
+    fed.changes.iter_mut().for_each(|change| change.lifetime = change.lifetime.map(|it| it.left_at(now_ms)));
+    Ok(fed)
 }
 
 /// Gives each subscriber the changes that it `wanted`. One without room is moved to `lagging`, one that has gone is dropped.

@@ -23,7 +23,7 @@ impl Shard {
     /// Gives each watcher that is behind a piece of the log.
     pub(super) fn catch_up_watchers(&mut self) {
         let replicas = &self.replicas;
-        self.feeds.catch_up(|slot| replicas.get(slot)?.as_deref().map(|hosted| &hosted.replica));
+        self.feeds.catch_up(&self.context.clock, |slot| replicas.get(slot)?.as_deref().map(|hosted| &hosted.replica));
         if self.feeds.wants_to_wake() {
             // This shard holds the receiver.
             let _sent = self.completions.send(Completion::CatchUpWatchers);

@@ -408,7 +408,12 @@ impl Shard {
     pub(super) fn step(&mut self, slot: usize, event: Event) {
         let Some(Some(hosted)) = self.replicas.get_mut(slot) else { return };
         let partition = hosted.replica.partition();
-        let state = PartitionState::new(self.context.engine.as_ref(), partition, &self.pending);
+        let state = PartitionState::new(
+            self.context.engine.as_ref(),
+            partition,
+            &self.pending,
+            self.timers.of(slot, &self.context.clock),
+        );
         let confirmed_before = hosted.replica.confirms_from();
         let was_out_of_service = hosted.replica.is_out_of_service();
         hosted.replica.step(event, &state, &mut self.effects);

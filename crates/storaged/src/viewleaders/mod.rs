@@ -2,6 +2,8 @@
 //!
 //! - [`addresses`] chooses the viewleader to try next.
 //! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
+//! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
+//! - [`clock_exchange`] compares the clocks.
 //! - [`silence`] measures for how long the viewleader has said nothing.
 //! - [`reports`] collects what the viewleader should know.
 //! - [`request_counts`] counts the clients' requests, for operators.
@@ -9,6 +11,8 @@
 //! - [`view_installer`] brings views to the disk, then to the shards.
 
 pub(crate) mod addresses;
+pub(crate) mod clock_exchange;
+pub(crate) mod inquiry;
 pub(crate) mod reports;
 pub(crate) mod request_counts;
 pub(crate) mod session;

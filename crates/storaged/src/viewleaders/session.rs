@@ -11,6 +11,8 @@ use crate::node_certificate::NodeCertificate;
 use crate::user_table::UserTable;
 use crate::viewleaders::ViewleaderEvent;
 use crate::viewleaders::addresses::ViewleaderAddresses;
+use crate::viewleaders::clock_exchange::ClockExchange;
+use crate::viewleaders::inquiry::{Inquiry, Stale};
 use crate::viewleaders::reports::Reports;
 use crate::viewleaders::silence::Silence;
 use crate::viewleaders::storage_report::StorageReport;
@@ -73,6 +75,8 @@ pub(crate) struct Session {
     pub(crate) certificate: NodeCertificate,
     pub(crate) routes: Routes,
     pub(crate) identity: Identity,
+    pub(crate) inquiry: Inquiry,
+    pub(crate) clocks: ClockExchange,
     /// The newest view that the node has heard of.
     pub(crate) view: Option<Arc<View>>,
     pub(crate) users: UserTable,
@@ -155,6 +159,9 @@ impl Session {
             .await
             .map_err(|_| "no connection in time".to_owned())?
             .map_err(|error| connection::root_cause(&error))?;
+        let to_any_server = self.certificate.connector.following(self.routes.clone());
+        let asked = self.inquiry.ask(&to_any_server, self.identity, address, self.view.as_deref());
+        asked.await.map_err(|Stale| SessionEnd::ForGood)?;
         let mut client = LeadersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (up, outbound) = mpsc::channel(QUEUE_LENGTH);
         send(&up, Up::Register(self.registration()))?;
@@ -172,12 +179,18 @@ impl Session {
         };
         let (mut down, first) = registered?;
         match first {
+            Down::Registered(registered)
+                if !self.inquiry.history.check(registered.last_mark.map(Into::into), address) =>
+            {
+                return Err(SessionEnd::ForGood);
+            }
             Down::Registered(registered) => self.on_registered(registered).await?,
             Down::Refused(error) => return Err(self.on_refused(error).await),
             Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader)),
             _ => return Err(SessionEnd::Broken("the first answer does not answer the registration".to_owned())),
         }
         *failed_attempts = 0;
+        self.inquiry.on_registered();
         tracing::info!(address, "a viewleader has accepted this node");
         metrics::gauge!("storaged_viewleader_connected").set(1.0);
         self.reports.begin_session();
@@ -228,6 +241,7 @@ impl Session {
                 send(up, message)?;
             }
             let mut heartbeat = self.heartbeat(round_trip_us);
+            self.clocks.add_to(&mut heartbeat);
             let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(silent_for);
             if unanswered > HEARTBEAT_EVERY * 3 / 4 {
                 self.routes.suspect(address);
@@ -263,6 +277,7 @@ impl Session {
             directory_key: self.identity.key.0,
             started_by: Some(started_by.into()),
             public_key: self.certificate.public_key(),
+            clock_question: self.clocks.ask(),
         }
     }
 
@@ -289,6 +304,7 @@ impl Session {
             silent_peers: self.reports.silent_peers(),
             trust_generation: self.certificate.generation(),
             certificate_expires_s: self.certificate.expires_s(),
+            synced: self.inquiry.history.position.get(),
             ..Default::default()
         }
     }
@@ -314,6 +330,7 @@ impl Session {
             return Err(SessionEnd::Broken("a registration with the view of another cluster".to_owned()));
         }
         self.viewleaders.learn(&registered.member_addresses);
+        self.clocks.hear(0, registered.clock_answer);
         if let Some(users) = registered.users {
             self.learn_users(users).await?;
         }
@@ -334,6 +351,7 @@ impl Session {
         if self.view.as_ref().is_some_and(|known| known.epoch > view.epoch) {
             return Ok(());
         }
+        self.clocks.follow(self.identity.node, &view);
         let view = Arc::new(view);
         self.view = Some(view.clone());
         self.tell(ViewleaderEvent::View(view)).await
@@ -367,6 +385,7 @@ impl Session {
             }
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
+                self.clocks.hear(reply.clock_question, reply.clock_answer);
                 let low = reply.low_space.into_iter().map(NodeId).collect();
                 self.disk_space
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);

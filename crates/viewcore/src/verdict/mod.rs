@@ -58,6 +58,16 @@ pub fn verdict(facts: &Facts) -> Verdict {
     CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| all_right(facts))
 }
 
+/// P30 (agreed time): the alarm for a server whose clock differs from those of the others.
+pub fn odd_clock(server: &str, address: &str, ahead_ms: i64) -> String {
+    // The difference is measured inexactly, and 2 h should not be rounded up to 3 h.
+    let by = duration(ahead_ms.unsigned_abs().saturating_sub(500));
+    let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    format!(
+        "the clock of {server} ({address}) is {by} {way} the other servers: synchronise it, for example with chrony"
+    )
+}
+
 fn said(level: Level, sentence: impl Into<String>, meaning: impl Into<String>) -> Verdict {
     let (sentence, meaning) = (sentence.into(), meaning.into());
     Verdict { level, sentence, meaning, advice: String::new(), command: String::new(), afterwards: String::new() }

@@ -48,7 +48,7 @@ use crate::{Config, Error};
 use activation_batcher::ActivationBatcher;
 use daemon::gate::{Gate, Visitor};
 use daemon::relay::RelayService;
-use daemon::{Environment, Examiner};
+use daemon::{Environment, Examiner, KnownMarks};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -59,7 +59,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use trust_steps::TrustGenerations;
 use types::access::Action;
-use types::{ErrorCode, View};
+use types::{ErrorCode, NodeId, View};
 use viewcore::{ClusterState, Command, Done, OrderTickets, Outcome};
 use wire::convert::error;
 use wire::v1;
@@ -88,6 +88,7 @@ pub(crate) struct LeadersService {
     history: HistoryKeeper,
     introductions: Introductions,
     generations: TrustGenerations,
+    marks: KnownMarks,
     gate: Gate,
     examiner: Examiner,
     stopping: CancellationToken,
@@ -100,7 +101,7 @@ impl LeadersService {
         history: HistoryKeeper,
         introductions: Introductions,
         config: &Config,
-        gate: Gate,
+        (gate, marks): (Gate, KnownMarks),
         stopping: CancellationToken,
     ) -> Result<LeadersService, Error> {
         Ok(LeadersService {
@@ -123,6 +124,7 @@ impl LeadersService {
             history,
             introductions,
             generations: TrustGenerations::default(),
+            marks,
             gate,
             stopping,
         })
@@ -254,6 +256,10 @@ impl Leaders for LeadersService {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let sender = (Visitor::of(&request)?, Proof::of(&request));
         Ok(Response::new(self.begin_session(request.into_inner(), sender)))
+    }
+
+    async fn last_mark(&self, request: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        Ok(Response::new(self.answer_last_mark(NodeId(request.get_ref().node))))
     }
 
     async fn get_view(&self, request: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {

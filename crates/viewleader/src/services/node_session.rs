@@ -15,6 +15,7 @@ use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
 use crate::raft::{Group, MemberList};
 use daemon::gate::Visitor;
+use daemon::{Calendar, KnownMarks};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
@@ -22,12 +23,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tls::Identity;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
-use types::{Caller, DirectoryKey, Epoch, ErrorCode, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
+use types::{
+    Caller, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, StartedBy, Term, View,
+};
+use viewcore::leader::NewStart;
 use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
 use wire::convert::{Malformed, cluster_to_wire, error, required};
 use wire::v1;
@@ -80,6 +84,17 @@ impl End {
 }
 
 impl LeadersService {
+    /// P32 (stale copies). Any member answers, because any may have led when the node last ran.
+    pub(super) fn answer_last_mark(&self, node: NodeId) -> v1::LastMarkReply {
+        let state = self.group.state().borrow().clone();
+        let others = state.nodes().filter(|other| other.id != node).map(|other| other.address.clone());
+        v1::LastMarkReply {
+            cluster: cluster_to_wire(state.cluster()),
+            mark: self.marks.of(node).map(Into::into),
+            server_addresses: self.group.addresses().into_values().chain(others).collect(),
+        }
+    }
+
     pub(super) fn begin_session(
         &self,
         inbound: Streaming<v1::NodeMessage>,
@@ -132,6 +147,7 @@ impl LeadersService {
         let hosts = certificates::hosts([&*register.address, &*register.http_address]);
         let issuance =
             |state, node| Issuance::new(state, Holder { identity: Identity::Node(node), public_key, hosts }, proof);
+        let clock_question = register.clock_question;
         let started_by = register.started_by.clone().unwrap_or_default().into();
         let registration = node_messages::registration(register)?;
         if let Err(refusal) = registration.check() {
@@ -139,8 +155,13 @@ impl LeadersService {
             return Err(End::refused(refusal.code(), refusal.to_string()));
         }
         let leader = self.leadership().await.ok_or_else(|| End::not_leader(None))?;
-        let mut session = self.register(registration, key, started_by, leader, issuance, out.clone()).await?;
-        let ended = session.run(&mut inbound, &self.stopping).await;
+        let (mut session, registered) =
+            self.register(registration, key, started_by, leader, issuance, out.clone()).await?;
+        let clock_answer = self.environment.calendar().answer(clock_question, &registered.member_addresses);
+        let ended = match session.send(ToNode::Registered(v1::Registered { clock_answer, ..registered })).await {
+            Ok(()) => session.run(&mut inbound, &self.stopping).await,
+            Err(ended) => ended,
+        };
         let over = LeaderInput::SessionEnded { node: session.node, session: session.number };
         // The channel is closed if the leadership has ended.
         let _ended = session.leader.inputs.send(over).await;
@@ -155,7 +176,7 @@ impl LeadersService {
         leader: LeaderHandle,
         issuance: impl FnOnce(watch::Receiver<Arc<ClusterState>>, NodeId) -> Issuance,
         out: Out,
-    ) -> Result<Session, End> {
+    ) -> Result<(Session, v1::Registered), End> {
         let mut state = self.group.state();
         let created = async { state.wait_for(|state| state.view().is_some()).await.is_ok() };
         // If the cluster is not created in time, the proposal fails with a better explanation.
@@ -164,7 +185,12 @@ impl LeadersService {
         let known = registration.node.and_then(|node| state.borrow().node(node).map(|info| info.incarnation));
         let restarted = known.is_some_and(|known| known < incarnation);
         let address = registration.address.clone();
-        let command = Command::RegisterWithKey(registration, key);
+        let command = Command::RegisterWithKey(registration.clone(), key);
+        // Any other reason to refuse it comes first.
+        let would_succeed = || ClusterState::clone(&state.borrow()).apply(&command).is_ok();
+        if let Some(node) = registration.node.filter(|_| restarted && would_succeed()) {
+            check_last_start_has_ended(&leader, node, &registration).await?;
+        }
         let (node, accepted_at) = match propose_command(&self.group, command, REGISTRATION_WAIT_MAX).await {
             Ok(Ok(Done::Registered { node, accepted_at })) => (node, accepted_at),
             Ok(Ok(other)) => return Err(unexpected(&other).into()),
@@ -202,11 +228,18 @@ impl LeadersService {
             accepted_at: accepted_at.0,
             view: Some(view.as_ref().into()),
             member_addresses,
+            clock_answer: None,
+            last_mark: self.marks.of(node).map(Into::into),
             users: (users.changed_at() > Epoch(0)).then(|| users.as_ref().into()),
         };
         let session = Session {
             key_leases: KeyLeases::default(),
             node,
+            incarnation,
+            marks: self.marks.clone(),
+            address,
+            calendar: self.environment.calendar(),
+            clock_question: 0,
             number,
             group: self.group.clone(),
             activations: self.activations.clone(),
@@ -221,14 +254,41 @@ impl LeadersService {
             out,
             read_timeout: self.node_timeout,
         };
-        session.send(ToNode::Registered(registered)).await?;
-        Ok(session)
+        Ok((session, registered))
+    }
+}
+
+/// P32 (stale copies).
+async fn check_last_start_has_ended(leader: &LeaderHandle, node: NodeId, new: &Registration) -> Result<(), End> {
+    let (answer, judged) = oneshot::channel();
+    leader
+        .inputs
+        .send(LeaderInput::NewStart { node, nonce: new.nonce, answer })
+        .await
+        .map_err(|_| End::not_leader(None))?;
+    match judged.await.map_err(|_| End::not_leader(None))? {
+        NewStart::Register => Ok(()),
+        NewStart::Wait => Err(End::refused(ErrorCode::Unavailable, format!("the last start of {node} is still heard"))),
+        NewStart::Refuse => {
+            tracing::warn!(%node, address = new.address, "refused a copy of a storage node that is running");
+            let why = format!(
+                "the data directory is a stale copy of node {node}, which is still running; start with an empty --data-dir \
+                 to join as a new node"
+            );
+            Err(End::refused(ErrorCode::Refused, why))
+        }
     }
 }
 
 struct Session {
     key_leases: KeyLeases,
     node: NodeId,
+    incarnation: Incarnation,
+    marks: KnownMarks,
+    address: String,
+    calendar: Calendar,
+    /// P30 (agreed time): the last question that the node was asked.
+    clock_question: u64,
     number: SessionNumber,
     group: Group,
     activations: ActivationBatcher,
@@ -333,6 +393,7 @@ impl Session {
             }
             FromNode::Heartbeat(mut heartbeat) => {
                 self.generations.note(self.node, heartbeat.trust_generation, heartbeat.certificate_expires_s);
+                self.marks.note(self.node, LogMark { start: self.incarnation, position: heartbeat.synced });
                 let leases = std::mem::take(&mut heartbeat.leases).into_iter().map(LeaseId);
                 if let Some(ended) = self.key_leases.check(&self.group, leases).await {
                     self.send(ToNode::LeasesEnded(ended)).await?;
@@ -341,6 +402,7 @@ impl Session {
                     let ended = self.group.lock_table().read().locks().ended_grants();
                     self.send(ToNode::GrantsEnded((&ended).into())).await?;
                 }
+                let clock_answer = self.compare_clocks(&heartbeat);
                 let heartbeat = node_messages::heartbeat(heartbeat, count)?;
                 self.tell_leader(Event::Heartbeat(self.node, heartbeat)).await?;
                 // The node needs the members' addresses to find the next leader.
@@ -354,7 +416,15 @@ impl Session {
                     (table.locks().tokens_issued().0, table.retired_tokens().0)
                 };
                 let low_space = self.leader.low_space.borrow().iter().map(|node| node.0).collect();
-                let reply = v1::HeartbeatReply { member_addresses, tokens_issued, low_space, tokens_retired };
+                let clock_question = self.calendar.ask_again(&mut self.clock_question);
+                let reply = v1::HeartbeatReply {
+                    member_addresses,
+                    tokens_issued,
+                    low_space,
+                    tokens_retired,
+                    clock_question,
+                    clock_answer,
+                };
                 self.send(ToNode::Heartbeat(reply)).await?;
             }
             FromNode::Activated(v1::Activated { partition, term }) => {
@@ -395,6 +465,18 @@ impl Session {
             FromNode::Suspect(v1::Suspect { node }) => self.tell_leader(Event::Suspect(NodeId(node))).await?,
         }
         Ok(None)
+    }
+
+    /// P30 (agreed time): notes the node's clock, and tells it those of the viewleaders if it has asked.
+    fn compare_clocks(&self, heartbeat: &v1::Heartbeat) -> Option<v1::ClockAnswer> {
+        if let Some(answer) = &heartbeat.clock_answer {
+            self.calendar.hear(&self.address, answer);
+        }
+        if heartbeat.clock_question == 0 {
+            return None;
+        }
+        let members: Vec<String> = self.group.addresses().into_values().collect();
+        self.calendar.answer(heartbeat.clock_question, &members)
     }
 
     /// P16 (starting a term): only a term's primary knows whether it holds everything that the prior members committed. If

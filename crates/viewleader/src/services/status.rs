@@ -5,7 +5,7 @@ use crate::introductions::{Introductions, KnownMember};
 use crate::leader_task::LeaderMemory;
 use crate::raft::MemberStatus;
 use std::collections::BTreeMap;
-use tls::{Certificate, now_s};
+use tls::Certificate;
 use tonic::Request;
 use types::{ClusterId, NodeId, PartitionId};
 use viewcore::heartbeats::PartitionSize;
@@ -39,16 +39,29 @@ impl LeadersService {
 
     /// What an operator should look at, one line each.
     pub(super) fn alarms(&self, state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
-        let mut alarms = cluster_alarms(state, memory);
+        let now_s = self.environment.calendar().now_ms() / 1_000;
+        let mut alarms = cluster_alarms(state, memory, now_s);
+        alarms.extend(self.odd_clocks(state));
         for (member, known) in self.introductions.members() {
             let expires_s = known.introduction.certificate_expires_s;
-            alarms.extend(expiring_certificate(&format!("viewleader {member}"), expires_s));
+            alarms.extend(expiring_certificate(&format!("viewleader {member}"), expires_s, now_s));
         }
         // Only the leader hears from the storage nodes.
         for node in state.nodes().filter(|_| memory.is_some()) {
-            alarms.extend(expiring_certificate(&node.id.to_string(), self.generations.expires_s(node.id)));
+            alarms.extend(expiring_certificate(&node.id.to_string(), self.generations.expires_s(node.id), now_s));
         }
         alarms
+    }
+
+    /// P30 (agreed time).
+    fn odd_clocks(&self, state: &ClusterState) -> Vec<String> {
+        let members = self.group.addresses();
+        let alarm = |(address, ahead_ms): (String, i64)| {
+            let node = state.nodes().find(|node| node.alive && node.address == address).map(|node| node.id.to_string());
+            let member = members.iter().find(|(_, of)| **of == address).map(|(id, _)| format!("viewleader {id}"));
+            Some(verdict::odd_clock(&node.or(member)?, &address, ahead_ms))
+        };
+        self.environment.calendar().odd_clocks().into_iter().filter_map(alarm).collect()
     }
 
     async fn own_status(&self, memory: Option<&LeaderMemory>) -> v1::StatusReply {
@@ -125,7 +138,7 @@ fn traffic(memory: &LeaderMemory) -> Vec<v1::TrafficSecond> {
     memory.traffic.seconds().map(second).collect()
 }
 
-fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
+fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u64) -> Vec<String> {
     let halted = state.halted().map(str::to_owned);
     let damaged = state.out_of_service().map(|(partition, node, _)| {
         format!(
@@ -157,14 +170,14 @@ fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<St
         )
     });
     let slow = memory.into_iter().flat_map(|memory| memory.leader.heartbeats().slow_transactions());
-    let expiring = expiring_authority(state);
+    let expiring = expiring_authority(state, now_s);
     let of_nodes = claims.chain(damaged).chain(silent).chain(full);
     halted.into_iter().chain(expiring).chain(of_nodes).chain(slow.map(str::to_owned)).collect()
 }
 
 /// `expires_s` is 0 for a server without a certificate.
-fn expiring_certificate(server: &str, expires_s: u64) -> Option<String> {
-    let when = match expires_s.checked_sub(now_s()).map(|left_s| left_s / 3600) {
+fn expiring_certificate(server: &str, expires_s: u64, now_s: u64) -> Option<String> {
+    let when = match expires_s.checked_sub(now_s).map(|left_s| left_s / 3600) {
         _ if expires_s == 0 => return None,
         Some(CERTIFICATE_EXPIRES_SOON_HOURS..) => return None,
         Some(hours) => format!("expires in {hours} h"),
@@ -174,9 +187,9 @@ fn expiring_certificate(server: &str, expires_s: u64) -> Option<String> {
 }
 
 /// Certificates renew themselves, but only an operator can replace the authority.
-fn expiring_authority(state: &ClusterState) -> Option<String> {
+fn expiring_authority(state: &ClusterState, now_s: u64) -> Option<String> {
     let authority = Certificate::read(&state.security.signer()?.certificate).ok()?;
-    let days = authority.expires_s.saturating_sub(now_s()) / (24 * 3600);
+    let days = authority.expires_s.saturating_sub(now_s) / (24 * 3600);
     (days < AUTHORITY_EXPIRES_SOON_DAYS).then(|| {
         format!(
             "the cluster's certificate authority expires in {days} days, and then no server can talk to another: replace it \

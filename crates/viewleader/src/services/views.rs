@@ -23,7 +23,7 @@ impl LeadersService {
             |asked| async move { Ok(v1::GetViewReply { ticket: self.issue_ticket(), ..self.known_view(&asked) }) },
             |mut leader, request| async move { leader.get_view(request).await },
         );
-        let server_time_ms = self.environment.wall_clock_ms();
+        let server_time_ms = self.environment.calendar().now_ms();
         reply.await.unwrap_or_else(|error| v1::GetViewReply {
             error: Some(error),
             server_time_ms,
@@ -34,7 +34,7 @@ impl LeadersService {
     fn known_view(&self, asked: &v1::GetViewRequest) -> v1::GetViewReply {
         let state = self.group.state().borrow().clone();
         let mut reply = v1::GetViewReply {
-            server_time_ms: self.environment.wall_clock_ms(),
+            server_time_ms: self.environment.calendar().now_ms(),
             member_addresses: self.group.addresses().into_values().collect(),
             ..Default::default()
         };

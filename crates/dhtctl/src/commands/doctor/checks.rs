@@ -173,7 +173,7 @@ fn clocks(answers: &[(&Server, &Examined)]) -> Check {
                     apart_ms as f64 / 1000.0,
                     behind.name
                 ),
-                "synchronise the clocks, for example with chrony. No data is at risk, but requests may be refused",
+                "synchronise the clocks, for example with chrony. Servers use the time of most hosts; if most are wrong, keys with a TTL expire early or late",
             ));
         }
         let here_ms = early.clock_ahead_ms.abs() - early.clock_error_ms;

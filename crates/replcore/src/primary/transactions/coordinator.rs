@@ -7,6 +7,7 @@ use super::table::{Attempt, Decided, LockWaiter, OnCommit, Participant};
 use crate::effect::{Answer, Token};
 use crate::event::TransactionProposal;
 use crate::local_replica::LocalReplica;
+use crate::primary::expired_keys::Obstacle;
 use crate::primary::fencing::TokenCheck;
 use crate::primary::resend_timer::ResendTimer;
 use crate::primary::{Outcome, Primary};
@@ -73,6 +74,16 @@ impl Primary {
             && let Some(Conflict { key, .. }) = self.transactions.locks.fence_conflict(&change.key.name)
         {
             self.transactions.wait_for(key, LockWaiter::Transact(token, proposal));
+            return Ok(());
+        }
+        // P31 (expired keys).
+        if let Some(obstacle) = self.delete_expired(local, state, part.keys().into_keys())? {
+            match obstacle {
+                Obstacle::Locked(Conflict { key, .. }) => {
+                    self.transactions.wait_for(key, LockWaiter::Transact(token, proposal));
+                }
+                Obstacle::TimeInDoubt => local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable)),
+            }
             return Ok(());
         }
         let own = evaluation::evaluate(&local.data, state, part)?;

@@ -7,6 +7,7 @@ use super::lock_table::Conflict;
 use super::table::{LockWaiter, OnCommit, Prepared};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
+use crate::primary::expired_keys::Obstacle;
 use crate::primary::fencing::TokenCheck;
 use crate::primary::read_queue::{ReadKind, WaitingRead};
 use crate::primary::resend_timer::ResendTimer;
@@ -62,6 +63,15 @@ impl Primary {
         if let Some(conflict) = conflict {
             self.wait_or_refuse(local, id, age, part, conflict);
             return Ok(());
+        }
+        // P31 (expired keys).
+        match self.delete_expired(local, state, part.keys().into_keys())? {
+            None => {}
+            Some(Obstacle::TimeInDoubt) => return refuse(local, ErrorCode::Unavailable),
+            Some(Obstacle::Locked(conflict)) => {
+                self.wait_or_refuse(local, id, age, part, conflict);
+                return Ok(());
+            }
         }
         let evaluated = evaluate(&local.data, state, &part)?;
         if evaluated.is_too_large() {

@@ -84,6 +84,7 @@ impl Primary {
                 LockWaiter::Prepare(attempt, age, part) => {
                     (None, self.on_prepare_attempt(local, state, attempt, age, part))
                 }
+                LockWaiter::Expire(key) => (None, self.delete_when_unlocked(local, state, vec![&key])),
             };
             if let (Err(StateDamaged), Some(token)) = (&result, token) {
                 local.outbox.reply(token, Answer::Error(ErrorCode::Damaged));

@@ -115,6 +115,8 @@ pub(crate) enum LockWaiter {
     Mutate(Token, Proposal),
     Transact(Token, TransactionProposal),
     Prepare(AttemptId, Age, Box<TransactionPart>),
+    /// P31 (expired keys): readers wait for the deletion of this key.
+    Expire(Bytes),
 }
 
 /// What follows when an entry is committed.
@@ -192,6 +194,13 @@ impl Transactions {
         self.waiters.entry(key).or_default().push_back(waiter);
     }
 
+    /// Has the key deleted once it is unlocked, if its TTL is still over then.
+    pub(crate) fn wait_to_expire(&mut self, key: Bytes) {
+        if !self.waiters.get(&key).into_iter().flatten().any(|waiter| matches!(waiter, LockWaiter::Expire(_))) {
+            self.wait_for(key.clone(), LockWaiter::Expire(key));
+        }
+    }
+
     /// Releases an attempt's locks, so that the requests that have waited for them can continue.
     pub(super) fn release(&mut self, attempt: AttemptId, keys: &[LockedKey], fence: Option<&Bytes>) {
         self.locks.release(attempt, keys, fence);
@@ -239,7 +248,7 @@ impl Transactions {
         let waiters = self.waiters.into_values().flatten().chain(self.unlocked);
         let waiting = waiters.filter_map(|waiter| match waiter {
             LockWaiter::Mutate(token, _) | LockWaiter::Transact(token, _) => Some(token),
-            LockWaiter::Prepare(..) => None,
+            LockWaiter::Prepare(..) | LockWaiter::Expire(_) => None,
         });
         tokens.chain(waiting).for_each(|token| outbox.reply(token, refusal.clone()));
     }

@@ -250,8 +250,8 @@ impl FakeLeaders {
             node: node.0,
             accepted_at: accepted_at.0,
             view: Some(self.view().as_ref().into()),
-            member_addresses: Vec::new(),
             users: Some(self.shared.users.borrow().as_ref().into()),
+            ..Default::default()
         }
     }
 
@@ -313,10 +313,8 @@ impl FakeLeaders {
                 Some(Down::GrantsEnded(self.shared.ended_grants.lock().unwrap().clone()))
             }
             Up::Heartbeat(_) => Some(Down::Heartbeat(v1::HeartbeatReply {
-                member_addresses: Vec::new(),
                 tokens_issued: self.shared.tokens_issued.load(Ordering::SeqCst),
-                low_space: Vec::new(),
-                tokens_retired: 0,
+                ..Default::default()
             })),
             Up::Activated(activated) => Some(Down::Activated(v1::ActivatedReply {
                 partition: activated.partition,
@@ -366,6 +364,10 @@ impl Leaders for FakeLeaders {
         let (down, messages) = mpsc::channel(64);
         tokio::spawn(self.clone().talk(request.into_inner(), down));
         Ok(Response::new(ReceiverStream::new(messages)))
+    }
+
+    async fn last_mark(&self, _: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        Err(Status::unimplemented("only storage nodes know marks here"))
     }
 
     async fn get_view(&self, _: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
