@@ -148,6 +148,16 @@ pub(crate) enum NodeInput {
         partition: PartitionId,
         token: Token,
     },
+    /// The process `start` on the machine `from` asks for the time.
+    ClockQuestion {
+        from: usize,
+        start: u64,
+        question: u64,
+    },
+    ClockAnswer {
+        question: u64,
+        reading: types::clocks::ClockReading,
+    },
     Tick,
     Forget,
     Saved,
@@ -362,6 +372,8 @@ pub(crate) enum Fault {
     Damage(usize, PartitionId),
     Operate(Operation),
     Wipe(usize),
+    /// The calendar of a machine is ahead by so many milliseconds.
+    Clock(usize, i64),
 }
 
 /// A client's request for the changes of a partition after a position.

@@ -91,6 +91,8 @@ pub(crate) struct FaultWeights {
     pub(crate) no_leader: u64,
     /// A replica is damaged.
     pub(crate) damage: u64,
+    /// The calendar of the first machine jumps.
+    pub(crate) wrong_clock: u64,
 }
 
 /// How a link behaves while it is not cut.
@@ -238,6 +240,9 @@ impl Plan {
             readers: [random.index(3), random.index(3), random.index(2)],
             preferred: [0, 0, 0, 0, 1, 2][random.index(6)],
         };
+        if plan.faults.wrong_clock > 0 {
+            plan.readers[2] = 2;
+        }
         if plan.request_memory_ms < 1_000 {
             // Requests are soon forgotten, so a small limit only makes clients wait.
             plan.settings.requests_bytes_max = 170;
@@ -263,7 +268,8 @@ fn link(random: &mut Random, scenario: Scenario, fast: bool) -> LinkQuality {
 }
 
 fn faults(random: &mut Random, scenario: Scenario) -> FaultWeights {
-    let none = FaultWeights { members: random.between(1, 5), ..FaultWeights::default() };
+    let wrong_clock = if scenario != Scenario::Calm && random.chance(200) { 2 } else { 0 };
+    let none = FaultWeights { members: random.between(1, 5), wrong_clock, ..FaultWeights::default() };
     let mut maybe = |weight: u64| if random.chance(600) { weight } else { 0 };
     match scenario {
         Scenario::Calm => none,

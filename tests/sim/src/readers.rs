@@ -110,8 +110,11 @@ impl Reader {
             }
             ReaderKind::Expirer if self.stopped => return,
             ReaderKind::Expirer => {
-                self.put(ctx);
-                ctx.between(MS, TIMEOUT)
+                match ctx.random.below(3) {
+                    0 => self.put(ctx),
+                    _ => self.read_expiring(ctx),
+                }
+                ctx.between(MS, TIMEOUT / 3)
             }
         };
         ctx.after(delay, WorldEvent::Reader(self.number));
@@ -158,6 +161,22 @@ impl Reader {
         let stamp = Stamp(BEGINNING_MS + ctx.now / MS);
         let mutation = Mutation { key, kind, condition: Condition::None, fence: None };
         self.ask(ctx, partition, RequestBody::Mutate { id, stamp, mutation });
+    }
+
+    /// Reads a key that expires, or locks all of them in a transaction. The invariants look at the answers.
+    fn read_expiring(&mut self, ctx: &mut Context) {
+        let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
+        let first = ctx.random.below(EXPIRING_KEYS);
+        let key = |place: u64| Bytes::from(format!("t{}", (first + place) % EXPIRING_KEYS));
+        let body = if ctx.random.chance(700) {
+            RequestBody::Get(key(0))
+        } else {
+            let then = (0..EXPIRING_KEYS).map(|place| TransactionOperation::Get { key: key(place) }).collect();
+            let id = RequestId { client: self.client(ctx) as u64 + 1, counter: self.counter + 1 };
+            let transaction = Transaction { then, ..Transaction::default() };
+            RequestBody::Transact { id, stamp: Stamp(BEGINNING_MS + ctx.now / MS), transaction }
+        };
+        self.ask(ctx, count.partition_of(&key(0)), body);
     }
 
     /// Sends a request once, without retrying it.

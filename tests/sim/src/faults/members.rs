@@ -25,8 +25,8 @@ pub(super) fn draw(ctx: &mut Context, node: usize) -> (Vec<Fault>, Vec<Fault>) {
             let weight = [10, 50, 100, 300][ctx.random.index(4)];
             vec![Fault::Operate(Operation::SetWeight { node: id, weight })]
         }
-        // With fewer replicas, a lost disk or damage could lose data.
-        16 if ctx.plan.faults.damage == 0 && ctx.plan.faults.wipe == 0 => {
+        // With fewer replicas, a lost disk or damage could lose data, and a wrong clock could be the only one.
+        16 if ctx.plan.faults.damage + ctx.plan.faults.wipe + ctx.plan.faults.wrong_clock == 0 => {
             let replication = Some(ctx.random.between(1, 5) as u8);
             configure(Configure { replication, ..Configure::default() })
         }

@@ -22,9 +22,22 @@ impl Fault {
         let lasts = if long { ctx.between(300 * MS, 1_500 * MS) } else { ctx.between(MS, 300 * MS) };
         let faults = ctx.plan.faults;
         let FaultWeights { crash, power_loss, pause, one_way, isolate, split, slow_disk, no_leader, .. } = faults;
-        let FaultWeights { damage, lag, members, wipe, .. } = faults;
-        let weights =
-            [crash, power_loss, pause, one_way, isolate, split, slow_disk, no_leader, damage, lag, members, wipe];
+        let FaultWeights { damage, lag, members, wipe, wrong_clock, .. } = faults;
+        let weights = [
+            crash,
+            power_loss,
+            pause,
+            one_way,
+            isolate,
+            split,
+            slow_disk,
+            no_leader,
+            damage,
+            lag,
+            members,
+            wipe,
+            wrong_clock,
+        ];
         let mut drawn = ctx.random.below(weights.iter().sum());
         let kind = weights.iter().position(|weight| {
             let here = drawn < *weight;
@@ -63,6 +76,10 @@ impl Fault {
             }
             Some(10) => members::draw(ctx, node),
             Some(11) => (vec![Fault::Wipe(node)], vec![Fault::Restart(node)]),
+            Some(12) => {
+                let ahead_ms = [-1, 1][ctx.random.index(2)] * [20_000, 3_600_000, 172_800_000][ctx.random.index(3)];
+                (vec![Fault::Clock(0, ahead_ms)], if long { vec![] } else { vec![Fault::Clock(0, 0)] })
+            }
             _ => (vec![], vec![]),
         };
         for fault in end {
@@ -107,6 +124,7 @@ impl Fault {
             Fault::Operate(operation) => {
                 ctx.after(0, WorldEvent::ToViewleaders(ToViewleaders::Operate(operation)));
             }
+            Fault::Clock(node, ahead_ms) => nodes[node].ahead_ms = ahead_ms,
             Fault::Wipe(node) => members::wipe(ctx, nodes, node),
         }
     }

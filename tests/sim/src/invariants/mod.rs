@@ -12,15 +12,17 @@ mod one_primary;
 mod only_committed_applied;
 mod requests_once;
 mod scans_and_watches;
+mod stale_copies;
 mod terms_and_promises;
 
 use crate::disk::{Disk, PartitionLogs};
 use crate::event_queue::Micros;
+use bytes::Bytes;
 use replcore::CommittedChanges;
 use replcore::{Apply, Message, PersistRecord, Replica};
 use std::collections::BTreeMap;
 use std::fmt;
-use types::{EntryId, Fence, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, View};
+use types::{EntryId, Fence, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
 
 /// The invariant that was violated, and how.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +50,8 @@ pub(crate) struct Invariants {
     one_primary: one_primary::OnePrimary,
     terms: terms_and_promises::Terms,
     expiring_keys: scans_and_watches::ExpiringKeys,
+    /// By machine.
+    copies: Vec<stale_copies::Copies>,
     /// By partition, the highest acknowledged version.
     acknowledged: Vec<Seq>,
 }
@@ -92,6 +96,7 @@ impl Invariants {
             one_primary: one_primary::OnePrimary::default(),
             terms: terms_and_promises::Terms::new(nodes, partitions),
             expiring_keys: scans_and_watches::ExpiringKeys::default(),
+            copies: vec![stale_copies::Copies::default(); nodes],
             acknowledged: vec![Seq(0); partitions as usize],
         }
     }
@@ -154,6 +159,26 @@ impl Invariants {
         let primary = self.terms.primary(site.partition, message.term);
         let verdict = durable_before_answered::check(site, message, primary);
         self.note("durable before answered", site, verdict);
+        let verdict = self.copies[site.node].sending(site, message);
+        self.note("stale copies", site, verdict);
+    }
+
+    /// A process starts on this disk.
+    pub(crate) fn started(&mut self, node: usize, disk: &Disk) {
+        if let Err(what) = self.copies[node].started(disk) {
+            self.violated("stale copies", format!("node {node}: {what}"));
+        }
+    }
+
+    /// An operator takes a snapshot of a running machine.
+    pub(crate) fn copied(&mut self, node: usize, disk: &Disk) {
+        self.copies[node].copied(disk, self.acknowledged.len() as u32);
+    }
+
+    /// A replica has shown this version of a key to a reader.
+    pub(crate) fn shown(&mut self, site: Site<'_>, key: Bytes, version: Seq, time: Time) {
+        let verdict = self.expiring_keys.shown(site.partition, key, version, time);
+        self.note("expiry", site, verdict);
     }
 
     /// A replica acknowledges a write.

@@ -6,7 +6,7 @@ use crate::event_queue::{CALENDAR_MS, MS, Micros};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges};
 use std::collections::BTreeMap;
-use types::{Batch, Change, Entry, Expiry, Lifetime, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
+use types::{Batch, Change, Entry, Expiry, Lifetime, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq, Time};
 
 /// The changes of an entry that users can see.
 fn users(entry: &Entry) -> Vec<ChangedKey> {
@@ -91,6 +91,8 @@ struct Value {
     version: Seq,
     /// The key must not expire before this time.
     lives_until: Option<Micros>,
+    /// The time of day at which it must be gone, if it has one.
+    end_ms: Option<u64>,
     committed_at: Micros,
 }
 
@@ -105,7 +107,7 @@ impl ExpiringKeys {
             let place = (partition, change.key.name.clone());
             match (change.key.kind, &change.value) {
                 (RecordKind::User, Some(_)) => {
-                    let value = Value { version: entry.id.seq, lives_until: None, committed_at: now };
+                    let value = Value { version: entry.id.seq, lives_until: None, end_ms: None, committed_at: now };
                     self.values.insert(place, value);
                 }
                 (RecordKind::User, None) => {
@@ -121,6 +123,9 @@ impl ExpiringKeys {
                     let expiry = Expiry::decode(stored).map_err(|error| format!("{entry:?}: {error}"))?;
                     match self.values.get_mut(&place) {
                         Some(value) if value.version == expiry.version => {
+                            if let Lifetime::Until(time_ms) = expiry.lifetime {
+                                value.end_ms = Some(time_ms);
+                            }
                             value.lives_until = Some(match expiry.lifetime {
                                 Lifetime::Milliseconds(ttl_ms) => value.committed_at + ttl_ms * MS,
                                 Lifetime::Until(time_ms) => time_ms.saturating_sub(CALENDAR_MS) * MS,
@@ -134,6 +139,17 @@ impl ExpiringKeys {
             }
         }
         Ok(())
+    }
+
+    /// P31 (expired keys): no reader sees a key whose TTL is over, or may be over while the time is in doubt.
+    pub(super) fn shown(&self, partition: PartitionId, key: Bytes, version: Seq, time: Time) -> Verdict {
+        let now_ms = if time.is_settled { time.earliest_ms } else { time.latest_ms };
+        match self.values.get(&(partition, key)).filter(|value| value.version == version) {
+            Some(value) if value.end_ms.is_some_and(|end_ms| end_ms < now_ms) => {
+                Err(format!("{value:?} is shown at {time:?}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A partition that has a key with a TTL.

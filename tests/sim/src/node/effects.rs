@@ -6,18 +6,23 @@ use crate::context::Context;
 use crate::crash_trap::{Moment, Output};
 use crate::disk::{Disk, PartitionData};
 use crate::event_queue::MS;
-use crate::events::{Envelope, Fault, NodeInput, ProcessEvent, StateJob, ToViewleaders, ViewleaderEvent, WorldEvent};
+use crate::events::{
+    Envelope, Fault, NodeInput, ProcessEvent, RequestBody, StateJob, ToViewleaders, ViewleaderEvent, WorldEvent,
+};
 use crate::invariants::Site;
 use crate::network::Endpoint;
 use crate::world::QUIET_START;
 use bytes::Bytes;
 use replcore::{Answer, Apply, Body, Effect, Event, Message, State, StateDamaged, TransactionMessage};
 use std::collections::BTreeMap;
-use types::{Epoch, Generation, NodeId, PartitionId, Record, RecordKey, RecordKind, Term};
+use types::{Epoch, Expiry, Generation, Lifetime, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Term, Time};
 
 struct PartitionState<'a> {
     kept: Option<&'a PartitionData>,
     damaged: bool,
+    partition: PartitionId,
+    timers: &'a BTreeMap<(PartitionId, Bytes), Expiry>,
+    time: Time,
 }
 
 impl State for PartitionState<'_> {
@@ -26,6 +31,15 @@ impl State for PartitionState<'_> {
             return Err(StateDamaged);
         }
         Ok(self.kept.and_then(|kept| kept.records.get(key)).cloned())
+    }
+
+    fn time(&self) -> Time {
+        self.time
+    }
+
+    fn may_have_expired(&self, key: &Bytes) -> bool {
+        let timer = self.timers.get(&(self.partition, key.clone()));
+        matches!(timer, Some(Expiry { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time.latest_ms)
     }
 
     fn list(&self, _: Generation, kind: RecordKind) -> Result<Vec<(Bytes, Record)>, StateDamaged> {
@@ -39,17 +53,23 @@ impl State for PartitionState<'_> {
 
 impl Node {
     pub(super) fn step(&mut self, ctx: &mut Context, partition: PartitionId, event: Event) {
+        if !self.is_accepted() {
+            return;
+        }
+        let time = self.time(ctx);
         let Some(process) = &mut self.process else { return };
         let Some(replica) = process.replicas.get_mut(partition.0 as usize) else { return };
         let disk = &ctx.disks[self.machine];
         let damaged = disk.is_damaged(partition);
-        let state = PartitionState { kept: disk.live(partition, replica.meta().generation), damaged };
+        let kept = disk.live(partition, replica.meta().generation);
+        let state = PartitionState { kept, damaged, partition, timers: &process.timers, time };
         let mut effects = Vec::new();
         let confirmed_before = replica.confirms_from();
         replica.step(event, &state, &mut effects);
         if replica.confirms_from() != confirmed_before {
             process.promises.0 += 1;
         }
+        let shown = self.shown(&effects);
         for effect in effects {
             if self.process.is_none() {
                 return;
@@ -59,6 +79,23 @@ impl Node {
         let Some(process) = &self.process else { return };
         let site = site(self.machine, process.start, partition, &ctx.disks, &ctx.machine_of, &ctx.lost);
         ctx.invariants.stepped(ctx.now, site, &process.replicas[partition.0 as usize]);
+        shown.into_iter().for_each(|(key, version)| ctx.invariants.shown(site, key, version, time));
+    }
+
+    /// The versions of keys that these effects show to readers.
+    fn shown(&self, effects: &[Effect]) -> Vec<(Bytes, Seq)> {
+        let mut shown = Vec::new();
+        for effect in effects {
+            let (Effect::Reply { token, answer }, Some(process)) = (effect, &self.process) else { continue };
+            match (process.requests.get(token).map(|request| &request.body), answer) {
+                (Some(RequestBody::Get(key) | RequestBody::VouchedGet(key, _)), Answer::Found(record)) => {
+                    shown.push((key.clone(), record.seq));
+                }
+                (_, Answer::Page(page)) => shown.extend(page.items.iter().map(|item| (item.name.clone(), item.seq))),
+                _ => {}
+            }
+        }
+        shown
     }
 
     pub(super) fn apply(&mut self, ctx: &mut Context, partition: PartitionId) {

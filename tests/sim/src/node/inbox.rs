@@ -119,6 +119,7 @@ impl Node {
             }
             NodeInput::Damaged(partition) => one(self, ctx, partition, Event::Damaged),
             NodeInput::View(view) => {
+                self.expect_clocks(ctx, &view);
                 let (now, machine, name) = (ctx.now, self.machine, self.name(ctx));
                 ctx.trace.note(now, &[4, machine as u64, view.epoch.0], || format!("{name}: view {}", view.epoch));
                 for (partition, configuration) in view.partition_count.ids().zip(&view.configurations) {
@@ -126,6 +127,8 @@ impl Node {
                     one(self, ctx, partition, Event::View { epoch: view.epoch, configuration });
                 }
             }
+            NodeInput::ClockQuestion { from, start, question } => self.tell_time(ctx, from, start, question),
+            NodeInput::ClockAnswer { question, reading } => self.hear_time(ctx, question, reading),
             NodeInput::Tick => {
                 for partition in (0..ctx.plan.partitions).map(PartitionId) {
                     if self.replica(partition).is_some_and(Replica::needs_tick) {

@@ -4,6 +4,7 @@
 //! replicas that were involved, and then passes committed changes to the engine. A paused process does nothing, but its
 //! disk and the network continue.
 
+mod clocks;
 mod counted_reads;
 mod effects;
 mod inbox;
@@ -18,7 +19,8 @@ use bytes::Bytes;
 use replcore::{AwaitedCount, NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use types::{Epoch, Incarnation, NodeId, PartitionId, Seq, Term};
+use types::clocks::Clocks;
+use types::{Epoch, Expiry, Incarnation, NodeId, PartitionId, Term};
 
 const RECONNECT_EVERY: Micros = 60 * MS;
 
@@ -31,6 +33,8 @@ pub(crate) struct Node {
     pub(crate) slow_disk: Micros,
     /// How far the node's clock is off.
     skew_ms: i64,
+    /// How far a fault has moved its calendar.
+    pub(crate) ahead_ms: i64,
 }
 
 #[derive(Debug)]
@@ -60,8 +64,10 @@ struct RunningProcess {
     counted_reads: BTreeMap<Token, (AwaitedCount, Bytes)>,
     /// By partition and watcher.
     watchers: BTreeMap<(PartitionId, usize), Subscription>,
-    /// The version of each key with a TTL.
-    timers: BTreeMap<(PartitionId, Bytes), Seq>,
+    /// The lifetime of each key that has one.
+    timers: BTreeMap<(PartitionId, Bytes), Expiry>,
+    clocks: Clocks,
+    clock_question: u64,
     /// Log records before the first position can be deleted when everything before the second one is synced.
     cut: Option<(u64, u64)>,
 }
@@ -83,7 +89,7 @@ impl Node {
     pub(crate) fn new(machine: usize, ctx: &mut Context) -> Node {
         let most = ctx.plan.clock_skew_ms;
         let skew_ms = ctx.random.between(0, 2 * most) as i64 - most as i64;
-        Node { machine, process: None, paused: false, slow_disk: 0, skew_ms }
+        Node { machine, process: None, paused: false, slow_disk: 0, skew_ms, ahead_ms: 0 }
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -121,6 +127,7 @@ impl Node {
         // P20 (node registration): the start count is on disk before anyone hears of it.
         disk.starts += 1;
         disk.forget_other_generations();
+        ctx.invariants.started(self.machine, disk);
         let start = disk.starts;
         let partitions = (0..ctx.plan.partitions).map(PartitionId);
         let recovered: Result<Vec<_>, _> = partitions.map(|partition| disk.recover(partition)).collect();
@@ -152,6 +159,8 @@ impl Node {
             counted_reads: BTreeMap::new(),
             watchers: BTreeMap::new(),
             timers: BTreeMap::new(),
+            clocks: Clocks::default(),
+            clock_question: 0,
             cut: None,
         });
         self.paused = false;
@@ -246,7 +255,12 @@ impl Node {
                     self.take(ctx, NodeInput::Tick);
                 }
             }
-            ProcessEvent::Heartbeat => self.heartbeat(ctx),
+            ProcessEvent::Heartbeat => {
+                self.heartbeat(ctx);
+                if !self.paused {
+                    self.ask_for_time(ctx);
+                }
+            }
             ProcessEvent::Synced { end } => self.synced(ctx, end),
             ProcessEvent::State(job) => self.job_done(ctx, job),
             ProcessEvent::ViewOnDisk(view) => {
@@ -268,6 +282,7 @@ impl Node {
             }
             ProcessEvent::Saved { count } => {
                 process.saving = false;
+                ctx.invariants.copied(self.machine, &ctx.disks[self.machine]);
                 ctx.disks[self.machine].save(count);
                 self.take(ctx, NodeInput::Saved);
             }

@@ -126,6 +126,7 @@ impl Node {
         }
         let start = process.start;
         let known = disk.view.clone();
+        self.expect_clocks(ctx, &view);
         // P20 (node registration): peers connect only to an accepted node.
         let others = (0..ctx.plan.nodes).filter(|other| *other != self.machine && ctx.up[*other]);
         for other in others.collect::<Vec<_>>() {

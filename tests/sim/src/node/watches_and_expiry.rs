@@ -53,30 +53,30 @@ impl Node {
             // In the simulator, a lease ID is the time when the lease ends.
             Lifetime::Lease(lease) => (lease.0 * MS).saturating_sub(ctx.now),
         };
-        let known = process.timers.entry((partition, key.clone())).or_default();
-        if *known < version {
-            *known = version;
+        // Timers are often late, so that requests meet expired keys.
+        let after = after + ctx.random.below(3 * AGAIN);
+        if process.timers.get(&(partition, key.clone())).is_none_or(|known| known.version < version) {
+            process.timers.insert((partition, key.clone()), expiry);
             let input = NodeInput::KeyExpired { partition, key, version };
             ctx.process(after, self.machine, process.start, ProcessEvent::Input(input));
         }
     }
 
-    /// Whether the key still has this version. If so, it is proposed again until it is gone.
+    /// Whether this version of the key is due. As long as it has a timer, it is examined again.
     pub(super) fn key_expired(&mut self, ctx: &mut Context, partition: PartitionId, key: &Bytes, version: Seq) -> bool {
-        let Some(process) = &mut self.process else { return false };
-        let meant = process.timers.get(&(partition, key.clone())) == Some(&version);
-        if meant {
-            let input = NodeInput::KeyExpired { partition, key: key.clone(), version };
-            ctx.process(AGAIN, self.machine, process.start, ProcessEvent::Input(input));
-        }
-        meant
+        let Some(process) = &self.process else { return false };
+        let timer = process.timers.get(&(partition, key.clone())).filter(|timer| timer.version == version);
+        let Some(Expiry { lifetime, .. }) = timer.copied() else { return false };
+        let input = NodeInput::KeyExpired { partition, key: key.clone(), version };
+        ctx.process(AGAIN, self.machine, process.start, ProcessEvent::Input(input));
+        !matches!(lifetime, Lifetime::Until(end_ms) if end_ms >= self.time(ctx).earliest_ms)
     }
 
     pub(super) fn expiry_over(&mut self, ctx: &mut Context, partition: PartitionId, keys: Vec<(Bytes, Seq)>) {
         let Some(process) = &mut self.process else { return };
         for (key, version) in keys {
             let place = (partition, key);
-            if process.timers.get(&place) == Some(&version) {
+            if process.timers.get(&place).is_some_and(|timer| timer.version == version) {
                 process.timers.remove(&place);
                 ctx.counts.expired += 1;
             }
