@@ -73,5 +73,15 @@ async fn malformed_answers_are_errors() {
     }
     // It still works.
     *answer.lock().unwrap() = Some(Answer::Found(v1::Found { value: "v".into(), version: 1 }));
-    assert!(matches!(client.get("k").await, Ok(Some(_)) | Err(Error::NotDone { .. })));
+    let read = async {
+        loop {
+            match client.get("k").await {
+                // The timeout is short, and the machine may be busy.
+                Err(Error::NotDone { .. }) => tokio::task::yield_now().await,
+                outcome => return outcome.unwrap(),
+            }
+        }
+    };
+    let found = tokio::time::timeout(Duration::from_secs(30), read).await.unwrap();
+    assert_eq!(found.unwrap().value, "v");
 }
