@@ -31,7 +31,7 @@ enum Aim {
 /// A cut that loses nothing is repeated.
 const ATTEMPTS: usize = 10;
 /// How long to wait for the sync that is aimed at.
-const AIM_MAX: Duration = Duration::from_millis(700);
+const AIM_MAX: Duration = Duration::from_millis(500);
 /// How long the servers go on with stalled disks.
 const STALL_MAX: Duration = Duration::from_millis(40);
 /// About as many syncs as a server makes while it starts.
@@ -58,8 +58,12 @@ pub(super) async fn run(context: &mut FaultContext<'_>, extent: Extent) -> Resul
 }
 
 async fn cut_until_something_is_lost(context: &mut FaultContext<'_>, targets: &[usize]) -> Result<String, Error> {
+    let aims: &[Aim] = match targets.iter().any(|target| context.cluster.slot(*target).role == ServerRole::Storaged) {
+        true => &[Aim::AnySync(0), Aim::Engine, Aim::Engine, Aim::Directory],
+        false => &[Aim::AnySync(0)],
+    };
     for _ in 0..ATTEMPTS {
-        let mut aim = [Aim::AnySync(0), Aim::Engine, Aim::Engine, Aim::Directory][context.random.below(4)];
+        let mut aim = aims[context.random.below(aims.len())];
         let after_a_kill = context.random.percent(25);
         if after_a_kill {
             stall_and_kill(context, targets, aim).await?;
@@ -68,7 +72,7 @@ async fn cut_until_something_is_lost(context: &mut FaultContext<'_>, targets: &[
         }
         stall_and_kill(context, targets, aim).await?;
         let lost = lose_unsynced(context, targets)?;
-        context.hold().await;
+        tokio::time::sleep(context.random.between(Duration::ZERO, context.hold)).await;
         start(context, targets).await?;
         await_started(context, targets).await?;
         context.cluster.check_no_damage()?;
