@@ -28,7 +28,7 @@ pub struct Certificate {
     pub cluster: ClusterId,
     /// `None` for an authority.
     pub identity: Option<Identity>,
-    /// Seconds since 1970.
+    /// Seconds since 1970. A renewal keeps this date.
     pub issued_s: u64,
     /// Seconds since 1970.
     pub expires_s: u64,
@@ -49,9 +49,15 @@ impl Certificate {
         Ok(Certificate { cluster, identity, issued_s, expires_s })
     }
 
+    /// When it was issued or last renewed.
+    pub fn renewed_s(&self) -> u64 {
+        let lifetime = self.identity.as_ref().map(Identity::certificate_lifetime);
+        self.issued_s.max(lifetime.map_or(0, |lifetime| self.expires_s.saturating_sub(lifetime.as_secs())))
+    }
+
     /// When it should be replaced: after half of its time.
     pub fn renew_at_s(&self) -> u64 {
-        self.issued_s + self.expires_s.saturating_sub(self.issued_s) / 2
+        self.renewed_s() + self.expires_s.saturating_sub(self.renewed_s()) / 2
     }
 }
 
@@ -144,13 +150,18 @@ fn seconds((tag, text): (u8, &[u8])) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::Clock;
+    use crate::credentials::provider;
+    use crate::verifier::Verifier;
     use crate::{Authority, PrivateKey, Request};
+    use rustls::pki_types::UnixTime;
+    use std::sync::Arc;
     use std::time::Duration;
-    use types::NodeId;
+    use types::{NodeId, Trust};
 
     /// Guards against a panic when somebody sends a damaged certificate, and against reading one wrongly.
     #[test]
-    fn damaged_certificates_are_refused_or_read_as_before() {
+    fn damaged_certificates_are_refused() {
         let now_s = 1_800_000_000;
         let authority = Authority::create(ClusterId(7), now_s).unwrap();
         let key = PrivateKey::generate().unwrap();
@@ -163,10 +174,17 @@ mod tests {
         assert_eq!((read.cluster, read.issued_s, read.expires_s), (ClusterId(7), now_s, now_s + 1000));
         assert_eq!(read.renew_at_s(), now_s + 500);
         assert_eq!(Certificate::read(authority.certificate()).unwrap().identity, None);
+        let trust = Arc::new(Trust { authorities: vec![authority.certificate().to_vec().into()], ..Trust::default() });
+        let verifier = Verifier::new(trust, provider(), Clock::default()).unwrap();
+        let check =
+            |der: Vec<u8>| verifier.check(&[der.into()], UnixTime::since_unix_epoch(Duration::from_secs(now_s)));
+        assert_eq!(check(der.clone()).unwrap(), read);
         for at in 0..der.len() {
             let mut damaged = der.clone();
             damaged[at] ^= 0x81;
-            let _any_result = Certificate::read(&damaged);
+            // Others may read it before its signature is checked.
+            let _no_panic = Certificate::read(&damaged);
+            assert!(check(damaged).is_err(), "damaged at {at}");
             assert!(Certificate::read(&der[..at]).is_err(), "cut at {at}");
         }
     }

@@ -1,5 +1,6 @@
 //! What a process shows to others, and whom it trusts.
 
+use crate::clock::Clock;
 use crate::open_connections::OpenConnections;
 use crate::peer::Peer;
 use crate::refusal::explain;
@@ -15,6 +16,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use std::fmt;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -43,6 +45,7 @@ struct Shared {
     current: RwLock<Option<Arc<Current>>>,
     connections: Arc<OpenConnections>,
     expiry_check: OnceLock<()>,
+    clock: Clock,
 }
 
 struct Current {
@@ -67,12 +70,20 @@ impl Credentials {
     /// # Errors
     /// [`Error::Unusable`].
     pub fn pinned(authority: [u8; 32]) -> Result<Credentials, Error> {
-        let verifier = Verifier { roots: Roots::Fingerprint(authority), provider: provider() };
+        let credentials = Credentials::default();
+        let clock = credentials.shared.clock.clone();
+        let verifier = Verifier { roots: Roots::Fingerprint(authority), provider: provider(), clock };
         let client = client_config(&verifier, None)?;
         let trust = Arc::new(Trust::default());
-        let credentials = Credentials::default();
         credentials.replace(Current { trust, verifier, own: None, client, servers: None });
         Ok(credentials)
+    }
+
+    /// Judges certificates by this clock instead of the machine's. It tells what the time may be, in seconds since 1970. A new
+    /// connection needs a certificate that is valid for all of that range. An open one lasts until its certificate has certainly
+    /// expired, because the time is learned over such connections. Only the first call counts.
+    pub fn set_clock(&self, now_s: impl Fn() -> RangeInclusive<u64> + Send + Sync + 'static) {
+        self.shared.clock.set(Box::new(now_s));
     }
 
     /// Replaces everything. New connections use the new credentials. Open ones end if their other side is not trusted any
@@ -83,7 +94,7 @@ impl Credentials {
     pub fn install(&self, trust: Trust, key: PrivateKey, chain: Vec<Bytes>) -> Result<(), Error> {
         let certificate = Certificate::read(chain.first().ok_or(Error::Certificate)?)?;
         let trust = Arc::new(trust);
-        let verifier = Verifier::new(trust.clone(), provider())?;
+        let verifier = Verifier::new(trust.clone(), provider(), self.shared.clock.clone())?;
         let client = client_config(&verifier, Some((&key, &chain)))?;
         let servers = [
             server_config(&verifier, &key, &chain, Protocol::Http1)?,
@@ -104,7 +115,7 @@ impl Credentials {
     /// As [`Credentials::install`].
     pub fn install_trust(&self, trust: Trust) -> Result<(), Error> {
         let trust = Arc::new(trust);
-        let verifier = Verifier::new(trust.clone(), provider())?;
+        let verifier = Verifier::new(trust.clone(), provider(), self.shared.clock.clone())?;
         let client = client_config(&verifier, None)?;
         self.shared.connections.check(&verifier, trust.accepts_plain);
         self.replace(Current { trust, verifier, own: None, client, servers: None });
@@ -120,6 +131,23 @@ impl Credentials {
         self.install(trust, key, chain)
     }
 
+    /// Shows the certificate in `file` from now on, if the own one has expired and that one is valid. The trust stays. Returns
+    /// whether it does.
+    ///
+    /// # Errors
+    /// As [`Credentials::install_file`].
+    pub fn replace_expired(&self, file: &CredentialsFile) -> Result<bool, Error> {
+        let Some(current) = self.current().filter(|_| self.has_expired()) else { return Ok(false) };
+        let (_, key, chain) = file.read()?;
+        current.verifier.check_now(&for_rustls(&key, &chain).0)?;
+        self.install(Trust::clone(&current.trust), key, chain).map(|()| true)
+    }
+
+    /// Whether the own certificate has certainly expired.
+    pub fn has_expired(&self) -> bool {
+        self.certificate().is_some_and(|own| own.expires_s < *self.shared.clock.now_s().start())
+    }
+
     fn replace(&self, current: Current) {
         *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(current));
     }
@@ -133,9 +161,10 @@ impl Credentials {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         self.shared.expiry_check.get_or_init(|| {
             let connections = Arc::downgrade(&self.shared.connections);
+            let clock = self.shared.clock.clone();
             runtime.spawn(async move {
                 while let Some(connections) = connections.upgrade() {
-                    connections.end_expired();
+                    connections.end_expired(*clock.now_s().start());
                     drop(connections);
                     tokio::time::sleep(EXPIRY_CHECK_EVERY).await;
                 }
@@ -283,7 +312,7 @@ fn no_certificate() -> io::Error {
 }
 
 #[allow(deprecated, reason = "the others need a C compiler and cmake; rustls only misses post-quantum keys here")]
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     let create = || {
         let mut provider = rustls::crypto::ring::default_provider();

@@ -3,6 +3,7 @@
 use crate::Error;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 use types::{Caller, ClusterId, NodeId};
 
 const SCHEME: &str = "ringleader://";
@@ -41,6 +42,13 @@ impl Identity {
             Identity::User(name) => Caller::User(name.clone()),
             Identity::Host(name) => Caller::Host(name.clone()),
         }
+    }
+
+    /// How long a certificate lasts from its renewal. Servers are always there to get a new one, so a stolen one is soon
+    /// worthless.
+    pub fn certificate_lifetime(&self) -> Duration {
+        let days = if matches!(self, Identity::Viewleader(_) | Identity::Node(_)) { 7 } else { 90 };
+        Duration::from_secs(days * 24 * 3600)
     }
 
     /// Whether connections to a server with this certificate are accepted.

@@ -1,7 +1,6 @@
 //! Ends open connections whose other side is not trusted any more: its certificate has expired or was revoked, its
 //! authority was replaced, or the connection is not encrypted and the cluster now demands that.
 
-use crate::now_s;
 use crate::peer::Peer;
 use crate::verifier::Verifier;
 use futures::task::AtomicWaker;
@@ -65,8 +64,7 @@ impl OpenConnections {
     }
 
     /// Called again and again, because certificates expire by themselves.
-    pub(crate) fn end_expired(&self) {
-        let now_s = now_s();
+    pub(crate) fn end_expired(&self, now_s: u64) {
         for entry in self.lock().values() {
             if let Peer::Certified { expires_s, .. } = &entry.peer
                 && *expires_s < now_s

@@ -14,6 +14,9 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })) => {
             "the server's certificate has expired; compare the clocks of both machines"
         }
+        Some(Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        )) => "the server's certificate is not valid yet; compare the clocks of both machines",
         _ => return error,
     };
     io::Error::new(io::ErrorKind::PermissionDenied, why)

@@ -1,6 +1,7 @@
 //! Checks the certificates of others during the handshake, and again when the trust changes.
 
-use crate::{Certificate, fingerprint, now_s};
+use crate::clock::Clock;
+use crate::{Certificate, fingerprint};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
@@ -26,17 +27,18 @@ pub(crate) enum Roots {
 pub(crate) struct Verifier {
     pub(crate) roots: Roots,
     pub(crate) provider: Arc<CryptoProvider>,
+    pub(crate) clock: Clock,
 }
 
 impl Verifier {
     /// # Errors
     /// If a certificate of the authorities is malformed.
-    pub(crate) fn new(trust: Arc<Trust>, provider: Arc<CryptoProvider>) -> Result<Verifier, Error> {
+    pub(crate) fn new(trust: Arc<Trust>, provider: Arc<CryptoProvider>, clock: Clock) -> Result<Verifier, Error> {
         let mut roots = RootCertStore::empty();
         for authority in &trust.authorities {
             roots.add(CertificateDer::from(authority.to_vec()))?;
         }
-        Ok(Verifier { roots: Roots::Trusted(trust, roots), provider })
+        Ok(Verifier { roots: Roots::Trusted(trust, roots), provider, clock })
     }
 
     /// Checks signature, time, revocation and form. `chain` begins with the certificate to check.
@@ -69,19 +71,23 @@ impl Verifier {
         Ok(certificate)
     }
 
-    /// As [`Verifier::check`], now.
+    /// As [`Verifier::check`], now. If the time is in doubt, the certificate must be valid whatever it is.
     pub(crate) fn check_now(&self, chain: &[CertificateDer<'_>]) -> Result<Certificate, Error> {
-        self.check(chain, UnixTime::since_unix_epoch(Duration::from_secs(now_s())))
+        let check_at = |time_s| self.check(chain, UnixTime::since_unix_epoch(Duration::from_secs(time_s)));
+        let (earliest_s, latest_s) = self.clock.now_s().into_inner();
+        if earliest_s != latest_s {
+            check_at(latest_s)?;
+        }
+        check_at(earliest_s)
     }
 
     fn check_handshake(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
     ) -> Result<Certificate, Error> {
         let chain: Vec<CertificateDer<'_>> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
-        self.check(&chain, now)
+        self.check_now(&chain)
     }
 
     fn check_signature(
@@ -107,9 +113,9 @@ impl ServerCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = self.check_handshake(end_entity, intermediates, now)?;
+        let certificate = self.check_handshake(end_entity, intermediates)?;
         match certificate.identity.is_some_and(|identity| identity.may_serve()) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(CertificateError::ApplicationVerificationFailure.into()),
@@ -153,9 +159,9 @@ impl ClientCertVerifier for Verifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check_handshake(end_entity, intermediates, now).map(|_| ClientCertVerified::assertion())
+        self.check_handshake(end_entity, intermediates).map(|_| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

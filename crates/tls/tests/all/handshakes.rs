@@ -178,3 +178,48 @@ async fn plain_connections_end_when_encryption_is_demanded() {
     assert_eq!(reading.await.unwrap(), io::ErrorKind::ConnectionAborted);
     assert!(!server.accepts_plain());
 }
+
+/// Guards against judging certificates by the machine's clock although the cluster knows better, and against accepting one that
+/// may be outside its validity.
+#[tokio::test]
+async fn certificates_are_judged_by_the_agreed_time() {
+    const DAY_S: u64 = 24 * 3600;
+    let (authority, today_s) = (authority(), now_s());
+    let (yesterday_s, tomorrow_s) = (today_s - DAY_S, today_s + DAY_S);
+    let client = credentials(&authority, &node(2), LONG);
+    for (time_s, is_accepted) in [
+        (today_s..=today_s + 10, true),
+        (yesterday_s..=yesterday_s, false),
+        (tomorrow_s..=tomorrow_s, false),
+        (yesterday_s..=today_s, false),
+        (today_s..=tomorrow_s, false),
+    ] {
+        let (server, told_s) = (credentials(&authority, &node(1), LONG), time_s.clone());
+        server.set_clock(move || told_s.clone());
+        assert_eq!(connect(&server, &client, Expected::Server).await.is_ok(), is_accepted, "{time_s:?}");
+    }
+    // The client's certificate has expired only by the clock of the server's machine.
+    let server = credentials(&authority, &node(1), LONG);
+    server.set_clock(move || today_s - 60..=today_s - 60);
+    let expired = credentials(&authority, &node(2), Duration::ZERO);
+    let (mut accepted, mut connected) = connect(&server, &expired, Expected::Server).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(2100)).await;
+    connected.write_all(b"c").await.unwrap();
+    connected.flush().await.unwrap();
+    assert_eq!(accepted.read_u8().await.unwrap(), b'c');
+}
+
+/// Guards against a server that stays locked out after its clock was set forward, and against giving up a valid certificate.
+#[test]
+fn the_hosts_certificate_replaces_only_an_expired_one() {
+    let (authority, host) = (authority(), Identity::Host("3f".into()));
+    let file = authority.credentials(&host, 10 * LONG, now_s()).unwrap();
+    for (later, shown) in [(LONG / 2, node(1)), (2 * LONG, host), (20 * LONG, node(1))] {
+        let server = Credentials::default();
+        install(&server, Trust { generation: 5, ..trust(&[&authority]) }, &authority, &node(1), LONG);
+        let time_s = now_s() + later.as_secs();
+        server.set_clock(move || time_s..=time_s);
+        assert_eq!(server.replace_expired(&file).is_err(), later > 10 * LONG, "after {later:?}");
+        assert_eq!((server.identity(), server.generation()), (Some(shown), 5), "after {later:?}");
+    }
+}
