@@ -57,7 +57,16 @@ async fn a_node_registers_only_as_itself() {
         ToNode::Refused(error) => assert!(error.message.contains("certificate"), "{error:?}"),
         accepted => panic!("{accepted:?}"),
     }
-    let accepted = register_with(Identity::Node(NodeId(victim.register.node))).await;
+    let accepted = soon("the silence of the last start", async {
+        loop {
+            match register_with(Identity::Node(NodeId(victim.register.node))).await {
+                ToNode::Refused(error) if error.message.contains("still heard") => {}
+                answer => return answer,
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
     assert!(matches!(accepted, ToNode::Registered(_)), "{accepted:?}");
     await_audit_line(&cluster.data_dir(0), "can't register as").await;
 
