@@ -45,7 +45,8 @@ pub(crate) async fn run(
     let (reader, mut orders) = io::pipe().map_err(failed)?;
     let mut until = lease.valid_until();
     Order::SafeUntil(until).send(&mut orders);
-    let mut guard = start_guard(command, held, reader, (grace, notice(grace, lease.ttl()))).map_err(failed)?;
+    let mut guard = start_guard(command, held, &reader, (grace, notice(grace, lease.ttl()))).map_err(failed)?;
+    drop(reader);
     let (mut stop, mut taken) = (pin!(daemon::shutdown::requested(false)), pin!(taken));
     let mut is_stopping = false;
     let status = loop {
@@ -77,7 +78,7 @@ fn notice(grace: Duration, ttl: Duration) -> Duration {
 fn start_guard(
     command: &[OsString],
     held: &HeldLock,
-    orders: PipeReader,
+    orders: &PipeReader,
     (grace, notice): (Duration, Duration),
 ) -> io::Result<Child> {
     // This also works after an upgrade has replaced the program's file.
@@ -90,7 +91,7 @@ fn start_guard(
         // A signal to the holder's process group must not reach the guard.
         guard.process_group(0);
     }
-    fcntl_setfd(&orders, FdFlags::empty())?;
+    fcntl_setfd(orders, FdFlags::empty())?;
     guard.spawn()
 }
 
