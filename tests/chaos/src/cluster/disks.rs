@@ -97,7 +97,9 @@ fn new_lines(slot: &ServerSlot, checked: &Cell<u64>) -> std::io::Result<String> 
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Servers log "damaged" for a part of the data and "corrupt" for a store that they move aside.
-fn reports_damage(line: &str) -> bool {
-    (line.contains("ERROR") || line.contains("WARN")) && (line.contains("damaged") || line.contains("corrupt"))
+/// Servers log "damaged" for a part of the data, "corrupt" for a store that they move aside, and "ignored the file" for a
+/// damaged file that they can do without.
+pub(crate) fn reports_damage(line: &str) -> bool {
+    let has = |words: &[&str]| words.iter().any(|word| line.contains(word));
+    has(&["ERROR", "WARN"]) && has(&["damaged", "corrupt", "ignored the file"])
 }

@@ -30,6 +30,7 @@ use storaged::EngineKind;
 
 use crate::network::ClusterNetwork;
 pub(crate) use access::ClusterAccess;
+pub(crate) use disks::reports_damage;
 pub(crate) use process::{ProcessState, ServerProcess, describe_exit, die_with_parent};
 pub(crate) use server_slot::{REDIS_PORT, ServerRole, ServerSlot};
 pub(crate) use work_directory::{WorkDirectory, clean_up_on_panic};

@@ -2,7 +2,7 @@
 //! refuse to start. In the second case it is replaced by a new node or member.
 
 use super::{FaultContext, node_wipe, viewleader_wipe};
-use crate::cluster::{ProcessState, ServerRole};
+use crate::cluster::{ProcessState, ServerRole, reports_damage};
 use crate::error::Error;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -56,8 +56,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>, role: ServerRole) -> Res
     };
     context.cluster.start_at(target).await?;
     context.cluster.expect_down(&[target], true);
-    // Servers log "damaged" for a part of the data and "corrupt" for a store that they put aside.
-    let notices = |line: &&str| line.contains("damaged") || line.contains("corrupt");
+    let notices = |line: &&str| reports_damage(line);
     let what = match refusal(context, target, before).await? {
         None => match log_text(context, target)[log_length_before..].lines().filter(notices).count() {
             0 => match flipped.vital {

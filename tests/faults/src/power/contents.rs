@@ -35,17 +35,16 @@ enum ChangeKind {
     },
 }
 
-/// How a file fares in a power cut. Each finds other bugs: a single hole is easily missed, for example.
+/// What a file loses in a power cut. Each finds other bugs: a single hole is easily missed, for example.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    LosesEverything,
-    LosesWholeWrites,
-    LosesHalfOfTheSectors,
-    LosesAFewSectors,
+    Everything,
+    WholeWrites,
+    HalfOfTheSectors,
+    AFewSectors,
 }
 
-const FATES: [Fate; 4] =
-    [Fate::LosesEverything, Fate::LosesWholeWrites, Fate::LosesHalfOfTheSectors, Fate::LosesAFewSectors];
+const FATES: [Fate; 4] = [Fate::Everything, Fate::WholeWrites, Fate::HalfOfTheSectors, Fate::AFewSectors];
 
 impl UnsyncedContents {
     pub(super) fn new(file: File) -> UnsyncedContents {
@@ -107,10 +106,10 @@ impl UnsyncedContents {
                     (ChangeKind::Resize { .. }, _) => true,
                     (ChangeKind::DurableWrite, _) => false,
                     _ if kept.contains(&offset) => false,
-                    (_, Fate::LosesEverything) => true,
-                    (_, Fate::LosesWholeWrites) => loses_write,
-                    (_, Fate::LosesHalfOfTheSectors) => below(2) == 0,
-                    (_, Fate::LosesAFewSectors) => below(written_sectors) < 2,
+                    (_, Fate::Everything) => true,
+                    (_, Fate::WholeWrites) => loses_write,
+                    (_, Fate::HalfOfTheSectors) => below(2) == 0,
+                    (_, Fate::AFewSectors) => below(written_sectors) < 2,
                 };
                 let bytes = cut_off_at.saturating_sub(offset).min(SECTOR) as usize;
                 if !is_undone {
@@ -130,7 +129,7 @@ impl UnsyncedContents {
         let length_after = |count: usize| self.changes.get(count).map_or(now, |next| next.length_before);
         let durable = self.changes.iter().rposition(|change| change.kind == ChangeKind::DurableWrite);
         let (least, most) = (durable.map_or(0, |number| number + 1), self.changes.len());
-        if fate == Fate::LosesEverything {
+        if fate == Fate::Everything {
             return (least, length_after(least));
         }
         let count = if below(2) == 0 { most } else { least + below((most - least + 1) as u64) as usize };
