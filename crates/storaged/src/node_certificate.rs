@@ -3,11 +3,15 @@
 //! Every node has a key, also in a cluster without encryption: it can be moved to TLS at any time.
 
 use crate::error::Error;
-use daemon::DataDirectory;
+use daemon::identity_directory::{Holder, IdentityDirectory};
+use daemon::{DataDirectory, Environment};
 use std::sync::Arc;
+use std::time::Duration;
 use tls::{Identity, PrivateKey};
 use wire::credentials::from_wire;
 use wire::{Connector, v1};
+
+const EXPIRY_CHECK_EVERY: Duration = Duration::from_secs(2);
 
 pub(crate) struct NodeCertificate {
     pub(crate) connector: Connector,
@@ -55,5 +59,20 @@ impl NodeCertificate {
         replaced.map_err(|error| error.to_string())?;
         tracing::info!(generation, "this node has a new certificate");
         Ok(())
+    }
+}
+
+/// Continues with the host's certificate whenever the node's has expired, as a node does when it starts. With that, it gets a new
+/// one. This happens when all clocks are set forward by days.
+pub(crate) async fn replace_when_expired(environment: Environment) {
+    let Some(directory) = IdentityDirectory::new(environment.host_identity.directory.clone()) else { return };
+    loop {
+        tokio::time::sleep(EXPIRY_CHECK_EVERY).await;
+        if environment.credentials.has_expired()
+            && let Ok(Some(host)) = directory.read(Holder::Host)
+            && let Ok(true) = environment.credentials.replace_expired(&host)
+        {
+            tracing::warn!("this node's certificate has expired; continuing with that of the host");
+        }
     }
 }

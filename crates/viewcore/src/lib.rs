@@ -34,6 +34,7 @@
 
 pub mod apply;
 pub mod backoff;
+pub mod certificate_dates;
 pub mod cluster_state;
 pub mod command;
 mod consistency;

@@ -1,29 +1,29 @@
 //! Signs certificates with the authority in the group's state, and renews them.
 //!
 //! Each holder has an [`Issuance`] as long as somebody can send it new credentials: a storage node during its session, a user
-//! or host during a call of `Follow`, and this member itself.
+//! or host during a call of `Follow`, and this member itself. [`viewcore::certificate_dates`] decides the dates, by the time
+//! on which the servers agree.
 
 use crate::Error;
 use crate::identity::MemberId;
 use crate::raft::Group;
 use bytes::Bytes;
-use daemon::DataDirectory;
 use daemon::connections::ConnectionHandle;
+use daemon::{Calendar, DataDirectory};
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{Authority, Credentials, Identity, Peer, PrivateKey, Request, now_s};
+use tls::{Authority, Credentials, Identity, Peer, PrivateKey, Request};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use types::Trust;
+use viewcore::certificate_dates::{Dates, Terms};
 use viewcore::{AuthorityKeys, ClusterState, Command, Security, SecurityOrder};
 use wire::v1;
 
-/// Servers are always there to get a new certificate, so a stolen one is soon worthless.
-const SERVER_VALID: Duration = Duration::from_secs(7 * 24 * 3600);
-const OTHERS_VALID: Duration = Duration::from_secs(90 * 24 * 3600);
 /// How long to wait at most before looking again whether a certificate has to be renewed. The clock may have been set.
-const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(600);
+const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The pause after a certificate could not be signed.
-const RETRY_AFTER_S: u64 = 60;
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The pause between two attempts to give the group its authority.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -39,26 +39,31 @@ pub(crate) struct Holder {
     pub(crate) hosts: Vec<String>,
 }
 
-/// Signs a certificate.
+impl Holder {
+    fn terms(&self, security: &Security) -> Terms {
+        let revoked_until_s = security.revoked_until(&self.identity.to_string());
+        Terms { lifetime_s: self.identity.certificate_lifetime().as_secs(), revoked_until_s }
+    }
+}
+
+/// Signs a holder's first certificate.
 ///
 /// # Errors
 /// One line. `None` stands for a cluster without encryption.
 pub(crate) fn sign(security: &Security, holder: &Holder, now_s: u64) -> Result<Option<Issued>, tls::Error> {
+    sign_for(security, holder, holder.terms(security).dates(None, now_s))
+}
+
+fn sign_for(security: &Security, holder: &Holder, dates: Dates) -> Result<Option<Issued>, tls::Error> {
     let Some((trust, keys)) = security.trust().zip(security.signer()) else { return Ok(None) };
-    // Whoever returns after a revocation gets a certificate that it doesn't refuse.
-    let after_revocation = security.revoked_until(&holder.identity.to_string()).map_or(0, |until| until + 1);
-    let issued_s = now_s.max(after_revocation);
-    let certificate = signed_by(&Authority::from_parts(&keys.certificate, &keys.key)?, holder, issued_s)?;
+    let certificate = signed_by(&Authority::from_parts(&keys.certificate, &keys.key)?, holder, dates)?;
     Ok(Some((trust, vec![certificate, keys.certificate.clone()])))
 }
 
-fn signed_by(authority: &Authority, holder: &Holder, issued_s: u64) -> Result<Bytes, tls::Error> {
-    let valid = match holder.identity {
-        Identity::Viewleader(_) | Identity::Node(_) => SERVER_VALID,
-        Identity::Host(_) | Identity::User(_) => OTHERS_VALID,
-    };
+fn signed_by(authority: &Authority, holder: &Holder, dates: Dates) -> Result<Bytes, tls::Error> {
+    let valid = Duration::from_secs(dates.expires_s - dates.issued_s);
     let Holder { identity, public_key, hosts } = holder;
-    Ok(authority.sign(&Request { identity, public_key, hosts, valid }, issued_s)?.into())
+    Ok(authority.sign(&Request { identity, public_key, hosts, valid }, dates.issued_s)?.into())
 }
 
 /// The names under which browsers and curl reach servers at these addresses, each `host:port`.
@@ -81,20 +86,22 @@ pub(crate) fn to_wire((trust, certificates): &Issued) -> v1::Credentials {
 #[derive(Clone, Debug)]
 pub(crate) struct Proof {
     identity: String,
-    issued_s: u64,
+    dates: Dates,
 }
 
 impl Proof {
     /// That of the sender of a request; `None` if it has none.
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Option<Proof> {
         match request.extensions().get::<ConnectionHandle>()?.peer() {
-            Peer::Certified { identity, issued_s, .. } => Some(Proof { identity: identity.to_string(), issued_s }),
+            Peer::Certified { identity, issued_s, expires_s } => {
+                Some(Proof { identity: identity.to_string(), dates: Dates { issued_s, expires_s } })
+            }
             Peer::Unsecured | Peer::Stranger => None,
         }
     }
 
     fn is_revoked(&self, security: &Security) -> bool {
-        security.revoked_until(&self.identity).is_some_and(|until| self.issued_s <= until)
+        security.revoked_until(&self.identity).is_some_and(|until| self.dates.issued_s <= until)
     }
 }
 
@@ -106,20 +113,31 @@ pub(crate) struct Issuance {
     proof: Option<Proof>,
     /// Whoever is revoked later must prove again who it is.
     revoked_before: Option<u64>,
-    /// The generation of the trust that the holder has, and when its certificate has to be renewed.
-    issued: Option<(u64, u64)>,
+    /// The generation of the trust that the holder was sent.
+    generation: Option<u64>,
+    /// The dates of the holder's certificate.
+    held: Option<Dates>,
+    failed_at: Option<Instant>,
+    calendar: Calendar,
 }
 
 impl Issuance {
-    pub(crate) fn new(state: watch::Receiver<Arc<ClusterState>>, holder: Holder, proof: Option<Proof>) -> Issuance {
+    pub(crate) fn new(
+        state: watch::Receiver<Arc<ClusterState>>,
+        holder: Holder,
+        proof: Option<Proof>,
+        calendar: Calendar,
+    ) -> Issuance {
         let revoked_before = state.borrow().security.revoked_until(&holder.identity.to_string());
-        Issuance { state, holder, proof, revoked_before, issued: None }
+        let held = proof.as_ref().map(|proof| inherited(&holder.identity, &proof.identity, proof.dates));
+        Issuance { state, holder, proof, revoked_before, generation: None, held, failed_at: None, calendar }
     }
 
     /// Waits until the holder needs other credentials than it has. In a cluster without encryption, that is never. Nothing is
     /// lost if the caller stops waiting.
     pub(crate) async fn next(&mut self) -> Issued {
-        self.next_by(now_s).await
+        let calendar = self.calendar.clone();
+        self.next_by(|| calendar.now_ms() / 1000).await
     }
 
     /// As [`Issuance::next`], by a clock that tells the seconds since 1970.
@@ -140,29 +158,34 @@ impl Issuance {
     }
 
     fn due(&mut self, security: &Security, now_s: u64) -> Option<Issued> {
-        let generation = security.generation();
-        let is_due = self.issued.is_none_or(|(issued, renew_at_s)| issued != generation || renew_at_s <= now_s);
+        let (generation, terms) = (security.generation(), self.holder.terms(security));
+        let is_due = self.generation != Some(generation) || self.held.is_none_or(|held| terms.is_due(held, now_s));
         // The connection may have been accepted before this member knew of the revocation.
         let is_revoked = self.proof.as_ref().is_some_and(|proof| proof.is_revoked(security))
-            || security.revoked_until(&self.holder.identity.to_string()) != self.revoked_before;
-        if !is_due || self.holder.public_key.is_empty() || is_revoked {
+            || terms.revoked_until_s != self.revoked_before;
+        let is_pausing = self.failed_at.is_some_and(|at| at.elapsed() < RETRY_AFTER);
+        if !is_due || self.holder.public_key.is_empty() || is_revoked || is_pausing {
             return None;
         }
-        match sign(security, &self.holder, now_s) {
+        let dates = terms.dates(self.held, now_s);
+        match sign_for(security, &self.holder, dates) {
             Ok(None) => None,
-            Ok(Some(issued)) => {
-                let certificate = issued.1.first().and_then(|der| tls::Certificate::read(der).ok());
-                let renew_at_s = certificate.map_or(0, |certificate| certificate.renew_at_s());
-                self.issued = Some((generation, renew_at_s));
-                Some(issued)
+            Ok(issued) => {
+                (self.generation, self.held) = (Some(generation), Some(dates));
+                issued
             }
             Err(error) => {
                 tracing::error!(holder = %self.holder.identity, %error, "cannot sign a certificate");
-                self.issued = Some((generation, now_s + RETRY_AFTER_S));
+                self.failed_at = Some(Instant::now());
                 None
             }
         }
     }
+}
+
+/// What a new certificate for `identity` takes over from one of `owner`. A server's does not last as long as its host's.
+fn inherited(identity: &Identity, owner: &str, dates: Dates) -> Dates {
+    if identity.to_string() == owner { dates } else { Dates { expires_s: dates.issued_s, ..dates } }
 }
 
 /// This member's own certificate.
@@ -170,6 +193,7 @@ pub(crate) struct OwnCertificate {
     pub(crate) credentials: Credentials,
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) hosts: Vec<String>,
+    pub(crate) calendar: Calendar,
 }
 
 impl OwnCertificate {
@@ -181,9 +205,16 @@ impl OwnCertificate {
     pub(crate) fn begin(&self, member: MemberId, authority: &Authority) -> Result<(), Error> {
         let holder = self.holder(member)?;
         let trust = Trust { authorities: vec![authority.certificate().to_vec().into()], ..Trust::default() };
-        let certificate = signed_by(authority, &holder.1, now_s())?;
+        let dates = holder.1.terms(&Security::default()).dates(self.held(&holder.1), self.calendar.now_ms() / 1000);
+        let certificate = signed_by(authority, &holder.1, dates)?;
         let chain = vec![certificate, authority.certificate().to_vec().into()];
         Ok(self.credentials.install(trust, holder.0, chain)?)
+    }
+
+    /// The dates of the present certificate, which may be that of the host.
+    fn held(&self, holder: &Holder) -> Option<Dates> {
+        let tls::Certificate { identity, issued_s, expires_s, .. } = self.credentials.certificate()?;
+        Some(inherited(&holder.identity, &identity?.to_string(), Dates { issued_s, expires_s }))
     }
 
     fn holder(&self, member: MemberId) -> Result<(PrivateKey, Holder), Error> {
@@ -204,7 +235,8 @@ impl OwnCertificate {
             Ok(holder) => holder,
             Err(error) => return error,
         };
-        let mut issuance = Issuance::new(state, holder, None);
+        let held = self.held(&holder);
+        let mut issuance = Issuance { held, ..Issuance::new(state, holder, None, self.calendar.clone()) };
         loop {
             let (trust, chain) = issuance.next().await;
             tracing::info!(generation = trust.generation, "this viewleader has a new certificate");
@@ -243,6 +275,8 @@ pub(crate) async fn introduce_authority(group: Group, authority: Authority) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use daemon::Environment;
+    use tls::now_s;
     use types::PartitionCount;
     use viewcore::Bootstrap;
 
@@ -272,29 +306,36 @@ mod tests {
         let renewed = |issued_s| {
             let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
             let holder = Holder { identity: Identity::User("ann".to_owned()), public_key, hosts: Vec::new() };
-            let proof = Some(Proof { identity: "user/ann".to_owned(), issued_s });
-            let (_, chain) = Issuance::new(receiver.clone(), holder, proof).due(&state.security, now_s())?;
+            let proof = Some(Proof { identity: "user/ann".to_owned(), dates: Dates { issued_s, expires_s: issued_s } });
+            let (_, chain) = Issuance::new(receiver.clone(), holder, proof, Environment::default().calendar())
+                .due(&state.security, now_s())?;
             Some(tls::Certificate::read(&chain[0]).unwrap().issued_s)
         };
         assert_eq!(renewed(until_s), None);
         assert!(renewed(until_s + 1) > Some(until_s));
     }
 
-    /// Guards against certificates that expire in a cluster where nothing else happens.
+    /// Guards against certificates that expire in a cluster where nothing else happens, and against renewals that are not valid
+    /// at an earlier time.
     #[tokio::test(start_paused = true)]
     async fn certificates_are_renewed_after_half_of_their_time() {
+        const SPEED: u64 = 1000;
         let (_sender, state) = watch::channel(Arc::new(encrypted_cluster()));
         let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
         let holder = Holder { identity: Identity::Viewleader(1), public_key, hosts: Vec::new() };
-        let mut issuance = Issuance::new(state, holder, None);
-        let (begun_s, begun) = (now_s(), tokio::time::Instant::now());
+        let lifetime = holder.identity.certificate_lifetime();
+        let mut issuance = Issuance::new(state, holder, None, Environment::default().calendar());
+        let (begun_s, begun) = (now_s(), Instant::now());
         let mut due_s = begun_s;
         for _ in 0..3 {
-            let next = issuance.next_by(|| begun_s + begun.elapsed().as_secs());
-            let (_, chain) = tokio::time::timeout(SERVER_VALID, next).await.expect("the certificate has expired");
-            let issued_s = tls::Certificate::read(&chain[0]).unwrap().issued_s;
-            assert!((due_s..=due_s + RENEWAL_CHECK_EVERY.as_secs()).contains(&issued_s), "{issued_s}, due at {due_s}");
-            due_s = issued_s + SERVER_VALID.as_secs() / 2;
+            let next = issuance.next_by(|| begun_s + SPEED * begun.elapsed().as_secs());
+            let (_, chain) =
+                tokio::time::timeout(lifetime / SPEED as u32, next).await.expect("the certificate has expired");
+            let certificate = tls::Certificate::read(&chain[0]).unwrap();
+            let (renewed_s, late_s) = (certificate.renewed_s(), SPEED * RENEWAL_CHECK_EVERY.as_secs());
+            assert!((due_s..=due_s + late_s).contains(&renewed_s), "{renewed_s}, due at {due_s}");
+            assert_eq!(certificate.issued_s, begun_s);
+            due_s = certificate.renew_at_s();
         }
     }
 }

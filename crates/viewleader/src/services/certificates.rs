@@ -7,9 +7,10 @@ use daemon::gate::Visitor;
 use futures::{Stream, StreamExt, stream};
 use std::pin::Pin;
 use std::time::Duration;
-use tls::{Authority, CLOCKS_DIFFER_MAX, Identity, JoinToken, fingerprint, now_s};
+use tls::{Authority, CLOCKS_DIFFER_MAX, Identity, JoinToken, fingerprint};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
+use types::clocks::Time;
 use types::{Caller, ErrorCode};
 use viewcore::{AuthorityKeys, Command, Done, SecurityOrder};
 use wire::convert::{error, required};
@@ -20,6 +21,8 @@ use wire::v1::secure_request::Order;
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(4);
 /// A forgotten token should not admit anybody next year.
 const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
+/// Tokens, revocations and authorities need a time that is certain within this.
+const TIME_RANGE_MAX_MS: u64 = 600_000;
 /// How many digits of its key's fingerprint name a host.
 const HOST_NAME_LENGTH: usize = 16;
 /// Who moves a running cluster to TLS gets a certificate with this name.
@@ -69,10 +72,22 @@ impl LeadersService {
         Ok(())
     }
 
+    /// The time for a decision that stays in the group's state.
+    fn certain_time(&self) -> Result<Time, v1::Error> {
+        let time = self.environment.calendar().time();
+        if time.latest_ms - time.earliest_ms > TIME_RANGE_MAX_MS {
+            let why = "no majority of the servers agrees on the time; start those that are down, or correct their clocks (dhtctl \
+                       status), and try again";
+            return Err(error(ErrorCode::Unavailable, why));
+        }
+        Ok(time)
+    }
+
     /// Credentials from the newest state.
     fn issue(&self, identity: Identity, public_key: bytes::Bytes) -> Result<v1::Credentials, v1::Error> {
         let state = self.group.state().borrow().clone();
-        let issued = sign(&state.security, &Holder { identity, public_key, hosts: Vec::new() }, now_s());
+        let now_s = self.environment.calendar().now_ms() / 1000;
+        let issued = sign(&state.security, &Holder { identity, public_key, hosts: Vec::new() }, now_s);
         let not_encrypted = || error(ErrorCode::Refused, "this cluster is not encrypted, so nobody needs a token");
         issued.map_err(|why| broken(&why))?.as_ref().map(to_wire).ok_or_else(not_encrypted)
     }
@@ -80,7 +95,7 @@ impl LeadersService {
     async fn admit_host(&self, request: v1::EnrolRequest) -> Result<v1::EnrolReply, v1::Error> {
         self.check_authority()?;
         let host = host_name(&request.public_key);
-        let (hash, now_ms) = (fingerprint(&request.secret), self.environment.wall_clock_ms());
+        let (hash, now_ms) = (fingerprint(&request.secret), self.certain_time()?.now_ms);
         let check_token = || {
             let checked = self.group.state().borrow().security.check_token(&hash, &host, now_ms);
             checked.map_err(|refusal| error(refusal.code(), refusal.to_string()))
@@ -113,7 +128,7 @@ impl LeadersService {
                 let state = self.group.state().borrow().clone();
                 let signer = state.security.signer().map(|keys| keys.certificate.clone()).unwrap_or_default();
                 let token = JoinToken::create(&signer).map_err(|why| broken(&why))?;
-                let (hash, now_ms) = (fingerprint(token.secret()), self.environment.wall_clock_ms());
+                let (hash, now_ms) = (fingerprint(token.secret()), self.certain_time()?.now_ms);
                 let expires_ms = now_ms + ttl_ms;
                 let order = SecurityOrder::CreateToken { hash, uses_max: uses, expires_ms, now_ms };
                 reply.generation = self.secure_order(order).await?;
@@ -131,7 +146,7 @@ impl LeadersService {
                 }
                 tracing::warn!(%identity, "revoking certificates");
                 // The clock of the viewleader that has signed the certificates may be ahead.
-                let until_s = now_s() + CLOCKS_DIFFER_MAX.as_secs();
+                let until_s = self.certain_time()?.latest_ms / 1000 + CLOCKS_DIFFER_MAX.as_secs();
                 let order = SecurityOrder::Revoke { identity: identity.to_string(), until_s };
                 reply.generation = self.secure_order(order).await?;
             }
@@ -155,7 +170,7 @@ impl LeadersService {
     /// Those of a new authority for this cluster.
     pub(super) fn new_keys(&self) -> Result<AuthorityKeys, v1::Error> {
         let cluster = self.group.state().borrow().cluster();
-        let authority = Authority::create(cluster, now_s()).map_err(|why| broken(&why))?;
+        let authority = Authority::create(cluster, self.certain_time()?.now_ms / 1000).map_err(|why| broken(&why))?;
         let (certificate, key) = (authority.certificate().to_vec().into(), authority.key().pkcs8().to_vec().into());
         Ok(AuthorityKeys { certificate, key })
     }
@@ -204,7 +219,7 @@ impl v1::identity_server::Identity for LeadersService {
         };
         let proof = Proof::of(&request);
         let holder = Holder { identity, public_key: request.into_inner().public_key, hosts: Vec::new() };
-        let issuance = Issuance::new(self.group.state(), holder, proof);
+        let issuance = Issuance::new(self.group.state(), holder, proof, self.environment.calendar());
         let updates = stream::unfold(issuance, |mut issuance| async move {
             let issued = issuance.next().await;
             Some((Ok(to_wire(&issued)), issuance))

@@ -2,7 +2,8 @@
 
 use crate::support::{Cluster, Node, await_audit_line, soon};
 use daemon::identity_directory::IdentityDirectory;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 use tls::{Authority, Credentials, Identity, PrivateKey, now_s};
 use tonic::transport::Channel;
 use types::access::{Sender, Token, UserChange};
@@ -153,9 +154,39 @@ async fn an_old_authority_raises_an_alarm() {
     .await;
 }
 
+/// Guards against a viewleader with a wrong clock that signs certificates which the right clocks refuse, for a user or for
+/// itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_from_a_wrong_clock_are_valid_now() {
+    const WRONG_BY: Duration = Duration::from_secs(200 * 24 * 3600);
+    let authority = Authority::create(ClusterId(7), now_s()).unwrap();
+    let clocks: [fn() -> SystemTime; 2] = [|| SystemTime::now() + WRONG_BY, || SystemTime::now() - WRONG_BY];
+    for clock in clocks {
+        let mut cluster = Cluster::new(1);
+        cluster.members[0].config.environment.wall_clock = Arc::new(clock);
+        let cluster = found(cluster, &authority);
+        let member = &cluster.members[0].config;
+        let admin = credentials(&authority, &Identity::User("admin".into()));
+        let (connector, addresses) = (Connector::new(None, admin.clone()), [member.advertise.clone()]);
+        soon("new certificates", async {
+            while wire::credentials::renew(&connector, &Sender::Unnamed, &addresses, 1).await.is_err()
+                || member.environment.credentials.generation() == 0
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+        // Both sides check the new certificate of the other by the clock of this machine.
+        LeadersClient::new(connect(&member.advertise, &admin).await).status(v1::StatusRequest {}).await.unwrap();
+    }
+}
+
 /// Starts a viewleader that has the authority's key.
 fn founded_by(authority: &Authority) -> Cluster {
-    let mut cluster = Cluster::new(1);
+    found(Cluster::new(1), authority)
+}
+
+fn found(mut cluster: Cluster, authority: &Authority) -> Cluster {
     let identity = IdentityDirectory::new(Some(cluster.directory.path().join("identity"))).unwrap();
     identity.write_authority(authority).unwrap();
     let member = &mut cluster.members[0];
