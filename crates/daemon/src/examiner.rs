@@ -65,7 +65,7 @@ impl Examiner {
             fsync_error,
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
-            certificate_issued_s: certificate.as_ref().map_or(0, |certificate| certificate.issued_s),
+            certificate_issued_s: certificate.as_ref().map_or(0, tls::Certificate::renewed_s),
             certificate_expires_s: certificate.as_ref().map_or(0, |certificate| certificate.expires_s),
             detours: self.routes.relays().into_iter().map(|(target, relay)| v1::Detour { target, relay }).collect(),
             time_ms: 0,

@@ -45,6 +45,13 @@ pub struct Server<'a> {
 /// [`Error`]: one line that says what is missing.
 pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), Error> {
     let credentials = &environment.credentials;
+    let calendar = environment.calendar();
+    credentials.set_clock(move || {
+        // P30 (agreed time): after a jump, either this machine's clock is right or the one that it had before.
+        let time = calendar.time();
+        let (agreed_s, other_s) = (time.now_ms / 1000, if time.is_settled { time.now_ms / 1000 } else { now_s() });
+        agreed_s.min(other_s)..=agreed_s.max(other_s)
+    });
     let path = server.data_dir.join(FILE);
     let stored: Option<CredentialsFile> = match read_small(&path)? {
         Some(content) => Some(serde_json::from_slice(&content).map_err(|error| unusable(&path, &error))?),

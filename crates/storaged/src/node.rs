@@ -16,7 +16,7 @@ use crate::engine_threads::store_progress::StoreProgress;
 use crate::error::Error;
 use crate::failure::NodeFailure;
 use crate::identity::{AcceptedIdentity, Identity};
-use crate::node_certificate::NodeCertificate;
+use crate::node_certificate::{NodeCertificate, replace_when_expired};
 use crate::node_metrics;
 use crate::redis::RedisPort;
 use crate::runtime::NodeRuntime;
@@ -81,6 +81,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let _renewal = is_encrypted.then(|| {
         AbortOnDropHandle::new(tokio::spawn(keep_host_valid(config.environment.clone(), config.leaders.clone())))
     });
+    let _expiry = AbortOnDropHandle::new(tokio::spawn(replace_when_expired(config.environment.clone())));
     let open_to_all = insecure || is_encrypted;
     let (grpc, grpc_address) = daemon::listen::bind(&config.listen, "--listen", open_to_all).await?;
     let (http, http_address) = daemon::listen::bind(&config.http, "--http", open_to_all).await?;

@@ -140,6 +140,7 @@ async fn run_member(
         credentials: credentials.clone(),
         directory: directory.clone(),
         hosts: certificates::hosts(addresses),
+        calendar: config.environment.calendar(),
     };
     let authority = given_authority(&config)?;
     if let Some(authority) = &authority

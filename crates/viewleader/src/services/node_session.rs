@@ -145,8 +145,14 @@ impl LeadersService {
         let key = DirectoryKey(register.directory_key);
         let public_key = register.public_key.clone();
         let hosts = certificates::hosts([&*register.address, &*register.http_address]);
-        let issuance =
-            |state, node| Issuance::new(state, Holder { identity: Identity::Node(node), public_key, hosts }, proof);
+        let issuance = |state, node| {
+            Issuance::new(
+                state,
+                Holder { identity: Identity::Node(node), public_key, hosts },
+                proof,
+                self.environment.calendar(),
+            )
+        };
         let clock_question = register.clock_question;
         let started_by = register.started_by.clone().unwrap_or_default().into();
         let registration = node_messages::registration(register)?;
