@@ -82,7 +82,7 @@ impl NodeDisk {
                     tracing::error!(why, "the newest view on disk can't be read; the viewleaders will send it again");
                 }
                 let history =
-                    OwnHistory::begin(directory.clone(), identity.incarnation, replayed.position.clone(), failure)?;
+                    OwnHistory::begin(&directory, identity.incarnation, replayed.position.clone(), failure)?;
                 Ok((engine, identity, Arc::new(history)))
             };
             match rest() {

@@ -7,7 +7,7 @@ use crate::failure::NodeFailure;
 use daemon::DataDirectory;
 use replcore::Starts;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use types::{Incarnation, LogMark};
 
 const FILE: &str = "starts";
@@ -47,7 +47,8 @@ impl StartsFile {
 
 /// What this start knows about the log of its data directory.
 pub(crate) struct OwnHistory {
-    directory: Arc<DataDirectory>,
+    /// Streams may outlive the node for a moment, and must not keep its directory locked.
+    directory: Weak<DataDirectory>,
     starts: Starts,
     pub(crate) position: LogPosition,
     failure: Arc<NodeFailure>,
@@ -59,20 +60,20 @@ impl OwnHistory {
     /// # Errors
     /// [`Error::StaleCopy`] if an earlier start has found that out; [`Error::Daemon`].
     pub(crate) fn begin(
-        directory: Arc<DataDirectory>,
+        directory: &Arc<DataDirectory>,
         start: Incarnation,
         position: LogPosition,
         failure: Arc<NodeFailure>,
     ) -> Result<OwnHistory, Error> {
-        let StartsFile { begun, accepted_from, stale_says } = StartsFile::read(&directory)?;
+        let StartsFile { begun, accepted_from, stale_says } = StartsFile::read(directory)?;
         if let Some(server) = stale_says {
             return Err(Error::StaleCopy { path: directory.path().to_owned(), server });
         }
         let begun = begun.into_iter().map(|(start, position)| LogMark { start: Incarnation(start), position });
         let mut starts = Starts { begun: begun.collect(), accepted_from: Incarnation(accepted_from) };
         starts.begin(LogMark { start, position: position.get() });
-        StartsFile::write(&directory, &starts, None)?;
-        Ok(OwnHistory { directory, starts, position, failure })
+        StartsFile::write(directory, &starts, None)?;
+        Ok(OwnHistory { directory: Arc::downgrade(directory), starts, position, failure })
     }
 
     /// Whether the log has everything that the node has confirmed to the server at this address. If not, the node ends.
@@ -80,10 +81,11 @@ impl OwnHistory {
         if !confirmed.is_some_and(|confirmed| self.starts.lacks(confirmed, self.position.get())) {
             return true;
         }
-        if let Err(error) = StartsFile::write(&self.directory, &self.starts, Some(server)) {
+        let Some(directory) = self.directory.upgrade() else { return false };
+        if let Err(error) = StartsFile::write(&directory, &self.starts, Some(server)) {
             tracing::error!(%error, "cannot note that the data directory is a stale copy");
         }
-        self.failure.report(Error::StaleCopy { path: self.directory.path().to_owned(), server: server.to_owned() });
+        self.failure.report(Error::StaleCopy { path: directory.path().to_owned(), server: server.to_owned() });
         false
     }
 }

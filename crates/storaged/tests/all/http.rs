@@ -8,20 +8,20 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use types::NodeId;
 
-struct Http {
+pub(crate) struct Http {
     address: String,
 }
 
 impl Http {
     /// Waits until the node serves.
-    async fn of(leaders: &FakeLeaders, node: u64) -> Http {
+    pub(crate) async fn of(leaders: &FakeLeaders, node: u64) -> Http {
         let http = Http { address: leaders.view().nodes[&NodeId(node)].http_address.clone() };
         while http.ask("GET", "/kvs/keys/nothing", "").await.0 != 404 {}
         http
     }
 
     /// Status and JSON body of the answer.
-    async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+    pub(crate) async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         let length = if body.is_empty() { String::new() } else { format!("content-length: {}\r\n", body.len()) };
         let request = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{length}\r\n{body}");
         let address = self.address.clone();

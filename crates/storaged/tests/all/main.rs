@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
 
+mod clocks;
 mod cluster;
 mod fencing;
 mod http;
@@ -12,6 +13,7 @@ mod peer_certificates;
 mod permissions;
 mod receipts;
 mod redis;
+mod stale_copies;
 mod start;
 mod state_store;
 mod support;

@@ -6,6 +6,7 @@ mod history;
 mod leader_scripts;
 mod lease_ages;
 mod leases_and_locks;
+mod new_starts;
 mod operations;
 mod placement;
 mod primaries;

@@ -8,6 +8,7 @@ mod hostile_messages;
 mod late_orders;
 mod membership;
 mod network_partitions;
+mod odd_clocks;
 mod restarts;
 mod simulated_network;
 mod support;

@@ -17,6 +17,7 @@ mod node_changes;
 mod operator_commands;
 mod preferred_primary;
 mod refusals;
+mod stale_copies;
 mod users;
 mod viewleader_changes;
 mod watches_and_scans;

@@ -367,7 +367,9 @@ impl Leaders for FakeLeaders {
     }
 
     async fn last_mark(&self, _: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
-        Err(Status::unimplemented("only storage nodes know marks here"))
+        // Only storage nodes know marks here.
+        let server_addresses = self.view().nodes.values().map(|node| node.address.clone()).collect();
+        Ok(Response::new(v1::LastMarkReply { cluster: cluster_to_wire(CLUSTER), mark: None, server_addresses }))
     }
 
     async fn get_view(&self, _: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
