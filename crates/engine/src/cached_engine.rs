@@ -10,7 +10,7 @@
 
 use crate::read_speed::{ReadSpeed, disk_bytes};
 use crate::record_cache::{CachedRecord, Known, Name, RecordCache};
-use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
+use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics, VerifyStep};
 use bytes::Bytes;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -179,6 +179,14 @@ impl<E: Engine> Engine for CachedEngine<E> {
 
     fn checkpoint(&self) -> Result<(), EngineError> {
         self.inner.checkpoint()
+    }
+
+    fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
+        self.inner.verify_step(position)
+    }
+
+    fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
+        self.inner.rebuild()
     }
 
     fn statistics(&self) -> Statistics {

@@ -94,6 +94,18 @@ fn of(keyspace: &Option<Keyspace>) -> String {
 }
 
 impl EngineError {
+    /// Whether stored data is wrong or missing, or the disk can't read it.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            EngineError::Corrupt { .. } => true,
+            EngineError::Io { action: "read" | "open", source, .. } => {
+                source.kind() == io::ErrorKind::NotFound
+                    || source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn corrupt(what: impl Into<String>) -> EngineError {
         EngineError::Corrupt { keyspace: None, what: what.into() }
     }

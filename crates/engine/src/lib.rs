@@ -35,11 +35,13 @@ mod memory_engine;
 mod open;
 mod prefix_range;
 mod read_speed;
+mod rebuild;
 mod record_cache;
 mod redb;
 mod sled;
 mod store_directory;
 mod store_failure;
+mod uncached_file;
 
 pub use crate::cached_engine::CachedEngine;
 pub use crate::engine_kind::EngineKind;
@@ -236,8 +238,35 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::Io`]. The process must exit, because nothing may be retried (P2, durable before answered).
     fn checkpoint(&self) -> Result<(), EngineError>;
 
+    /// Reads the next few megabytes of the store from the disk, past all caches, and compares their checksums. `position`
+    /// is empty at first, and then [`VerifyStep::next`]. It stays valid across restarts.
+    ///
+    /// # Errors
+    /// One that [is damage](EngineError::is_damage), after which the store can still be used. [`EngineError::Io`].
+    fn verify_step(&self, _position: &[u8]) -> Result<VerifyStep, EngineError> {
+        Ok(VerifyStep { read_bytes: 0, next: None })
+    }
+
+    /// Copies all keyspaces that can be read into a new store, which the next [`open`] puts in this one's place. Returns
+    /// the other keyspaces. Nothing may be written during or after this call.
+    ///
+    /// # Errors
+    /// [`EngineError::Io`]. The store then stays in use.
+    fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
+        Ok(Vec::new())
+    }
+
     /// Counters. Cheap to read.
     fn statistics(&self) -> Statistics;
+}
+
+/// The result of [`Engine::verify_step`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VerifyStep {
+    /// Bytes read from the disk.
+    pub read_bytes: u64,
+    /// Where to continue. `None` after the last step.
+    pub next: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for dyn Engine {

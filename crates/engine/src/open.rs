@@ -9,7 +9,7 @@ use std::sync::Arc;
 const RECORDS_PART: u64 = 4;
 
 /// Opens the store in `directory`, or creates one. `None` chooses the engine that has written the store, and the default
-/// for a new one.
+/// for a new one. If the store was [rebuilt](Engine::rebuild), this opens the copy.
 ///
 /// # Errors
 /// [`EngineError::OtherEngine`] if the store belongs to another engine than the chosen one. Otherwise as
@@ -19,6 +19,7 @@ pub fn open(
     engine: Option<EngineKind>,
     options: &EngineOptions,
 ) -> Result<Arc<dyn Engine>, EngineError> {
+    crate::rebuild::finish(directory)?;
     let for_records = options.cache_bytes / RECORDS_PART;
     let options = &EngineOptions { cache_bytes: options.cache_bytes - for_records };
     match engine.or_else(|| stored_engine(directory)).unwrap_or_default() {

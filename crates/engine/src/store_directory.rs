@@ -9,6 +9,7 @@
 //!
 //! An engine may keep more files beside these.
 
+use crate::uncached_file::evict_file;
 use crate::{EngineError, EngineKind};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
@@ -106,6 +107,16 @@ impl StoreDirectory {
         sync_file(&self.path)
     }
 
+    /// Checks that the next start will find the file `format` as it was written.
+    pub(crate) fn verify_format(&self) -> Result<(), EngineError> {
+        let path = self.path.join("format");
+        evict_file(&path)?;
+        if fs::read(&path).map_err(EngineError::io("read", &path))? != self.complete_line().as_bytes() {
+            return Err(EngineError::corrupt(format!("{} has changed", path.display())));
+        }
+        Ok(())
+    }
+
     /// Makes the next start report the store as corrupt, even if it doesn't come across the damage.
     pub(crate) fn remember_damage(&self, what: &str) {
         // The process ends because of the damage either way.
@@ -181,7 +192,7 @@ pub fn quarantine(directory: &Path) -> Result<PathBuf, EngineError> {
 }
 
 /// Locks a directory. Creates it if it doesn't exist.
-fn lock(path: &Path) -> Result<File, EngineError> {
+pub(crate) fn lock(path: &Path) -> Result<File, EngineError> {
     if !path.exists() {
         fs::create_dir_all(path).map_err(EngineError::io("create", path))?;
         sync_file(parent(path))?;
@@ -196,7 +207,7 @@ fn lock(path: &Path) -> Result<File, EngineError> {
     }
 }
 
-fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

@@ -19,6 +19,7 @@
 //!   sector of 512 bytes, which a disk writes completely or not at all.
 
 use crate::EngineError;
+use crate::uncached_file::UncachedFile;
 use ::redb::{BackendError, StorageBackend};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,7 +27,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
@@ -45,7 +46,14 @@ pub(super) struct CheckedFile {
     pages: File,
     checksums: File,
     path: PathBuf,
-    state: RwLock<State>,
+    state: Arc<RwLock<State>>,
+}
+
+/// What a [`CheckedFile`] has in memory, for use while redb owns the file.
+#[derive(Clone, Debug)]
+pub(super) struct Checksums {
+    path: PathBuf,
+    state: Arc<RwLock<State>>,
 }
 
 #[derive(Debug)]
@@ -100,12 +108,16 @@ impl CheckedFile {
             state.checksums = stored.iter().map(|checksum| u32::from_le_bytes(*checksum)).collect();
         }
         state.checksums.resize(pages_in(pages_bytes), 0);
-        Ok(CheckedFile { pages, checksums, path, state: RwLock::new(state) })
+        Ok(CheckedFile { pages, checksums, path, state: Arc::new(RwLock::new(state)) })
     }
 
     /// Another handle of the file with the pages.
     pub(super) fn pages(&self) -> Result<File, EngineError> {
         self.pages.try_clone().map_err(EngineError::io("open", &self.path))
+    }
+
+    pub(super) fn checksums(&self) -> Checksums {
+        Checksums { path: self.path.clone(), state: self.state.clone() }
     }
 
     // A panic can't leave a change half done, so a poisoned lock does no harm.
@@ -117,11 +129,63 @@ impl CheckedFile {
     fn change(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    fn damage(&self, page: usize) -> BackendError {
-        let what = format!("page {page} of {} doesn't match its checksum", self.path.display());
-        BackendError::Other(Box::new(Damage(what)))
+impl Checksums {
+    fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// redb's header, and the length of its file.
+    pub(super) fn header(&self) -> (Vec<u8>, u64) {
+        let state = self.state();
+        (state.header.to_vec(), state.pages_bytes)
+    }
+
+    /// Checks pages that were read at `offset`. `content` is shorter than `bytes` if the file has ended.
+    pub(super) fn check(&self, offset: u64, bytes: usize, content: &[u8]) -> Result<(), BackendError> {
+        let first = first_page(offset, bytes)?;
+        if content.len() < bytes {
+            return Err(damage(&self.path, first));
+        }
+        self.state().check(&self.path, first, content)
+    }
+
+    /// Compares the file `checksums` on the disk with the memory. Nothing may be written meanwhile.
+    pub(super) fn verify_file(&self) -> Result<u64, EngineError> {
+        let path = self.path.with_file_name("checksums");
+        let state = self.state();
+        let bytes = PAGE_BYTES + (state.checksums.len() * 4).next_multiple_of(PAGE_BYTES);
+        let content = UncachedFile::open(&path).and_then(|file| file.read(0, bytes));
+        let content = content.map_err(EngineError::io("read", &path))?;
+        let stored = content.get(PAGE_BYTES..).unwrap_or_default().as_chunks::<4>().0;
+        // A page that was never written has the checksum 0, and anything on the disk.
+        let is_stored = |(page, checksum): (usize, &u32)| {
+            *checksum == 0
+                || stored.get(page) == Some(&checksum.to_le_bytes())
+                || state.changed_blocks.contains(&(page / CHECKSUMS_PER_BLOCK))
+        };
+        if decode_sector(&content).is_none() || !state.checksums.iter().enumerate().all(is_stored) {
+            return Err(EngineError::corrupt(format!("{} isn't as it was written", path.display())));
+        }
+        Ok(content.len() as u64)
+    }
+}
+
+impl State {
+    fn check(&self, path: &Path, first: usize, pages: &[u8]) -> Result<(), BackendError> {
+        for (number, page) in (first..).zip(pages.chunks(PAGE_BYTES)) {
+            if self.checksums.get(number) != Some(&checksum(number, page)) {
+                return Err(damage(path, number));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn damage(path: &Path, page: usize) -> BackendError {
+    let what = format!("page {page} of {} doesn't match its checksum", path.display());
+    BackendError::Other(Box::new(Damage(what)))
 }
 
 impl StorageBackend for CheckedFile {
@@ -138,16 +202,10 @@ impl StorageBackend for CheckedFile {
         }
         let first = first_page(offset, out.len())?;
         match self.pages.read_exact_at(out, offset) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(self.damage(first)),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(damage(&self.path, first)),
             result => result?,
         }
-        let state = self.state();
-        for (number, page) in (first..).zip(out.chunks(PAGE_BYTES)) {
-            if state.checksums.get(number) != Some(&checksum(number, page)) {
-                return Err(self.damage(number));
-            }
-        }
-        Ok(())
+        self.state().check(&self.path, first, out)
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), BackendError> {

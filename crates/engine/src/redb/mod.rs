@@ -10,25 +10,31 @@
 //! - **Restarts are quick.** Each checkpoint also saves which pages are free. Without that, redb would read the whole file
 //!   after a crash.
 //! - **Damage.** [`checked_file`] compares the checksum of each page that is read. redb can't continue after an error, so a
-//!   damaged page costs the whole store, and not only a keyspace.
+//!   damaged page costs the whole store, and not only a keyspace. Damage that [`verify`] finds first costs only
+//!   the keyspaces on that page.
 //!
 //! A put finds the record that it replaces on its way, so exact counters cost nothing.
 
 mod checked_file;
+mod checkpoint_reader;
 mod failure;
 mod layout;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod write;
 
 use crate::keyspace_header::{self, KeyspaceHeader};
 use crate::prefix_range::end_of;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
-use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics};
-use ::redb::{Builder, Database, Error, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics, VerifyStep};
+use ::redb::{
+    Builder, Database, Error, ReadOnlyDatabase, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
+};
 use bytes::Bytes;
-use checked_file::CheckedFile;
+use checked_file::{CheckedFile, Checksums};
+use checkpoint_reader::Checkpoint;
 use failure::{redb_error, unknown_row};
 use layout::StoredRecord;
 use std::collections::BTreeMap;
@@ -37,7 +43,7 @@ use std::fs::File;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 static FORMAT: StoreFormat =
@@ -60,8 +66,11 @@ pub struct RedbEngine {
     /// redb's file, for its size.
     pages: File,
     path: PathBuf,
-    /// Allows one writer at a time. Must be locked before `keyspaces`.
-    writer: Mutex<()>,
+    checksums: Checksums,
+    /// Allows one writer at a time. Must be locked before `keyspaces`. Holds the last checkpoint since the start.
+    writer: Mutex<Option<Arc<Checkpoint>>>,
+    /// What the last step of a verification has read.
+    verifying: Mutex<Option<(Arc<Checkpoint>, ReadOnlyDatabase)>>,
     /// The headers of all keyspaces, as of the last batch.
     keyspaces: RwLock<BTreeMap<Keyspace, KeyspaceHeader>>,
     /// The first failure. After that, every call returns the error.
@@ -87,7 +96,7 @@ impl RedbEngine {
         let contents = directory.prepare()?;
         let path = directory.folder().join("pages");
         let file = CheckedFile::open(&directory.folder())?;
-        let pages = file.pages()?;
+        let (pages, checksums) = (file.pages()?, file.checksums());
         let bytes = pages.metadata().map_err(EngineError::io("read", &path))?.len();
         if contents == Contents::Store && bytes == 0 {
             // redb would create a new store.
@@ -111,7 +120,9 @@ impl RedbEngine {
             database,
             pages,
             path,
-            writer: Mutex::new(()),
+            checksums,
+            writer: Mutex::new(None),
+            verifying: Mutex::new(None),
             keyspaces: RwLock::new(keyspaces),
             failure: StoreFailure::default(),
             directory,
@@ -155,9 +166,38 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn take(database: &Database) -> Result<Snapshot, Error> {
+    fn take(database: &impl ReadableDatabase) -> Result<Snapshot, Error> {
         let transaction = database.begin_read()?;
         Ok(Snapshot { records: transaction.open_table(RECORDS)?, parts: transaction.open_table(PARTS)? })
+    }
+
+    /// See [`Engine::scan`].
+    fn scan(
+        &self,
+        keyspace: Keyspace,
+        kind: RecordKind,
+        after: Option<&[u8]>,
+        limit_records: usize,
+        limit_bytes: usize,
+    ) -> Result<Vec<(Bytes, Record)>, Error> {
+        let prefix = layout::record_key(keyspace, kind, &[]);
+        let end = end_of(&prefix);
+        let start = match after {
+            None => Bound::Included(prefix),
+            Some(name) => Bound::Excluded([&prefix, name].concat()),
+        };
+        let mut rows = self.records.range((start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice)))?;
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
+            let Some(row) = rows.next() else { break };
+            let (record_key, row) = row?;
+            let record = self.record(record_key.value(), row.value())?;
+            let name = layout::record_name(record_key.value());
+            bytes += name.len() + record.value.len();
+            page.push((Bytes::copy_from_slice(name), record));
+        }
+        Ok(page)
     }
 
     fn record(&self, record_key: &[u8], row: &[u8]) -> Result<Record, Error> {
@@ -221,27 +261,7 @@ impl Engine for RedbEngine {
         if self.header(keyspace)?.is_none() {
             return Ok(Vec::new());
         }
-        let prefix = layout::record_key(keyspace, kind, &[]);
-        let end = end_of(&prefix);
-        let start = match after {
-            None => Bound::Included(prefix),
-            Some(name) => Bound::Excluded([&prefix, name].concat()),
-        };
-        self.read(|snapshot| {
-            let mut rows =
-                snapshot.records.range((start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice)))?;
-            let mut page = Vec::new();
-            let mut bytes = 0;
-            while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
-                let Some(row) = rows.next() else { break };
-                let (record_key, row) = row?;
-                let record = snapshot.record(record_key.value(), row.value())?;
-                let name = layout::record_name(record_key.value());
-                bytes += name.len() + record.value.len();
-                page.push((Bytes::copy_from_slice(name), record));
-            }
-            Ok(page)
-        })
+        self.read(|snapshot| snapshot.scan(keyspace, kind, after, limit_records, limit_bytes))
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {
@@ -254,7 +274,15 @@ impl Engine for RedbEngine {
     }
 
     fn checkpoint(&self) -> Result<(), EngineError> {
-        self.commit_durably()
+        self.commit_durably().map(drop)
+    }
+
+    fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
+        self.verify_rows(position)
+    }
+
+    fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
+        self.rebuild_from_checkpoint()
     }
 
     fn statistics(&self) -> Statistics {

@@ -1,5 +1,6 @@
 //! Everything that changes the store.
 
+use super::checkpoint_reader::Checkpoint;
 use super::failure::unknown_row;
 use super::layout::{self, StoredRecord};
 use super::{KEYSPACES, PARTS, RECORDS, RedbEngine};
@@ -10,7 +11,7 @@ use crate::{ApplyBatch, EngineError, Keyspace, VersionedChange, check_size, chec
 use ::redb::{CursorError, Database, Durability, Error, Table, WriteTransaction};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use types::{EntryId, Record, RecordKey, Seq};
 
 /// How many rows one step of a deletion removes, which takes a few milliseconds. Readers don't wait for it.
@@ -147,13 +148,17 @@ impl RedbEngine {
     }
 
     /// Makes everything durable that was committed before.
-    pub(super) fn commit_durably(&self) -> Result<(), EngineError> {
-        let _writing = self.begin_to_write()?;
+    pub(super) fn commit_durably(&self) -> Result<Arc<Checkpoint>, EngineError> {
+        let mut last = self.begin_to_write()?;
+        if let Some(last) = last.take() {
+            last.outdate();
+        }
         let done = self.database.begin_write().map_err(Error::from).and_then(commit_durably);
-        done.map_err(|error| self.fail("sync", error))
+        done.map_err(|error| self.fail("sync", error))?;
+        Ok(last.insert(Arc::new(Checkpoint::take(&self.checksums))).clone())
     }
 
-    fn begin_to_write(&self) -> Result<MutexGuard<'_, ()>, EngineError> {
+    pub(super) fn begin_to_write(&self) -> Result<MutexGuard<'_, Option<Arc<Checkpoint>>>, EngineError> {
         let writing = self.writer.lock().map_err(|_| write_panicked())?;
         self.failure.check()?;
         Ok(writing)

@@ -62,6 +62,11 @@ impl Directory {
         self.0.sync()
     }
 
+    /// See [`StoreDirectory::verify_format`].
+    pub(super) fn verify_format(&self) -> Result<(), EngineError> {
+        self.0.verify_format()
+    }
+
     /// Sled's snapshots, by the LSN up to which they reach.
     pub(super) fn snapshots(&self) -> Result<BTreeMap<i64, PathBuf>, EngineError> {
         let sled = self.sled();

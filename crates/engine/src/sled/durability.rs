@@ -58,6 +58,12 @@ impl Durability {
         self.marker_file.lock().is_ok_and(|file| file.as_ref().is_ok_and(|file| !file.is_empty()))
     }
 
+    /// Calls `read` with the newest marker, which doesn't change meanwhile. `None` after a failure.
+    pub(super) fn with_marker<T>(&self, read: impl FnOnce(&DurableMarker) -> T) -> Option<T> {
+        let state = self.marker_file.lock().unwrap_or_else(PoisonError::into_inner);
+        state.as_ref().ok().map(|marker_file| read(marker_file.newest()))
+    }
+
     /// Makes the log durable up to `written_lsn`, which sled must have written before this call.
     pub(super) fn sync_through(&self, written_lsn: i64) -> io::Result<()> {
         let mut state = self.marker_file.lock().unwrap_or_else(PoisonError::into_inner);

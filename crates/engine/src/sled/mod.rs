@@ -52,6 +52,7 @@ mod recovery;
 mod sync_hook;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod watchdog;
 mod write;
 
@@ -59,7 +60,7 @@ use crate::keyspace_header::KeyspaceHeader;
 use crate::prefix_range::end_of;
 use crate::store_directory::Contents;
 use crate::store_failure::{StoreFailure, write_panicked};
-use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics};
+use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep, rebuild};
 use ::sled::Db;
 use bytes::Bytes;
 use directory::Directory;
@@ -284,6 +285,16 @@ impl Engine for SledEngine {
         watchdog::flush(&self.db).map_err(|error| self.fail("write", error))?;
         let written_lsn = self.db.context.pagecache.log.stable_offset();
         self.durability.sync_through(written_lsn).map_err(|error| self.fail("sync", error.into()))
+    }
+
+    fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
+        self.verify_segment(position)
+    }
+
+    fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
+        rebuild::rebuild(self, self.directory(), SledEngine::open, |keyspace, kind, after| {
+            self.scan(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
+        })
     }
 
     fn statistics(&self) -> Statistics {

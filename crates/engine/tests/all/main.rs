@@ -12,3 +12,4 @@ mod damage;
 mod model;
 mod opening;
 mod sled_files;
+mod verification;

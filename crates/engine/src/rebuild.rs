@@ -1,0 +1,113 @@
+//! Replaces a damaged store with a copy of what can still be read in it (P3, damage).
+//!
+//! Neither engine can repair a page or go on without it. But one bad page must not cost the node all of its replicas:
+//! another node may have a bad page too.
+//!
+//! ```text
+//! state.rebuilding   the copy, while it is written
+//! state.rebuilt      the complete copy. It takes the place of `state` when the store is opened
+//! state.replaced     the damaged store, for inspection, until the next rebuild
+//! ```
+
+use crate::store_directory::{lock, parent, sync_file};
+use crate::{Engine, EngineError, EngineOptions, Keyspace};
+use bytes::Bytes;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use types::{EntryId, Record, RecordKey, RecordKind};
+
+pub(crate) const PAGE_RECORDS: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
+/// The damaged store still has its own cache.
+const CACHE_BYTES: u64 = 8 << 20;
+
+type Page = Vec<(Bytes, Record)>;
+
+/// See [`Engine::rebuild`]. `scan` reads a page of `source`, and must go on working after it has met damage.
+pub(crate) fn rebuild<E: Engine>(
+    source: &E,
+    directory: &Path,
+    open: fn(&Path, &EngineOptions) -> Result<E, EngineError>,
+    mut scan: impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
+) -> Result<Vec<Keyspace>, EngineError> {
+    let unfinished = beside(directory, "rebuilding");
+    remove(&unfinished)?;
+    remove(&beside(directory, "replaced"))?;
+    let mut copy_all = || {
+        let target = open(&unfinished, &EngineOptions { cache_bytes: CACHE_BYTES })?;
+        let mut lost = Vec::new();
+        for keyspace in source.keyspaces()? {
+            match copy(source, &mut scan, keyspace, &target) {
+                Err(error) if error.is_damage() => {
+                    tracing::error!(%keyspace, %error, "leaving a damaged partition out of the rebuilt store");
+                    // This fails if the error was the target's.
+                    target.delete(keyspace)?;
+                    lost.push(keyspace);
+                }
+                copied => copied?,
+            }
+        }
+        target.checkpoint()?;
+        Ok(lost)
+    };
+    let lost = copy_all().or_else(|error| remove(&unfinished).and(Err(error)))?;
+    rename(&unfinished, &beside(directory, "rebuilt"))?;
+    Ok(lost)
+}
+
+fn copy(
+    source: &dyn Engine,
+    scan: &mut impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
+    keyspace: Keyspace,
+    target: &dyn Engine,
+) -> Result<(), EngineError> {
+    let applied = source.applied(keyspace)?;
+    if applied == EntryId::ZERO {
+        // It is being deleted, or is an unfinished snapshot.
+        return Ok(());
+    }
+    for kind in RecordKind::ALL {
+        let mut page = scan(keyspace, kind, None)?;
+        while let Some((last, _)) = page.last().cloned() {
+            let records = page.into_iter().map(|(name, record)| (RecordKey { kind, name }, record));
+            target.load(keyspace, records.collect(), EntryId::ZERO)?;
+            page = scan(keyspace, kind, Some(&last))?;
+        }
+    }
+    target.load(keyspace, Vec::new(), applied)
+}
+
+/// Puts a complete copy in the place of the store in `directory`, and removes an incomplete one.
+pub(crate) fn finish(directory: &Path) -> Result<(), EngineError> {
+    let (unfinished, rebuilt) = (beside(directory, "rebuilding"), beside(directory, "rebuilt"));
+    if !unfinished.exists() && !rebuilt.exists() {
+        return Ok(());
+    }
+    let locked = directory.exists().then(|| lock(directory)).transpose()?;
+    if rebuilt.exists() {
+        if locked.is_some() {
+            let replaced = beside(directory, "replaced");
+            remove(&replaced)?;
+            rename(directory, &replaced)?;
+        }
+        rename(&rebuilt, directory)?;
+    }
+    remove(&unfinished)
+}
+
+fn beside(directory: &Path, suffix: &str) -> PathBuf {
+    directory.with_added_extension(suffix)
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
+    fs::rename(from, to).map_err(EngineError::io("rename", from))?;
+    sync_file(parent(to))
+}
+
+fn remove(directory: &Path) -> Result<(), EngineError> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(EngineError::io("remove", directory)(error)),
+        _ => Ok(()),
+    }
+}
