@@ -16,6 +16,7 @@
 //! - [`Wal`] (`log.rs`) is the log itself, for use by one thread. [`Writer`] runs it on its own thread and forms
 //!   groups.
 //! - `format.rs` defines the bytes on disk. `replay.rs` reads them at startup and tells a torn write from damage.
+//! - [`SegmentCheck`] looks for damage while the log is open.
 //! - `segment_pool.rs` prepares and recycles segment files in the background.
 //! - [`Files`] is the interface to the disk. [`simulated_disk`] implements it with a disk that loses, damages and
 //!   refuses writes. Real files are written past the page cache (`direct_file.rs`).
@@ -55,6 +56,7 @@ mod options;
 mod real_files;
 mod records;
 mod replay;
+mod segment_check;
 mod segment_pool;
 pub mod simulated_disk;
 mod writer;
@@ -68,6 +70,7 @@ pub use options::WalOptions;
 pub use real_files::RealFiles;
 pub use records::Records;
 pub use replay::{ReplaySummary, TornTail};
+pub use segment_check::SegmentCheck;
 pub use writer::{WalCounters, Writer};
 
 use std::fmt;

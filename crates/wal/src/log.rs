@@ -211,6 +211,22 @@ impl Wal {
         all - self.current.bytes + self.position
     }
 
+    /// The first frame of each segment that is not released.
+    pub(crate) fn first_frames(&self) -> impl Iterator<Item = u64> {
+        self.live.iter().map(|segment| segment.first_frame)
+    }
+
+    pub(crate) fn next_frame(&self) -> u64 {
+        self.next_frame
+    }
+
+    /// Makes the next frame begin a new segment, if `number` is the current one.
+    pub(crate) fn leave_segment(&mut self, number: SegmentNumber) {
+        if number == self.current.number {
+            self.position = self.current.bytes;
+        }
+    }
+
     pub(crate) fn work(&self) -> WrittenTotals {
         self.work
     }

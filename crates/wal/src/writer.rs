@@ -10,6 +10,7 @@
 use crate::log::Wal;
 use crate::records::Records;
 use crate::{SegmentNumber, WalError};
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -68,6 +69,9 @@ struct SharedQueue {
 struct SubmissionQueue {
     submissions: Vec<Submission>,
     release: Option<SegmentNumber>,
+    leave: Option<SegmentNumber>,
+    /// The first frame of each segment that is not released, and then the next frame.
+    frame_bounds: Vec<u64>,
     state: WriterState,
     /// Whether the thread is asleep and has to be woken.
     asleep: bool,
@@ -156,6 +160,20 @@ impl Writer {
         self.owner.have_done(queue);
     }
 
+    /// Writes nothing more to this segment, so that it can be released before it is full.
+    pub fn leave_segment(&self, number: SegmentNumber) {
+        let mut queue = self.owner.shared.lock();
+        queue.leave = queue.leave.max(Some(number));
+    }
+
+    /// The numbers of the durable frames in a segment. `None` if it is released or not begun.
+    pub fn durable_frames(&self, number: SegmentNumber) -> Option<Range<u64>> {
+        let queue = self.owner.shared.lock();
+        let index = usize::try_from(number.0.checked_sub(queue.counters.first_segment.0)?).ok()?;
+        let [first, end] = *queue.frame_bounds.get(index..)?.first_chunk()?;
+        Some(first..end)
+    }
+
     /// Counts what has been done and what is waiting.
     pub fn counters(&self) -> WalCounters {
         self.owner.shared.lock().counters
@@ -222,6 +240,8 @@ impl SharedQueue {
         let queue = SubmissionQueue {
             submissions: Vec::new(),
             release: None,
+            leave: None,
+            frame_bounds: wal.first_frames().chain([wal.next_frame()]).collect(),
             state: WriterState::Open,
             asleep: false,
             counters,
@@ -298,6 +318,9 @@ impl SharedQueue {
                     return Ok(());
                 }
                 std::mem::swap(&mut queue.submissions, batch);
+                if let Some(number) = queue.leave.take() {
+                    wal.leave_segment(number);
+                }
                 queue.release.take()
             };
             if let Some(number) = release {
@@ -337,7 +360,9 @@ impl SharedQueue {
 
     fn publish(&self, wal: &Wal, submissions: usize, bytes: usize) {
         let work = wal.work();
-        let counters = &mut self.lock().counters;
+        let SubmissionQueue { counters, frame_bounds, .. } = &mut *self.lock();
+        frame_bounds.clear();
+        frame_bounds.extend(wal.first_frames().chain([wal.next_frame()]));
         counters.groups = work.frames;
         counters.submissions += submissions as u64;
         counters.records = work.records;
