@@ -49,6 +49,11 @@ impl Progress {
         Progress { bar: bar.with_finish(ProgressFinish::AndClear) }
     }
 
+    /// Adds to the total of [`Progress::of_bytes`].
+    pub(crate) fn expect_more(&self, bytes: u64) {
+        self.bar.inc_length(bytes);
+    }
+
     pub(crate) fn add(&self, done: u64) {
         self.bar.inc(done);
     }

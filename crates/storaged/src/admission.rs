@@ -5,6 +5,7 @@
 use crate::clock::Clock;
 use crate::identity::AcceptedIdentity;
 use crate::peer_streams::supervisor::PeerStreams;
+use crate::scrub::Scrub;
 use crate::shard_inbox::Shards;
 use crate::viewleaders::reports::Reports;
 use crate::voucher::Voucher;
@@ -27,6 +28,7 @@ pub(crate) struct AcceptedNode {
     /// For requests that another node must answer.
     pub(crate) streams: NodeStreams,
     pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) scrub: Arc<Scrub>,
     pub(crate) clock: Clock,
 }
 

@@ -28,6 +28,7 @@
 //! | `user_table` | the cluster's users, for the gate in front of `services` and `http` |
 //! | `several_nodes` | `--count`: several nodes from one command |
 //! | `disk`, `log_trimmer` | the data directory: identity, write-ahead log, recovery |
+//! | `scrub` | reads all data from the disk once a day, and repairs damage |
 //! | `portion` | which partitions hand their changes to the engine next |
 //! | `disk_space` | what the node does when its disk is nearly full |
 //! | `memory_account` | how much memory the replicas use; [`replcore::MemoryBudget`] decides what they may keep |
@@ -81,6 +82,7 @@ mod portion;
 mod promise_counter;
 mod redis;
 mod runtime;
+mod scrub;
 mod servers;
 mod services;
 mod several_nodes;

@@ -6,7 +6,7 @@
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.
 //!
 //! The same happens when the log takes much memory, and then groups of partitions take turns: see [`Portion`]. It also happens
-//! when the disk is nearly full, and then nothing is kept for other nodes.
+//! when the disk is nearly full or a segment is damaged, and then nothing is kept for other nodes.
 
 use crate::disk::shared_log::WalSharedLog;
 use crate::disk_space::{DiskSpace, Room};
@@ -17,7 +17,7 @@ use crate::shard_inbox::{ShardInput, Shards};
 use crate::viewleaders::view_installer::RewriteView;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use wal::SegmentNumber;
 
@@ -36,6 +36,8 @@ pub(crate) struct LogTrimmer {
     pub(crate) shards: Shards,
     pub(crate) applier: Applier,
     pub(crate) rewrites: mpsc::Sender<RewriteView>,
+    /// The scrub has found a damaged segment.
+    pub(crate) trim_all: Arc<Notify>,
     pub(crate) disk_space: watch::Receiver<DiskSpace>,
     pub(crate) memory: Arc<MemoryAccount>,
 }
@@ -51,7 +53,7 @@ impl LogTrimmer {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let mut portion = Portion::All;
+            let (mut portion, mut keeps_nothing) = (Portion::All, false);
             // From how many segments on it is worth it.
             let segments_min = tokio::select! {
                 changed = reached.changed() => match changed {
@@ -63,6 +65,10 @@ impl LogTrimmer {
                     Err(_) => return std::future::pending().await,
                 },
                 _ = looks.tick() => SEGMENTS_MANY,
+                () = self.trim_all.notified() => {
+                    keeps_nothing = true;
+                    1
+                }
                 () = room_changed(&mut disk_space, &mut had_room) => if had_room { SEGMENTS_MANY } else { 2 },
                 () = self.memory.log_is_long() => {
                     if had_room && self.memory.budget.allows_turns(self.memory.used()) {
@@ -76,7 +82,7 @@ impl LogTrimmer {
             let segments = counters.current_segment.0 - counters.first_segment.0 + 1;
             if segments >= segments_min {
                 let before = *reached.borrow_and_update();
-                match self.trim(before, portion).await {
+                match self.trim(before, portion, keeps_nothing).await {
                     Some(first) => tracing::debug!(%first, current = %before, "trimmed the write-ahead log"),
                     // The log or the engine failed, which ends the node.
                     None => return std::future::pending().await,
@@ -86,7 +92,7 @@ impl LogTrimmer {
     }
 
     /// Returns the first segment that is still needed, or `None` if the node is ending.
-    async fn trim(&self, reached: SegmentNumber, portion: Portion) -> Option<SegmentNumber> {
+    async fn trim(&self, reached: SegmentNumber, portion: Portion, keeps_nothing: bool) -> Option<SegmentNumber> {
         self.memory.trim_begins(portion);
         let checkpointed = self.shards.apply_committed(portion).await?;
         if !self.applier.checkpoint().await {
@@ -94,8 +100,8 @@ impl LogTrimmer {
         }
         // Metadata and view are written from here on, so they lie in `reached` or later.
         let room_before = match self.disk_space.borrow().here {
-            Room::Enough => room_before(&self.log.writer().counters()),
-            Room::Low | Room::NoneLeft => reached,
+            Room::Enough if !keeps_nothing => room_before(&self.log.writer().counters()),
+            _ => reached,
         };
         let trim = |done| ShardInput::TrimLog { checkpointed: checkpointed.clone(), room_before, done };
         let needed = self.shards.ask_all(trim).await?;
