@@ -106,6 +106,8 @@ pub struct NodeStatus {
     pub epoch: Epoch,
     /// Requests of clients that it has answered within a second.
     pub requests: u64,
+    /// When it last finished verifying its data, in milliseconds since 1970; `None` if never, or if that is unknown.
+    pub verified_at_ms: Option<u64>,
 }
 
 impl TryFrom<v1::StatusReply> for ClusterStatus {
@@ -174,6 +176,7 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
             bytes: node.bytes,
             epoch: Epoch(node.epoch),
             requests: node.requests,
+            verified_at_ms: (node.verified_at_ms != 0).then_some(node.verified_at_ms),
         })
     }
 }

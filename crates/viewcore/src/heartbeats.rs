@@ -36,6 +36,10 @@ pub struct NodeReport {
     pub surplus: u32,
     /// The epoch of the view by which `surplus` was counted.
     pub surplus_at: Epoch,
+    /// When it last finished verifying its data, in milliseconds since 1970. 0: never.
+    pub verified_at_ms: u64,
+    /// Whether a verification has found damage that is not repaired yet.
+    pub is_damaged: bool,
     /// Whether its disk is nearly full.
     pub low_space: bool,
     /// Whether it was started with `--preferred-primary`.

@@ -6,6 +6,7 @@ use crate::output::{self, print};
 use client::NodeStatus;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
 use types::{Duty, NodeInfo, View};
 
 pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
@@ -61,6 +62,7 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
             node.keys.to_string(),
             output::bytes(node.bytes),
             node.epoch.0.to_string(),
+            node.verified_at_ms.map_or("–".to_owned(), ago),
         ]
     };
     if nodes.is_empty() {
@@ -68,9 +70,30 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
     }
     let rows: Vec<_> = nodes.iter().map(row).collect();
     output::table(
-        &["node", "address", "zone", "state", "heartbeat", "partitions", "primaries", "keys", "bytes", "epoch"],
+        &[
+            "node",
+            "address",
+            "zone",
+            "state",
+            "heartbeat",
+            "partitions",
+            "primaries",
+            "keys",
+            "bytes",
+            "epoch",
+            "verified",
+        ],
         &rows,
     )
+}
+
+/// `5 min ago`, for milliseconds since 1970.
+fn ago(at_ms: u64) -> String {
+    let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(at_ms));
+    match age.as_secs() / 60 {
+        minutes @ 0..120 => format!("{minutes} min ago"),
+        minutes => format!("{} h ago", minutes / 60),
+    }
 }
 
 pub(crate) fn node_json(node: &NodeStatus) -> Value {
@@ -88,6 +111,7 @@ pub(crate) fn node_json(node: &NodeStatus) -> Value {
         "keys": node.keys,
         "bytes": node.bytes,
         "epoch": node.epoch.0,
+        "verified_at_ms": node.verified_at_ms,
     })
 }
 
@@ -128,7 +152,17 @@ pub(crate) mod tests {
     pub(crate) fn node_status(info: NodeInfo) -> NodeStatus {
         let heartbeat_age_ms = info.alive.then_some(40);
         let (epoch, requests) = (Epoch(12), 40);
-        NodeStatus { info, heartbeat_age_ms, partitions: 2, primaries: 1, keys: 1200, bytes: 3 << 20, epoch, requests }
+        NodeStatus {
+            info,
+            heartbeat_age_ms,
+            partitions: 2,
+            primaries: 1,
+            keys: 1200,
+            bytes: 3 << 20,
+            epoch,
+            requests,
+            verified_at_ms: None,
+        }
     }
 
     #[test]

@@ -231,9 +231,9 @@ viewleaders
    1  v1    127.0.0.1:39000  leader     3       17
 
 storage nodes
-  node  address          zone  state  heartbeat  partitions  primaries  keys    bytes  epoch
-  n1    127.0.0.1:38001     –  alive  40 ms ago           2          1  1200  3.0 MiB     12
-  n2    127.0.0.1:38002     –  dead           –           2          1  1200  3.0 MiB     12
+  node  address          zone  state  heartbeat  partitions  primaries  keys    bytes  epoch  verified
+  n1    127.0.0.1:38001     –  alive  40 ms ago           2          1  1200  3.0 MiB     12         –
+  n2    127.0.0.1:38002     –  dead           –           2          1  1200  3.0 MiB     12         –
 
 partitions
   2 partitions, 2 replicas each

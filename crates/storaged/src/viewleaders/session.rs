@@ -292,6 +292,8 @@ impl Session {
             serving: self.reports.take_serving(),
             round_trip_us,
             filled_bytes: storage.sent_bytes,
+            verified_at_ms: storage.verified_at_ms,
+            damaged: storage.is_damaged,
             surplus: storage.surplus,
             surplus_at: storage.surplus_at.0,
             sizes: storage.sizes,

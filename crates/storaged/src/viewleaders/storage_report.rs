@@ -4,6 +4,7 @@ use crate::disk::shared_log::WalSharedLog;
 use crate::engine_threads::snapshot_reader::SnapshotReader;
 use crate::memory_account::MemoryAccount;
 use crate::node_metrics;
+use crate::scrub::Scrub;
 use crate::viewleaders::reports::Reports;
 use engine::Engine;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,9 @@ pub(crate) struct Figures {
     /// Keyspaces on disk that should not be here, by the view of this epoch.
     pub(crate) surplus: u32,
     pub(crate) surplus_at: Epoch,
+    /// When the last verification ended, and whether it has left damage.
+    pub(crate) verified_at_ms: u64,
+    pub(crate) is_damaged: bool,
     /// Sizes of the partitions that this node serves. Each is reported once.
     pub(crate) sizes: Vec<v1::PartitionSize>,
 }
@@ -64,6 +68,7 @@ pub(crate) fn stored_sizes(engine: &dyn Engine) -> BTreeMap<PartitionId, v1::Par
 /// Updates the report, and the metrics of log, engine and memory.
 pub(crate) struct StorageCounter {
     pub(crate) report: Arc<StorageReport>,
+    pub(crate) scrub: Arc<Scrub>,
     pub(crate) log: Arc<WalSharedLog>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) reports: Arc<Reports>,
@@ -108,6 +113,8 @@ impl StorageCounter {
         let view = self.view.borrow().clone();
         let mut figures = self.report.lock();
         figures.sent_bytes = self.snapshot_reader.sent_bytes();
+        figures.verified_at_ms = self.scrub.record().verified_at_ms;
+        figures.is_damaged = self.scrub.record().is_damaged();
         if figures.surplus_at == view.epoch && figures.surplus == 0 {
             return;
         }

@@ -66,6 +66,8 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         filled_bytes: heartbeat.filled_bytes,
         surplus: heartbeat.surplus,
         surplus_at: Epoch(heartbeat.surplus_at),
+        verified_at_ms: heartbeat.verified_at_ms,
+        is_damaged: heartbeat.damaged,
         low_space: heartbeat.low_space,
         is_preferred: heartbeat.preferred_primary,
     };

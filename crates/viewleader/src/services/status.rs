@@ -124,6 +124,7 @@ fn nodes(
             keys: stored.keys,
             bytes: stored.bytes,
             epoch: report.epoch.0,
+            verified_at_ms: report.verified_at_ms,
             requests: memory.map_or(0, |memory| memory.traffic.requests(node.id)),
         }
     };
@@ -169,9 +170,13 @@ fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u6
             node.id, node.address
         )
     });
+    let report = |node| memory.and_then(|memory| memory.leader.heartbeats().report(node)).unwrap_or_default();
+    let rotten = state.nodes().filter(|node| report(node.id).is_damaged).map(|node| {
+        format!("{} has found damaged data on its disk, and has not repaired it yet; `dhtctl verify` says why", node.id)
+    });
     let slow = memory.into_iter().flat_map(|memory| memory.leader.heartbeats().slow_transactions());
     let expiring = expiring_authority(state, now_s);
-    let of_nodes = claims.chain(damaged).chain(silent).chain(full);
+    let of_nodes = claims.chain(damaged).chain(rotten).chain(silent).chain(full);
     halted.into_iter().chain(expiring).chain(of_nodes).chain(slow.map(str::to_owned)).collect()
 }
 
