@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "users",
         "diagnosis",
         "relay",
+        "verification",
     ];
     let files = names.map(|name| format!("{name}.proto"));
     let descriptors = protox::compile(files, [&root])?;

@@ -50,6 +50,7 @@ mod security;
 mod server_list;
 mod status;
 mod transaction;
+mod verification;
 mod view_cache;
 mod watch;
 
@@ -69,5 +70,6 @@ pub use transaction::TransactionBuilder;
 pub use types::access::{Sender, Token};
 pub use types::rebalance::{Move, Moves, NodeMoves, Stranded};
 pub use types::{Configure, Operation};
+pub use verification::{Repair, Verification, VerifyProgress};
 pub use watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchTarget};
 pub use wire::Connector;

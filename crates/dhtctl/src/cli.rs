@@ -3,7 +3,7 @@
 use crate::commands::{
     backup, batch, bench, cert, cluster_settings, completion, context, doctor, export, import, incr, keys, leaders,
     lease, lock_exec, locks, man, node, nodes, partitions, playground, range, rebalance, recover, restore, ring, scan,
-    scratch, servers, status, top, txn, user, watch,
+    scratch, servers, status, top, txn, user, verify, watch,
 };
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::{examples, output, waiting};
@@ -71,6 +71,9 @@ enum Command {
     /// Check every server, and say what to do about each finding.
     #[command(after_help = doctor::HELP)]
     Doctor(ClusterFlags),
+    /// Check the data on every node's disk, and repair what is damaged.
+    #[command(after_help = verify::HELP)]
+    Verify(verify::VerifyFlags),
     /// Show nodes, requests and moves, live.
     #[command(after_help = top::HELP)]
     Top(ClusterFlags),
@@ -202,6 +205,7 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::QueryServers(flags) => nodes::query_servers(globals, &flags).await,
         Command::Status(flags) => status::run(globals, &flags).await,
         Command::Doctor(flags) => doctor::run(globals, &flags).await,
+        Command::Verify(flags) => verify::run(globals, &flags).await,
         Command::Top(flags) => top::run(globals, &flags).await,
         Command::Leaders(flags) => leaders::run(globals, &flags).await,
         Command::Nodes(flags) => nodes::nodes(globals, &flags).await,

@@ -5,10 +5,13 @@ use crate::run;
 use crate::several_nodes::{self, SeveralNodes};
 use daemon::{CommonFlags, Environment, Exit, Failure, settings, shutdown};
 use engine::EngineKind;
+use futures::FutureExt;
 use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// A storage node: stores keys, and replicates them to other nodes.
 #[derive(Clone, Debug, clap::Parser)]
@@ -84,6 +87,12 @@ pub struct Flags {
     /// the directory has, or sled]
     #[arg(long, value_name = "NAME")]
     pub engine: Option<EngineKind>,
+    /// Read all data from the disk this often, to find and repair damage. 0s: only when `dhtctl verify` asks.
+    #[arg(long, value_name = "TIME", value_parser = settings::duration, default_value = "24h")]
+    pub verify_every: Duration,
+    /// Bytes per second for that.
+    #[arg(long, value_name = "SIZE", value_parser = settings::size_bytes, default_value = "4MiB")]
+    pub verify_rate: u64,
     #[command(flatten)]
     pub common: CommonFlags,
 }
@@ -128,6 +137,8 @@ impl Flags {
             segment_bytes: self.segment_size,
             disk_reserve_bytes: self.disk_reserve,
             engine_kind: self.engine,
+            verify_every: self.verify_every,
+            verify_bytes_per_second: self.verify_rate,
             insecure: self.common.insecure,
             environment,
             ..Config::new(self.leaders.clone(), self.data_dir.clone())
@@ -155,13 +166,32 @@ pub fn main_in(environment: Environment, arguments: Vec<OsString>) -> ExitCode {
         let config = flags.config(environment);
         config.validate()?;
         let exit_with_parent = flags.common.exit_with_parent;
-        let stop = async move {
+        let (told_to_stop, restart) = (CancellationToken::new(), config.restart.clone());
+        let tell = told_to_stop.clone();
+        // A task of its own, so that it still listens while a restarting node rebuilds its store.
+        tokio::spawn(async move {
             match shutdown::requested(exit_with_parent).await {
                 Ok(reason) => tracing::info!(?reason, "stopping"),
                 Err(error) => tracing::error!(%error, "cannot listen for signals; stopping"),
             }
-        };
+            tell.cancel();
+        });
+        let reasons = [&told_to_stop, &restart].map(|reason| Box::pin(reason.clone().cancelled_owned()));
+        let stop = futures::future::select_all(reasons).map(drop);
         run(config, Box::pin(stop)).await.map_err(Failure::from)?;
+        if restart.is_cancelled() && !told_to_stop.is_cancelled() {
+            return Err(start_again());
+        }
         Ok(Exit::Done)
     })
+}
+
+/// Replaces this process with a new run of the same command. Its ID stays, so a service manager notices nothing. Returns
+/// only if that fails.
+fn start_again() -> Failure {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error = std::env::current_exe()
+        .map_or_else(|error| error, |program| Command::new(program).arg0(name).args(arguments).exec());
+    Failure::new(Exit::Unavailable, format!("cannot restart after rebuilding the store: {error}; start the node again"))
 }

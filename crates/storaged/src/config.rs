@@ -9,11 +9,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 use wire::connection;
 
 const SHARDS_MAX: usize = 256;
 /// With less, a few large values would fill it.
 const MEMORY_BYTES_MIN: u64 = 32 << 20;
+/// With less, the pause after one step would take minutes.
+pub(crate) const VERIFY_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -55,6 +58,13 @@ pub struct Config {
     pub disk_reserve_bytes: Option<u64>,
     /// The engine that keeps the applied state. `None`: the one that the data directory has, or the default.
     pub engine_kind: Option<EngineKind>,
+    /// How often the node reads all of its data to find damage. 0: only on request.
+    pub verify_every: Duration,
+    /// How fast it reads then.
+    pub verify_bytes_per_second: u64,
+    /// The node cancels this when it wants to rebuild a damaged store, which it does while it stops. The caller of
+    /// [`run`](crate::run) should then stop the node and start it again.
+    pub restart: CancellationToken,
     /// Doesn't encrypt, even if other machines can reach the node.
     pub insecure: bool,
     /// The machine around the node.
@@ -86,6 +96,9 @@ impl Config {
             segment_bytes: 64 << 20,
             disk_reserve_bytes: None,
             engine_kind: None,
+            verify_every: Duration::from_secs(24 * 3600),
+            verify_bytes_per_second: 4 << 20,
+            restart: CancellationToken::new(),
             insecure: false,
             environment: Environment::default(),
             engine: None,
@@ -132,6 +145,10 @@ impl Config {
         if self.memory_bytes < MEMORY_BYTES_MIN {
             let (given, least) = (self.memory_bytes, MEMORY_BYTES_MIN >> 20);
             return Err(Error::BadSetting(format!("--memory is {given} bytes; give at least {least}MiB")));
+        }
+        if self.verify_bytes_per_second < VERIFY_BYTES_PER_SECOND_MIN {
+            let (given, least) = (self.verify_bytes_per_second, VERIFY_BYTES_PER_SECOND_MIN >> 10);
+            return Err(Error::BadSetting(format!("--verify-rate is {given} bytes; give at least {least}KiB")));
         }
         if self.shards == 0 || self.shards > SHARDS_MAX {
             return Err(Error::BadSetting(format!("--shards is {}; give 1 to {SHARDS_MAX}", self.shards)));

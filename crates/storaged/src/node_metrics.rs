@@ -21,6 +21,10 @@ pub(crate) fn describe() {
     describe_gauge!("storaged_log_retained_bytes", "Bytes of the write-ahead log that are still needed");
     describe_gauge!("storaged_disk_free_bytes", "Free space of the file system with the data directory");
     describe_gauge!("storaged_disk_reserve_bytes", "With less free space than this, the node takes no new values");
+    describe_gauge!("storaged_verified_timestamp_seconds", "When the last verification of the data ended; 0: never");
+    describe_counter!("storaged_verified_bytes_total", "Bytes read from the disk to verify them");
+    describe_gauge!("storaged_damage_found_timestamp_seconds", "When a verification last found damage; 0: never");
+    describe_gauge!("storaged_damaged", "1 while damage that a verification has found is not repaired");
     describe_gauge!("storaged_memory_budget_bytes", "The node's memory budget, --memory");
     describe_gauge!(
         "storaged_memory_bytes",

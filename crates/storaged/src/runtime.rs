@@ -20,6 +20,8 @@ use crate::outbox::peer::PeerOutboxes;
 use crate::outbox::shared_memory;
 use crate::peer_streams::supervisor::PeerStreams;
 use crate::promise_counter::PromiseCounter;
+use crate::scrub::Scrub;
+use crate::scrub::worker::ScrubWorker;
 use crate::services::forwarding;
 use crate::shard::{RecoveredReplica, Shard, ShardContext};
 use crate::shard_inbox::{ShardHandle, ShardInput, Shards};
@@ -33,7 +35,7 @@ use engine::Engine;
 use replcore::{Replica, ReplicaMeta, Settings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use types::{PartitionId, View};
 use wire::routes::Routes;
@@ -47,6 +49,7 @@ pub(crate) struct NodeRuntime {
     /// Tasks that work until the node ends.
     helpers: JoinSet<()>,
     engine_threads: [std::thread::JoinHandle<()>; 3],
+    scrub: Arc<Scrub>,
     log: Arc<WalSharedLog>,
     engine: Arc<dyn Engine>,
 }
@@ -136,6 +139,10 @@ impl NodeRuntime {
         });
         let streams = NodeStreams::through(connector);
         streams.set_cluster(identity.cluster);
+        let scrub = Arc::new(Scrub::open(config, engine.clone(), log.clone()));
+        let trim_all = Arc::new(Notify::new());
+        let scrub_worker =
+            ScrubWorker::new(config, scrub.clone(), (identity.node, durable_view.subscribe()), trim_all.clone());
         let node = AcceptedNode {
             identity,
             shards: shards.clone(),
@@ -145,6 +152,7 @@ impl NodeRuntime {
             peers: peers.clone(),
             streams: streams.clone(),
             engine: engine.clone(),
+            scrub: scrub.clone(),
             clock,
         };
         let (rewrites, rewrite_queue) = mpsc::channel(REWRITES_LENGTH);
@@ -154,11 +162,13 @@ impl NodeRuntime {
             shards: shards.clone(),
             applier,
             rewrites,
+            trim_all,
             disk_space: disk_monitor.space(),
             memory: memory.clone(),
         };
         let counter = StorageCounter {
             report: storage_report,
+            scrub: scrub.clone(),
             log: log.clone(),
             engine: engine.clone(),
             reports,
@@ -183,11 +193,12 @@ impl NodeRuntime {
         helpers.spawn(forwarding);
         helpers.spawn(trimmer.run());
         helpers.spawn(counter.run());
+        helpers.spawn(scrub_worker.run());
         helpers.spawn(progress.watch());
         helpers.spawn(disk_monitor.run());
         admission.open(Arc::new(node));
         let engine_threads = [applier_thread, snapshot_thread, scan_thread];
-        Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, log, engine })
+        Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, scrub, log, engine })
     }
 
     /// Resolves when a part has ended that should not have.
@@ -212,7 +223,7 @@ impl NodeRuntime {
         }
     }
 
-    /// Ends the rest and closes the log.
+    /// Ends the rest, rebuilds a damaged store, and closes the log.
     ///
     /// # Errors
     /// [`Error::Wal`] if the log failed.
@@ -222,6 +233,11 @@ impl NodeRuntime {
             let panicked = |_| Error::Bug("a thread that works on the engine panicked".to_owned());
             disk::blocking(move || thread.join().map_err(panicked)).await?;
         }
+        disk::blocking(move || {
+            self.scrub.close();
+            Ok(())
+        })
+        .await?;
         disk::close(self.log, self.engine).await
     }
 }

@@ -12,6 +12,7 @@ use crate::services::kv::KvService;
 use crate::services::leaders::KnownView;
 use crate::services::peer::{self, PeerService};
 use crate::services::scratch::ScratchMemory;
+use crate::services::verification::VerificationService;
 use daemon::Examiner;
 use daemon::admin::{Admin, Check, Readiness};
 use daemon::browser_guard::HostNames;
@@ -32,6 +33,7 @@ use wire::v1::kv_server::KvServer;
 use wire::v1::leaders_server::LeadersServer;
 use wire::v1::peer_server::PeerServer;
 use wire::v1::scratch_server::ScratchServer;
+use wire::v1::verification_server::VerificationServer;
 use wire::{Connector, connection};
 
 /// New connections that may wait for the gRPC server.
@@ -80,6 +82,7 @@ impl Servers {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let scratch = ScratchServer::new(ScratchMemory::default());
+        let verification = VerificationServer::new(VerificationService(admission.clone()));
         let credentials = known_view.environment.credentials.clone();
         let connector = Connector::new(None, credentials.clone());
         let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector.clone());
@@ -115,6 +118,7 @@ impl Servers {
                 .add_service(Guarded(gate.clone(), BoundedRequests(leaders)))
                 .add_service(Guarded(gate.clone(), BoundedRequests(examiner.service())))
                 .add_service(Guarded(gate.clone(), BoundedRequests(relay)))
+                .add_service(Guarded(gate.clone(), BoundedRequests(verification)))
                 .add_service(Guarded(gate, BoundedRequests(scratch)))
                 .serve_with_incoming_shutdown(ReceiverStream::new(grpc_connections), stop_grpc)
                 .await

@@ -33,4 +33,5 @@ pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod txn;
 pub(crate) mod user;
+pub(crate) mod verify;
 pub(crate) mod watch;

@@ -6,6 +6,7 @@
 //! - [`sizes`]: counts keys.
 //! - [`peer`]: the streams that peers open.
 //! - [`scratch`]: a memory of this node alone.
+//! - [`verification`]: makes the node check its disk.
 //! - [`leaders`]: the view, for clients that reach no viewleader.
 
 pub(crate) mod forwarding;
@@ -16,4 +17,5 @@ pub(crate) mod peer;
 pub(crate) mod router;
 pub(crate) mod scratch;
 pub(crate) mod sizes;
+pub(crate) mod verification;
 pub(crate) mod watch;

@@ -19,5 +19,6 @@ mod preferred_primary;
 mod refusals;
 mod stale_copies;
 mod users;
+mod verification;
 mod viewleader_changes;
 mod watches_and_scans;

@@ -1,0 +1,155 @@
+//! What the scrub remembers across restarts.
+
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ScrubRecord {
+    /// When the last pass ended, in milliseconds since 1970. 0: never.
+    pub(crate) verified_at_ms: u64,
+    /// The number of the last pass that has begun, and of the last one that has ended.
+    pub(crate) begun_pass: u64,
+    pub(crate) finished_pass: u64,
+    pub(crate) running: Option<Pass>,
+    /// What the last pass has read.
+    pub(crate) read_bytes: u64,
+    /// The last damage that was found.
+    pub(crate) finding: Option<Finding>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Pass {
+    /// `None`: the node's own setting.
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) position: Position,
+    /// Why the last step has failed.
+    #[serde(skip)]
+    pub(crate) problem: Option<String>,
+}
+
+/// What a pass reads next.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Position {
+    Store(Vec<u8>),
+    /// Segments of the write-ahead log. Those after `last` are younger than the pass.
+    Log {
+        next: u64,
+        last: u64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) pass: u64,
+    pub(crate) at_ms: u64,
+    /// One line for each damaged place.
+    pub(crate) damage: Vec<String>,
+    /// Whether the store still has to be rebuilt.
+    pub(crate) in_store: bool,
+    /// The last damaged segment, until the log has released it.
+    pub(crate) in_segment: Option<u64>,
+    pub(crate) repair: Repair,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Repair {
+    Waiting(String),
+    Running,
+    Done(String),
+    /// It is tried again when the next pass finds the damage.
+    Failed(String),
+}
+
+/// A damaged place.
+#[derive(Debug)]
+pub(crate) struct Damage {
+    pub(crate) what: String,
+    /// `None`: in the store.
+    pub(crate) segment: Option<u64>,
+}
+
+impl ScrubRecord {
+    /// A time in the future counts like one in the past. Otherwise a clock that was once wrong would stop the scrub.
+    pub(crate) fn is_due(&self, now_ms: u64, every: Duration) -> bool {
+        let age = Duration::from_millis(now_ms.abs_diff(self.verified_at_ms));
+        !every.is_zero() && self.running.is_none() && (self.verified_at_ms == 0 || age >= every)
+    }
+
+    /// Returns the number of the pass.
+    pub(crate) fn begin_pass(&mut self, bytes_per_second: Option<u64>) -> u64 {
+        self.running = Some(Pass { bytes_per_second, position: Position::Store(Vec::new()), problem: None });
+        self.read_bytes = 0;
+        self.begun_pass += 1;
+        self.begun_pass
+    }
+
+    pub(crate) fn finish_pass(&mut self, now_ms: u64) {
+        (self.running, self.finished_pass, self.verified_at_ms) = (None, self.begun_pass, now_ms);
+        let earlier = self.finding.as_mut().filter(|finding| finding.pass < self.begun_pass);
+        if let Some(finding) = earlier.filter(|finding| matches!(finding.repair, Repair::Failed(_))) {
+            finding.repair = Repair::Done("the damaged place is no longer in use".to_owned());
+        }
+    }
+
+    pub(crate) fn note_damage(&mut self, damage: Damage, now_ms: u64) {
+        let earlier = self.finding.take();
+        let mut finding = Finding {
+            pass: self.begun_pass,
+            at_ms: now_ms,
+            in_store: damage.segment.is_none() || earlier.as_ref().is_some_and(|earlier| earlier.in_store),
+            in_segment: damage.segment.max(earlier.as_ref().and_then(|earlier| earlier.in_segment)),
+            damage: earlier.filter(|earlier| earlier.pass == self.begun_pass).map_or(Vec::new(), |it| it.damage),
+            repair: Repair::Running,
+        };
+        finding.damage.push(damage.what);
+        finding.damage.dedup();
+        self.finding = Some(finding);
+    }
+
+    /// Whether damage was found and is still there.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.finding.as_ref().is_some_and(|finding| !matches!(finding.repair, Repair::Done(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY_MS: u64 = 86_400_000;
+
+    fn restarted(record: &ScrubRecord) -> ScrubRecord {
+        serde_json::from_slice(&serde_json::to_vec(record).unwrap()).unwrap()
+    }
+
+    /// Guards against a node that is never verified because it restarts often, or because its clock was wrong.
+    #[test]
+    fn a_pass_is_due_by_the_calendar() {
+        let mut record = ScrubRecord::default();
+        assert!(record.is_due(5, DAY) && !record.is_due(5, Duration::ZERO));
+        record.begin_pass(None);
+        record.running.as_mut().unwrap().position = Position::Store(vec![1, 2]);
+        let mut record = restarted(&record);
+        assert!(!record.is_due(100 * DAY_MS, DAY), "the running pass would begin again");
+        assert_eq!(record.running.as_ref().unwrap().position, Position::Store(vec![1, 2]));
+        record.finish_pass(100 * DAY_MS);
+        let due =
+            [100 * DAY_MS, 101 * DAY_MS - 1, 101 * DAY_MS, 50 * DAY_MS].map(|now| restarted(&record).is_due(now, DAY));
+        assert_eq!(due, [false, false, true, true]);
+    }
+
+    /// Guards against a new finding that makes the node forget a repair.
+    #[test]
+    fn repairs_add_up() {
+        let mut record = ScrubRecord::default();
+        for segment in [Some(7), None, Some(3)] {
+            record.begin_pass(None);
+            record.note_damage(Damage { what: format!("{segment:?}"), segment }, 1);
+            record.finish_pass(2);
+        }
+        assert!(record.is_damaged());
+        let finding = restarted(&record).finding.unwrap();
+        assert_eq!((finding.in_store, finding.in_segment, finding.damage), (true, Some(7), vec!["Some(3)".to_owned()]));
+    }
+}
