@@ -17,7 +17,6 @@ pub(crate) mod worker;
 
 use crate::config::Config;
 use crate::disk::shared_log::WalSharedLog;
-use crate::error::Error;
 use daemon::Environment;
 use engine::Engine;
 use record::ScrubRecord;
@@ -44,7 +43,7 @@ impl Scrub {
     pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
         let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
         Scrub {
-            record: Mutex::new(serde_json::from_slice(&stored).unwrap_or_default()),
+            record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
             saving: Mutex::new(()),
             requested: Notify::new(),
             data_dir: config.data_dir.clone(),
@@ -81,9 +80,8 @@ impl Scrub {
     /// Blocks. A failure only means that work is repeated.
     fn save(&self) {
         let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let content = serde_json::to_vec(&*self.record()).map_err(|error| Error::Bug(error.to_string()));
-        let path = self.data_dir.join(RECORD_FILE);
-        if let Err(error) = content.and_then(|content| Ok(daemon::data_directory::write_atomically(&path, &content)?)) {
+        let content = self.record().encode();
+        if let Err(error) = daemon::data_directory::write_atomically(&self.data_dir.join(RECORD_FILE), &content) {
             tracing::warn!(%error, "cannot save the progress of the verification");
         }
     }

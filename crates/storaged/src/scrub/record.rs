@@ -1,6 +1,7 @@
 //! What the scrub remembers across restarts.
 
 use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -69,6 +70,17 @@ pub(crate) struct Damage {
 }
 
 impl ScrubRecord {
+    /// JSON, followed by its SHA-1 as a checksum.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_vec(self).expect("a record has no maps");
+        [&json[..], &Sha1::digest(&json)[..]].concat()
+    }
+
+    pub(crate) fn decode(content: &[u8]) -> Option<ScrubRecord> {
+        let (json, checksum) = content.split_last_chunk::<20>()?;
+        serde_json::from_slice(json).ok().filter(|_| Sha1::digest(json)[..] == *checksum)
+    }
+
     /// A time in the future counts like one in the past. Otherwise a clock that was once wrong would stop the scrub.
     pub(crate) fn is_due(&self, now_ms: u64, every: Duration) -> bool {
         let age = Duration::from_millis(now_ms.abs_diff(self.verified_at_ms));
@@ -120,7 +132,18 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     fn restarted(record: &ScrubRecord) -> ScrubRecord {
-        serde_json::from_slice(&serde_json::to_vec(record).unwrap()).unwrap()
+        ScrubRecord::decode(&record.encode()).unwrap()
+    }
+
+    /// Guards against a flipped bit that makes the node believe in a verification or a damage that never was.
+    #[test]
+    fn a_damaged_record_is_ignored() {
+        let whole = ScrubRecord { verified_at_ms: 1234, ..ScrubRecord::default() }.encode();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1;
+            assert!(ScrubRecord::decode(&flipped).is_none(), "byte {at}");
+        }
     }
 
     /// Guards against a node that is never verified because it restarts often, or because its clock was wrong.
