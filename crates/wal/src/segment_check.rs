@@ -2,7 +2,7 @@
 
 use crate::files::Files;
 use crate::format::{self, FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, FrameHeader};
-use crate::segment_pool::Segment;
+use crate::segment_pool::{FileKind, Segment};
 use crate::{SegmentNumber, WalError, replay};
 use std::ops::Range;
 use std::path::Path;
@@ -32,12 +32,19 @@ impl SegmentCheck {
         frames: Range<u64>,
     ) -> Result<SegmentCheck, WalError> {
         #[cfg(target_os = "linux")]
-        if let Ok(file) = std::fs::File::open(crate::segment_pool::FileKind::Segment.path(directory, number)) {
+        if let Ok(file) = std::fs::File::open(FileKind::Segment.path(directory, number)) {
             // The page cache may have a good copy of a bad sector.
             let _only_advice = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         }
         let (segment, log_id) = replay::open_segment(files, directory, number, None)?;
         Ok(SegmentCheck { segment, log_id, frames, offset: FIRST_FRAME_OFFSET })
+    }
+
+    /// Whether the next start won't read this segment. A released one stays on the disk for a moment.
+    pub fn is_removed(files: &dyn Files, directory: &Path, number: SegmentNumber) -> bool {
+        let is_it =
+            |name: &String| matches!(FileKind::parse(name), Some((FileKind::Segment, found)) if found == number);
+        files.list(directory).is_ok_and(|names| !names.iter().any(is_it))
     }
 
     /// Checks about a megabyte, and returns its length. `None` if nothing is left.
@@ -93,7 +100,8 @@ mod tests {
     #[test]
     fn damage_is_found_in_an_open_log_and_released() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Wal::open(Arc::new(RealFiles), directory.path(), WalOptions::default(), &mut |_, _| Ok(()));
+        let options = || WalOptions { background: false, segment_bytes: 4 << 20, ..WalOptions::default() };
+        let open = || Wal::open(Arc::new(RealFiles), directory.path(), options(), &mut |_, _| Ok(()));
         let writer = Writer::inline(open().unwrap(), |error| panic!("{error}"));
         let append = |bytes: usize| {
             let mut records = Records::new();
@@ -109,7 +117,7 @@ mod tests {
         [10, 3 * STEP_BYTES / 2, 20, 30].into_iter().for_each(append);
         let last = writer.counters().current_segment;
         (1..=last.0).for_each(|number| check(SegmentNumber(number)).unwrap());
-        let path = crate::segment_pool::FileKind::Segment.path(directory.path(), last);
+        let path = FileKind::Segment.path(directory.path(), last);
         let whole = std::fs::read(&path).unwrap();
         let frames = frame_positions(&whole).unwrap();
         assert!(!frames.is_empty());
@@ -119,10 +127,13 @@ mod tests {
             std::fs::write(&path, &flipped).unwrap();
             assert!(matches!(check(last), Err(WalError::Damaged { .. })), "byte {at}");
         }
+        let is_removed = || SegmentCheck::is_removed(&RealFiles, directory.path(), last);
+        assert!(!is_removed());
         writer.leave_segment(last);
         append(40);
         writer.release_before(last.next());
         assert_eq!(writer.durable_frames(last), None);
+        assert!(is_removed());
         check(last.next()).unwrap();
         writer.shutdown().unwrap();
         open().unwrap();

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::{Configuration, NodeId, View};
-use wal::SegmentNumber;
+use wal::{SegmentCheck, SegmentNumber};
 
 /// How long the cluster must have been able to do without this node. A node that has just returned needs this time to
 /// report the replicas that it has lost.
@@ -58,7 +58,9 @@ impl Repairer {
     }
 
     fn leave_segment(&mut self, scrub: &Scrub, finding: &mut Finding, segment: SegmentNumber) {
-        if scrub.log.writer().counters().first_segment > segment {
+        let is_released = scrub.log.writer().counters().first_segment > segment;
+        let files = scrub.environment.log_files.as_ref();
+        if is_released && SegmentCheck::is_removed(files, &scrub.data_dir.join("wal"), segment) {
             tracing::info!(%segment, "the damaged segment of the write-ahead log is released");
             finding.in_segment = None;
             finding.repair =
