@@ -8,7 +8,7 @@ use crate::address_cache::{AddressCache, KnownAddresses};
 use crate::error::Error;
 use crate::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, newest_answer};
 use crate::server_list::{Server, ServerList};
-use crate::status::ClusterStatus;
+use crate::status::{ClusterStatus, VerifiedAt, verified_at};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -233,11 +233,21 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
+        Ok(self.status_with_verifications().await?.0)
+    }
+
+    /// As [`Leaders::status`], and when the storage nodes have last verified their data.
+    ///
+    /// # Errors
+    /// As [`Leaders::view`].
+    pub async fn status_with_verifications(&self) -> Result<(ClusterStatus, VerifiedAt), Error> {
         self.ask_viewleaders(|mut client| async move {
             let request = signed(&self.sender, v1::StatusRequest {});
             let reply = client.status(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error.clone())?;
-            ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))
+            let verified = verified_at(&reply);
+            let status = ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
+            Ok((status, verified))
         })
         .await
     }

@@ -65,7 +65,7 @@ pub use outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
 pub use scan::{Scan, ScanItem, ScanOptions};
 pub use scratch::Scratch;
 pub use security::SecurityStep;
-pub use status::{ClusterStatus, MemberStatus, NodeStatus, TrafficSecond, Verdict};
+pub use status::{ClusterStatus, MemberStatus, NodeStatus, TrafficSecond, Verdict, VerifiedAt};
 pub use transaction::TransactionBuilder;
 pub use types::access::{Sender, Token};
 pub use types::rebalance::{Move, Moves, NodeMoves, Stranded};

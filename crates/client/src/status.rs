@@ -106,8 +106,15 @@ pub struct NodeStatus {
     pub epoch: Epoch,
     /// Requests of clients that it has answered within a second.
     pub requests: u64,
-    /// When it last finished verifying its data, in milliseconds since 1970; `None` if never, or if that is unknown.
-    pub verified_at_ms: Option<u64>,
+}
+
+/// When each storage node last finished verifying its data, in milliseconds since 1970. A node is missing if it never has, or
+/// if the leader has not heard from it.
+pub type VerifiedAt = std::collections::BTreeMap<types::NodeId, u64>;
+
+pub(crate) fn verified_at(reply: &v1::StatusReply) -> VerifiedAt {
+    let verified = reply.nodes.iter().filter(|node| node.verified_at_ms != 0);
+    verified.filter_map(|node| Some((types::NodeId(node.node.as_ref()?.id), node.verified_at_ms))).collect()
 }
 
 impl TryFrom<v1::StatusReply> for ClusterStatus {
@@ -176,7 +183,6 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
             bytes: node.bytes,
             epoch: Epoch(node.epoch),
             requests: node.requests,
-            verified_at_ms: (node.verified_at_ms != 0).then_some(node.verified_at_ms),
         })
     }
 }

@@ -34,7 +34,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The header or the checksum of a small file is wrong.
-    #[error("cannot use {}: {reason}; restore the file from a copy, or start with an empty --data-dir", path.display())]
+    #[error("cannot use {}: {reason}; replace this server by one with an empty --data-dir, as docs/operations.md describes under \"A machine is lost\"", path.display())]
     Corrupt { path: PathBuf, reason: &'static str },
     /// The address does not parse or resolve.
     #[error("cannot listen on {address}: {reason}; write {flag} as HOST:PORT")]

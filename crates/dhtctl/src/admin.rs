@@ -60,6 +60,10 @@ impl Admin {
         self.in_time(self.leaders.status()).await
     }
 
+    pub(crate) async fn status_with_verifications(&self) -> Result<(ClusterStatus, client::VerifiedAt), Failure> {
+        self.in_time(self.leaders.status_with_verifications()).await
+    }
+
     /// As [`Admin::status`], from a single viewleader if they have no majority.
     pub(crate) async fn status_without_majority(&self) -> Result<ClusterStatus, Failure> {
         self.in_time(self.leaders.status_without_majority()).await

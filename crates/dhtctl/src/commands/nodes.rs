@@ -3,18 +3,19 @@
 use crate::admin::Admin;
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, print};
-use client::NodeStatus;
+use client::{NodeStatus, VerifiedAt};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 use types::{Duty, NodeInfo, View};
 
 pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let nodes = Admin::new(globals, flags)?.status().await?.nodes;
+    let (status, verified) = Admin::new(globals, flags)?.status_with_verifications().await?;
+    let nodes = status.nodes;
     print(
         globals.output,
-        || nodes_table(&nodes),
-        || nodes.iter().map(node_json).collect(),
+        || nodes_table(&nodes, &verified),
+        || nodes.iter().map(|node| node_json(node, &verified)).collect(),
         || nodes.iter().map(|node| node.info.address.clone()).collect(),
     )
 }
@@ -49,7 +50,7 @@ pub(crate) fn duty_name(duty: Duty) -> &'static str {
     }
 }
 
-pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
+pub(crate) fn nodes_table(nodes: &[NodeStatus], verified: &VerifiedAt) -> String {
     let row = |node: &NodeStatus| {
         vec![
             node.info.id.to_string(),
@@ -62,7 +63,7 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus]) -> String {
             node.keys.to_string(),
             output::bytes(node.bytes),
             node.epoch.0.to_string(),
-            node.verified_at_ms.map_or("–".to_owned(), ago),
+            verified.get(&node.info.id).copied().map_or("–".to_owned(), ago),
         ]
     };
     if nodes.is_empty() {
@@ -96,7 +97,7 @@ fn ago(at_ms: u64) -> String {
     }
 }
 
-pub(crate) fn node_json(node: &NodeStatus) -> Value {
+pub(crate) fn node_json(node: &NodeStatus, verified: &VerifiedAt) -> Value {
     json!({
         "node": node.info.id.0,
         "address": node.info.address,
@@ -111,7 +112,7 @@ pub(crate) fn node_json(node: &NodeStatus) -> Value {
         "keys": node.keys,
         "bytes": node.bytes,
         "epoch": node.epoch.0,
-        "verified_at_ms": node.verified_at_ms,
+        "verified_at_ms": verified.get(&node.info.id),
     })
 }
 
@@ -152,17 +153,7 @@ pub(crate) mod tests {
     pub(crate) fn node_status(info: NodeInfo) -> NodeStatus {
         let heartbeat_age_ms = info.alive.then_some(40);
         let (epoch, requests) = (Epoch(12), 40);
-        NodeStatus {
-            info,
-            heartbeat_age_ms,
-            partitions: 2,
-            primaries: 1,
-            keys: 1200,
-            bytes: 3 << 20,
-            epoch,
-            requests,
-            verified_at_ms: None,
-        }
+        NodeStatus { info, heartbeat_age_ms, partitions: 2, primaries: 1, keys: 1200, bytes: 3 << 20, epoch, requests }
     }
 
     #[test]
@@ -184,8 +175,8 @@ pub(crate) mod tests {
     #[test]
     fn a_draining_node_is_marked() {
         let leaving = node_status(NodeInfo { duty: Duty::Draining, ..node(1, true) });
-        let table = nodes_table(std::slice::from_ref(&leaving));
+        let table = nodes_table(std::slice::from_ref(&leaving), &VerifiedAt::new());
         assert!(table.contains("  alive, draining  "), "{table}");
-        assert_eq!(node_json(&leaving)["duty"], "draining");
+        assert_eq!(node_json(&leaving, &VerifiedAt::new())["duty"], "draining");
     }
 }

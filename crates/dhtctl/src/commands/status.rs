@@ -6,32 +6,33 @@ use crate::commands::leaders::{member_json, members_table};
 use crate::commands::nodes::{node_json, nodes_table};
 use crate::global_flags::{ClusterFlags, GlobalFlags};
 use crate::output::{self, counted, print};
-use client::{ClusterStatus, MemberStatus, Moves, Verdict};
+use client::{ClusterStatus, MemberStatus, Moves, Verdict, VerifiedAt};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use types::PartitionId;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
-    let (status, moves, failure) = match tokio::try_join!(admin.status(), admin.moves(None)) {
-        Ok((status, moves)) => (status, moves, None),
-        // Without a majority, a viewleader still knows which others are missing.
-        Err(failure) => match admin.status_without_majority().await {
-            Ok(mut status) => {
-                // Who led before may not have noticed yet that it is alone.
-                for member in status.members.iter_mut().filter(|member| member.role == "leader") {
-                    member.role = "candidate".to_owned();
+    let (status, verified, moves, failure) =
+        match tokio::try_join!(admin.status_with_verifications(), admin.moves(None)) {
+            Ok(((status, verified), moves)) => (status, verified, moves, None),
+            // Without a majority, a viewleader still knows which others are missing.
+            Err(failure) => match admin.status_without_majority().await {
+                Ok(mut status) => {
+                    // Who led before may not have noticed yet that it is alone.
+                    for member in status.members.iter_mut().filter(|member| member.role == "leader") {
+                        member.role = "candidate".to_owned();
+                    }
+                    (status, VerifiedAt::new(), Moves::default(), Some(failure))
                 }
-                (status, Moves::default(), Some(failure))
-            }
-            Err(_) => return Err(failure),
-        },
-    };
+                Err(_) => return Err(failure),
+            },
+        };
     let scheme = if admin.authority().is_some() { "https" } else { "http" };
     print(
         globals.output,
-        || status_text(&status, &moves, scheme),
-        || status_json(&status, &moves),
+        || status_text(&status, &verified, &moves, scheme),
+        || status_json(&status, &verified, &moves),
         || vec![health(&status).to_owned()],
     )?;
     if admin.authority().is_some()
@@ -85,7 +86,7 @@ fn console_text(members: &[MemberStatus], scheme: &str) -> String {
     member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
 }
 
-fn status_text(status: &ClusterStatus, moves: &Moves, scheme: &str) -> String {
+fn status_text(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves, scheme: &str) -> String {
     let mut text = format!(
         "{}cluster {}, epoch {}: {}{}\n\nviewleaders\n{}\n\nstorage nodes\n{}\n\npartitions\n{}",
         status.verdict.as_ref().map(verdict_text).unwrap_or_default(),
@@ -94,7 +95,7 @@ fn status_text(status: &ClusterStatus, moves: &Moves, scheme: &str) -> String {
         health(status),
         console_text(&status.members, scheme),
         members_table(&status.members),
-        nodes_table(&status.nodes),
+        nodes_table(&status.nodes, verified),
         partitions_summary(status, moves),
     );
     if !status.alarms.is_empty() {
@@ -140,14 +141,14 @@ fn moves_summary(moves: &Moves) -> Option<String> {
     Some(format!("  moving: {underway} under way{blocked}, {planned} planned{paused}; see dhtctl rebalance status"))
 }
 
-fn status_json(status: &ClusterStatus, moves: &Moves) -> Value {
+fn status_json(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves) -> Value {
     let numbers = |list: &[PartitionId]| list.iter().map(|p| p.0).collect::<Vec<_>>();
     json!({
         "cluster": status.cluster.to_string(),
         "epoch": status.epoch.0,
         "health": health(status),
         "leaders": status.members.iter().map(member_json).collect::<Vec<_>>(),
-        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(|node| node_json(node, verified)).collect::<Vec<_>>(),
         "partition_count": status.partition_count,
         "replication": status.replication,
         "expected_nodes": status.expected_nodes,
@@ -215,7 +216,7 @@ pub(crate) mod tests {
     #[test]
     fn status_shows_every_problem() {
         assert_eq!(
-            status_text(&status(), &Moves::default(), "http"),
+            status_text(&status(), &VerifiedAt::new(), &Moves::default(), "http"),
             "\
 n2 is dead. Nothing is lost.
 Users notice nothing.
@@ -247,7 +248,7 @@ alarms
     #[test]
     fn before_partitions_are_assigned_status_says_what_is_missing() {
         let early = ClusterStatus { has_map: false, nodes: vec![], under_replicated: vec![], ..status() };
-        let text = status_text(&early, &Moves::default(), "http");
+        let text = status_text(&early, &VerifiedAt::new(), &Moves::default(), "http");
         assert!(text.contains(": waiting\n"), "{text}");
         assert!(text.contains("none yet; start one with: dhtctl storaged"), "{text}");
         assert!(text.contains("0 of 2 storage nodes have registered"), "{text}");
@@ -256,7 +257,7 @@ alarms
     /// Guards against changes that break scripts.
     #[test]
     fn json_keeps_its_fields() {
-        let json = status_json(&status(), &Moves::default());
+        let json = status_json(&status(), &VerifiedAt::new(), &Moves::default());
         assert_eq!(json["health"], "under-replicated");
         assert_eq!(json["under_replicated"], json!([0, 1]));
         assert_eq!(json["leaders"][0]["role"], "leader");
@@ -282,7 +283,7 @@ alarms
             ClusterStatus { has_map: false, ..whole },
         ];
         for status in not_whole {
-            assert_eq!(status_json(&status, &Moves::default())["whole"], false, "{status:?}");
+            assert_eq!(status_json(&status, &VerifiedAt::new(), &Moves::default())["whole"], false, "{status:?}");
         }
     }
 

@@ -81,8 +81,7 @@ impl NodeDisk {
                 if let Some(why) = replayed.view.gap() {
                     tracing::error!(why, "the newest view on disk can't be read; the viewleaders will send it again");
                 }
-                let history =
-                    OwnHistory::begin(&directory, identity.incarnation, replayed.position.clone(), failure)?;
+                let history = OwnHistory::begin(&directory, identity.incarnation, replayed.position.clone(), failure)?;
                 Ok((engine, identity, Arc::new(history)))
             };
             match rest() {

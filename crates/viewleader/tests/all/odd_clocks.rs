@@ -10,7 +10,9 @@ use wire::v1::node_message::Message as FromNode;
 async fn tell_time(session: &mut Session, ahead_ms: u64) {
     let mut clock_answer = None;
     for _ in 0..2 {
-        session.send(FromNode::Heartbeat(v1::Heartbeat { clock_answer: clock_answer.take(), ..Default::default() })).await;
+        session
+            .send(FromNode::Heartbeat(v1::Heartbeat { clock_answer: clock_answer.take(), ..Default::default() }))
+            .await;
         let question = loop {
             if let ToNode::Heartbeat(reply) = session.next().await.unwrap() {
                 break reply.clock_question;

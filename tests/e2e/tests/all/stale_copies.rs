@@ -36,7 +36,12 @@ impl Server {
         };
         let mut command = Command::new(dhtctl());
         command.args([program, flag, &leaders.join(","), "--listen", &process.grpc, "--http", &process.http]);
-        command.arg("--data-dir").arg(data_dir).envs([("DHT_LOG", "error"), PARTITIONS]).stdin(Stdio::null()).stderr(Stdio::piped());
+        command
+            .arg("--data-dir")
+            .arg(data_dir)
+            .envs([("DHT_LOG", "error"), PARTITIONS])
+            .stdin(Stdio::null())
+            .stderr(Stdio::piped());
         Ok(Server(command.spawn()?))
     }
 

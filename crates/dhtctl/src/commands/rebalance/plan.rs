@@ -233,7 +233,6 @@ pub(crate) mod tests {
                 duty: Duty::Active,
             },
             heartbeat_age_ms: Some(1),
-            verified_at_ms: None,
             partitions: if id == 4 { 0 } else { 256 },
             primaries: 85,
             keys: 1000,

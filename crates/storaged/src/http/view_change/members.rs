@@ -147,7 +147,6 @@ mod tests {
                 duty: *duty,
             },
             heartbeat_age_ms: None,
-            verified_at_ms: None,
             partitions: u32::from(*duty == Duty::Active),
             primaries: 0,
             keys: 10 * id,
