@@ -8,6 +8,7 @@ use e2e::{Playground, Role, await_health, insist};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use types::Condition;
@@ -42,13 +43,18 @@ fn rot(path: &Path, number: u64) -> Result<bool> {
     if path.is_dir() {
         return fs::read_dir(path)?.try_fold(false, |found, entry| Ok(rot(&entry?.path(), number)? || found));
     }
-    let (content, start) = (fs::read(path)?, format!("<{number}>v"));
+    let mut file = match File::options().read(true).write(true).open(path) {
+        // The node renames and removes segments while it runs.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        file => file?,
+    };
+    let (mut content, start) = (Vec::new(), format!("<{number}>v"));
+    file.read_to_end(&mut content)?;
     let places: Vec<u64> = (0..)
         .zip(content.windows(start.len()))
         .filter(|(_, found)| *found == start.as_bytes())
         .map(|it| it.0)
         .collect();
-    let file = File::options().write(true).open(path)?;
     places.iter().try_for_each(|at| file.write_all_at(b"w", at + start.len() as u64))?;
     Ok(!places.is_empty())
 }
