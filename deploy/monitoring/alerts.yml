@@ -68,6 +68,12 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left"
           runbook: docs/operations.md#a-disk-is-full
+      - alert: RingleaderDiskDamaged
+        expr: storaged_damaged > 0 or time() - storaged_damage_found_timestamp_seconds < 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data on its disk"
+          runbook: docs/operations.md#bits-rot-on-a-disk
       - alert: RingleaderDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(log_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m

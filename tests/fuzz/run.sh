@@ -12,7 +12,7 @@ seconds=${2:-600}
 host=$(rustc -vV | sed -n 's/^host: //p')
 out=target/fuzz
 
-# What cargo-fuzz sets, without the sanitizers, which need nightly Rust. They find errors of unsafe code, and there is none.
+# What cargo-fuzz sets, without the sanitizers, which need nightly Rust. They find errors of unsafe code, and no decoder has any.
 export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table
     -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"

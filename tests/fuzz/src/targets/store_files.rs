@@ -19,7 +19,7 @@ mod log_format;
 mod redb_layout;
 
 use layout::{StoredRecord, StoredValue};
-use log_format::{LogSegmentHeader, newer_segments, walk};
+use log_format::{LogSegmentHeader, pages_in_damaged, walk};
 
 pub(super) const TARGET: Target = Target { name: "store_files", seeds, check };
 
@@ -62,7 +62,7 @@ fn check(input: &[u8]) {
     if let Some(header) = input.first_chunk()
         && let LogSegmentHeader::Used { lsn, .. } = LogSegmentHeader::parse(header)
     {
-        let _end = walk(input, lsn);
-        let _newer = newer_segments(&input[..input.len().min(2_000)], lsn);
+        let _end = walk(input, lsn, |_| {});
+        let _pages = pages_in_damaged(&input[..input.len().min(2_000)], lsn);
     }
 }
