@@ -37,9 +37,15 @@ impl TestCluster {
     }
 
     /// Call this before flipping bits in a server's files.
-    pub(crate) fn expect_damage(&mut self, index: usize) {
+    pub(crate) fn expect_damage(&mut self, index: usize) -> Result<(), Error> {
         self.sync_disk(index);
+        self.check_no_damage()?;
         self.disks[index].may_be_damaged = true;
+        Ok(())
+    }
+
+    pub(super) fn may_be_damaged(&self, index: usize) -> bool {
+        self.disks[index].may_be_damaged
     }
 
     /// Deletes the files of a server that has ended.

@@ -11,6 +11,7 @@ mod disks;
 mod health;
 mod process;
 mod server_slot;
+mod verification;
 mod work_directory;
 
 use crate::error::Error;

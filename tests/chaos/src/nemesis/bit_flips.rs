@@ -47,7 +47,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>, role: ServerRole) -> Res
     // After a crash, damage at the end of a log could not be told apart from an interrupted write, so the server shuts
     // down cleanly.
     context.cluster.terminate(target).await?;
-    context.cluster.expect_damage(target);
+    context.cluster.expect_damage(target)?;
     let flipped = flip(context, target, role)?;
     let log_length_before = log_text(context, target).len();
     let before = match known {
@@ -182,12 +182,15 @@ fn flip(context: &mut FaultContext<'_>, target: usize, role: ServerRole) -> Resu
 }
 
 /// Lists all files that the server will read. This leaves out the lock, temporary files, recycled log segments, and
-/// stores that were put aside because of damage.
+/// stores that were put aside or replaced because of damage.
 fn list(directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), Error> {
     for entry in fs::read_dir(directory).map_err(Error::file(directory))? {
         let path = entry.map_err(Error::file(directory))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name == "LOCK" || name.contains(".quarantine-") || name.ends_with(".new") || name.ends_with(".spare") {
+        if name == "LOCK"
+            || name.contains(".quarantine-")
+            || [".new", ".spare", ".replaced"].iter().any(|end| name.ends_with(end))
+        {
             continue;
         }
         if path.is_dir() {

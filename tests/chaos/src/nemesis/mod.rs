@@ -22,6 +22,7 @@ mod pause;
 mod power_cut;
 mod restart;
 mod reverted_disk;
+mod rot;
 mod viewleader_wipe;
 mod wrong_clocks;
 
@@ -56,6 +57,7 @@ pub(crate) enum FaultKind {
     FsyncFails,
     DiskFull,
     Flip,
+    Rot,
     Wipe,
     Revert,
     LeaderFsyncSlow,
@@ -95,6 +97,7 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
     (FaultKind::FsyncFails, "fsync-fails", "make an fsync of a storage node fail; the node must exit"),
     (FaultKind::DiskFull, "disk-full", "fill the disk of a storage node; the node must exit"),
     (FaultKind::Flip, "flip", "flip bits in the files of a stopped storage node"),
+    (FaultKind::Rot, "rot", "flip bits in cold data of a running storage node; a verification must repair them"),
     (FaultKind::Wipe, "wipe", "delete the data of a storage node; it returns as a new node"),
     (FaultKind::Revert, "revert", "start a storage node on an old copy of its directory; it must exit"),
     (FaultKind::LeaderFsyncSlow, "leader-fsync-slow", "slow down the fsyncs of a viewleader"),
@@ -156,6 +159,7 @@ impl FaultKind {
             FaultKind::FsyncFails => bad_disk::fails(context, ServerRole::Storaged, Fault::FsyncFails).await,
             FaultKind::DiskFull => bad_disk::fails(context, ServerRole::Storaged, Fault::DiskFull).await,
             FaultKind::Flip => bit_flips::run(context, ServerRole::Storaged).await,
+            FaultKind::Rot => rot::run(context).await,
             FaultKind::Wipe => node_wipe::run(context).await,
             FaultKind::LeaderFsyncSlow => bad_disk::slow(context, ServerRole::Viewleader).await,
             FaultKind::LeaderFsyncFails => bad_disk::fails(context, ServerRole::Viewleader, Fault::FsyncFails).await,

@@ -262,6 +262,7 @@ impl RunPlan<'_> {
         if let Some(cluster) = cluster {
             cluster.await_healthy().await?;
             if cluster.shape.power_cuts {
+                cluster.verify_sound_disks().await?;
                 self.display
                     .say(&format!("the logs have been trimmed up to the segments {:?}", cluster.oldest_segments()));
             }

@@ -126,14 +126,13 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
     assert!(oldest.len() == 3 && oldest.iter().all(|segment| *segment > 1), "{said}");
 }
 
-/// Guards against keys that end by a wrong clock, against writes that stay refused afterwards, and against a node that
-/// serves from an old copy of its disk.
+/// Guards against keys that end by a wrong clock, against writes that stay refused afterwards, against a node that
+/// serves from an old copy of its disk, and against damage that stays.
 #[test]
 #[ignore = "slow"]
-fn wrong_clocks_and_old_disks_do_no_harm() {
+fn wrong_clocks_old_disks_and_rot_do_no_harm() {
     let directory = temporary_directory();
-    let line =
-        "matrix --faults clock,leader-clock,all-clocks,revert --nodes 3 --workloads ttls,sets --clients 2 --floor 0";
+    let line = "matrix --faults clock,leader-clock,all-clocks,revert,rot --nodes 3 --workloads ttls,sets --clients 2 --floor 0";
     let output = dht_chaos(directory.path(), line).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_nothing_is_left(directory.path());
