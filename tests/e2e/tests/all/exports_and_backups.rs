@@ -300,7 +300,9 @@ async fn restore(playground: &Playground, backups: &Path, token: u64) -> Result<
 
     let fence = |token| Some(Fence { name: "jobs".into(), token: FencingToken(token) });
     let stale = client.put_fenced("job", "stale", Condition::None, fence(token)).await;
-    ensure!(matches!(stale, Err(Error::Fenced { .. })), "a holder from the old cluster was not fenced: {stale:?}");
+    // The token is never confirmed, so the client tries until its time is up.
+    ensure!(matches!(stale, Err(Error::NotDone { .. } | Error::Unknown { .. })), "{stale:?}");
+    ensure!(client.get("job").await?.is_none(), "a holder from the old cluster has written");
     let newer = json(&leaders, "lock_get jobs bob")?["token"].as_u64().context("a token")?;
     ensure!(newer > token, "the new token {newer} is not greater than {token}");
     client.put_fenced("job", "x", Condition::None, fence(newer)).await?;
