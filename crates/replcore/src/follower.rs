@@ -42,8 +42,9 @@ impl LocalReplica {
         Some(end)
     }
 
-    /// P32 (stale copies): whether the primary's log has an entry of a later term in a place that is committed here. Then
-    /// the partition has gone on without something that this replica has, and its state can never match again.
+    /// P32 (stale copies): whether a log that must contain everything committed has an entry of a later term in a place
+    /// that is committed here. Then the partition has gone on without something that this replica has, and its
+    /// state can never match again.
     pub(crate) fn is_contradicted(&self, prev: EntryId, entries: &[Entry]) -> bool {
         let committed = self.data.committed;
         let last_shared =

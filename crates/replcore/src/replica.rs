@@ -206,6 +206,11 @@ impl Replica {
             // Another primary may have taken over. Only the newest view tells.
             Body::Fenced { promised } if promised > self.local.promised => self.local.outbox.push(Effect::WantView),
             Body::Fenced { .. } | Body::NotMember => {}
+            Body::Fetched { prev, ref entries, .. }
+                if self.role() == RoleSummary::TakingOver(term) && self.local.is_contradicted(prev, entries) =>
+            {
+                self.go_out_of_service();
+            }
             answer => match &mut self.role {
                 Role::TakingOver(takeover) if takeover.term() == term => {
                     let is_complete = takeover.on_answer(&mut self.local, from, answer);

@@ -196,11 +196,10 @@ async fn accept_stale_copy(globals: &GlobalFlags, admin: &Admin, data_dir: &Path
     output::note(&format!(
         "{shown} becomes the data of {node} again. No living node has a replica of {} ({}).\n\
          Everything that was written to them after the copy was made is lost.\n\
-         Its {} with other replicas will be rebuilt from those.\n\n\
+         Partitions that have a living replica elsewhere are rebuilt from that one.\n\n\
          If a newer directory of {node} or of another replica exists, start that instead: then nothing is lost.",
         counted(kept.len(), "partition"),
         partition_list(&kept),
-        counted(outdated.len(), "partition"),
     ));
     if !yes {
         ask_for_confirmation("accept the stale copy")?;

@@ -250,21 +250,23 @@ fn a_restarted_replica_has_everything() {
 /// P32 (stale copies). Guards against a replica that keeps writes which its partition has lost, and so differs for good.
 #[test]
 fn a_replica_with_entries_that_the_others_have_lost_goes_out_of_service() {
-    let mut cluster = Cluster::new(3);
-    cluster.view(2, &[1, 2, 3]);
-    let copy = cluster.recoveries[&NodeId(1)].clone();
-    cluster.dead.push(NodeId(3));
-    for request in 1..=3 {
-        cluster.mutate(1, request, Some("lost"), Condition::None);
+    for returns_to in [[1, 2, 3], [2, 1, 3]] {
+        let mut cluster = Cluster::new(3);
+        cluster.view(2, &[1, 2, 3]);
+        let copy = cluster.recoveries[&NodeId(1)].clone();
+        cluster.dead.push(NodeId(3));
+        for request in 1..=3 {
+            cluster.mutate(1, request, Some("lost"), Condition::None);
+        }
+        cluster.recoveries.insert(NodeId(1), copy);
+        cluster.restart(1, 2);
+        cluster.dead = vec![NodeId(2)];
+        cluster.view(3, &[1, 2, 3]);
+        for request in 4..=8 {
+            cluster.mutate(1, request, Some("kept"), Condition::None);
+        }
+        cluster.dead.clear();
+        cluster.view(4, &returns_to);
+        assert_eq!(cluster.replicas[&NodeId(2)].role(), RoleSummary::OutOfService, "{returns_to:?}");
     }
-    cluster.recoveries.insert(NodeId(1), copy);
-    cluster.restart(1, 2);
-    cluster.dead = vec![NodeId(2)];
-    cluster.view(3, &[1, 2, 3]);
-    assert_eq!(cluster.get(1), None);
-    cluster.dead.clear();
-    cluster.view_of_one(3, &[1, 2, 3], 2);
-    cluster.step(NodeId(1), Event::PeerUp { peer: NodeId(2) });
-    cluster.deliver();
-    assert_eq!(cluster.replicas[&NodeId(2)].role(), RoleSummary::OutOfService);
 }

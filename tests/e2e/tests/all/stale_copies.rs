@@ -128,7 +128,7 @@ async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Resu
     // The node with the lost writes must not keep them, or the replicas would differ for good.
     write(&client, "newest").await?;
     let _ahead = Server::start(&nodes[1], &nodes[1].data_dir, &leaders)?;
-    await_health(&client).await?;
+    await_condition("all replicas are up to date", || Ok(json(&leaders, "status")?["whole"] == true))?;
     drop(reverted);
     ensure_values(&client, "newest").await
 }
