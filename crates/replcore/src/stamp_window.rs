@@ -30,11 +30,11 @@ impl StampClock {
             self.ahead = Some((steady_ms, reached_ms));
         }
         let own_ms = slow_ms.max(reached_ms);
-        // P30 (agreed time): a stamp that is ahead would be remembered until its time has come, so only certain times count.
-        let certain_ms = own_ms.max(time.earliest_ms);
+        // P30 (agreed time): forgetting can't be undone, so it needs a certain time. Accepting a stamp only costs memory.
+        let (certain_ms, likely_ms) = (own_ms.max(time.earliest_ms), own_ms.max(time.now_ms));
         let is_slow = own_ms > time.now_ms.saturating_add(MEMORY_MS);
-        let newest = Stamp(certain_ms.saturating_add(if is_slow { SLOW_AHEAD_MAX_MS } else { AHEAD_MAX_MS }));
-        StampWindow { certain_ms, newest, suggested: Stamp(own_ms.max(time.now_ms)).min(newest) }
+        let newest = Stamp(likely_ms.saturating_add(if is_slow { SLOW_AHEAD_MAX_MS } else { AHEAD_MAX_MS }));
+        StampWindow { certain_ms, newest, suggested: Stamp(likely_ms) }
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
             let window = window(time);
             assert!((Stamp(NOW_MS)..=window.newest).contains(&window.suggested), "{time:?}");
         }
-        assert!(window(in_doubt).newest < Stamp(in_doubt.now_ms));
+        assert_eq!(window(in_doubt).forget_before(Stamp(in_doubt.now_ms)), Stamp(NOW_MS - MEMORY_MS));
     }
 
     /// Guards against a partition that forgets nothing until the wrong time has come, and so refuses writes for lack of memory.
