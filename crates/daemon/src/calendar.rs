@@ -57,6 +57,11 @@ impl Calendar {
         self.with(Clocks::odd)
     }
 
+    /// See [`Clocks::is_cut_off`].
+    pub fn is_cut_off(&self) -> bool {
+        self.with(Clocks::is_cut_off)
+    }
+
     /// See [`Clocks::expect`].
     pub fn expect<'a>(&self, own_address: &str, others: impl IntoIterator<Item = &'a str>) {
         self.with(|clocks, _| clocks.expect(own_address, others));

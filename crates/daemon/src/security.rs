@@ -50,7 +50,8 @@ pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), 
         // P30 (agreed time): after a jump, either this machine's clock is right or the one that it had before.
         let time = calendar.time();
         let (agreed_s, other_s) = (time.now_ms / 1000, if time.is_settled { time.now_ms / 1000 } else { now_s() });
-        agreed_s.min(other_s)..=agreed_s.max(other_s)
+        let cut_off_s = calendar.is_cut_off().then(now_s);
+        tls::KnownTime { possible_s: agreed_s.min(other_s)..=agreed_s.max(other_s), cut_off_s }
     });
     let path = server.data_dir.join(FILE);
     let stored: Option<CredentialsFile> = match read_small(&path)? {

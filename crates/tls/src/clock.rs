@@ -13,7 +13,30 @@ pub fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-type Source = Box<dyn Fn() -> RangeInclusive<u64> + Send + Sync>;
+/// What a process knows about the time, in seconds since 1970.
+#[derive(Clone, Debug)]
+pub struct KnownTime {
+    /// A new connection needs a certificate that is valid for all of this range.
+    pub possible_s: RangeInclusive<u64>,
+    /// The time of the own machine, if too few servers can be asked. Their certificates may then be valid by it instead, because
+    /// the time is learned over connections with them.
+    pub cut_off_s: Option<u64>,
+}
+
+impl KnownTime {
+    /// Whatever expired before this time has certainly expired.
+    pub(crate) fn earliest_s(&self) -> u64 {
+        self.cut_off_s.unwrap_or(u64::MAX).min(*self.possible_s.start())
+    }
+}
+
+impl From<RangeInclusive<u64>> for KnownTime {
+    fn from(possible_s: RangeInclusive<u64>) -> KnownTime {
+        KnownTime { possible_s, cut_off_s: None }
+    }
+}
+
+type Source = Box<dyn Fn() -> KnownTime + Send + Sync>;
 
 /// The time by which a process judges certificates: that of its machine, until a better source is set. Clones share it.
 #[derive(Clone, Default)]
@@ -24,15 +47,14 @@ impl Clock {
         self.0.get_or_init(|| source);
     }
 
-    /// What the time may be, in seconds since 1970.
-    pub(crate) fn now_s(&self) -> RangeInclusive<u64> {
+    pub(crate) fn now(&self) -> KnownTime {
         let own_s = now_s();
-        self.0.get().map_or(own_s..=own_s, |source| source())
+        self.0.get().map_or((own_s..=own_s).into(), |source| source())
     }
 }
 
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.now_s().fmt(f)
+        self.now().fmt(f)
     }
 }

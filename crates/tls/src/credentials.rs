@@ -1,6 +1,6 @@
 //! What a process shows to others, and whom it trusts.
 
-use crate::clock::Clock;
+use crate::clock::{Clock, KnownTime};
 use crate::open_connections::OpenConnections;
 use crate::peer::Peer;
 use crate::refusal::explain;
@@ -16,7 +16,6 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use std::fmt;
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -79,11 +78,10 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Judges certificates by this clock instead of the machine's. It tells what the time may be, in seconds since 1970. A new
-    /// connection needs a certificate that is valid for all of that range. An open one lasts until its certificate has certainly
+    /// Judges certificates by this clock instead of the machine's. An open connection lasts until its certificate has certainly
     /// expired, because the time is learned over such connections. Only the first call counts.
-    pub fn set_clock(&self, now_s: impl Fn() -> RangeInclusive<u64> + Send + Sync + 'static) {
-        self.shared.clock.set(Box::new(now_s));
+    pub fn set_clock(&self, now: impl Fn() -> KnownTime + Send + Sync + 'static) {
+        self.shared.clock.set(Box::new(now));
     }
 
     /// Replaces everything. New connections use the new credentials. Open ones end if their other side is not trusted any
@@ -145,7 +143,7 @@ impl Credentials {
 
     /// Whether the own certificate has certainly expired.
     pub fn has_expired(&self) -> bool {
-        self.certificate().is_some_and(|own| own.expires_s < *self.shared.clock.now_s().start())
+        self.certificate().is_some_and(|own| own.expires_s < self.shared.clock.now().earliest_s())
     }
 
     fn replace(&self, current: Current) {
@@ -164,7 +162,7 @@ impl Credentials {
             let clock = self.shared.clock.clone();
             runtime.spawn(async move {
                 while let Some(connections) = connections.upgrade() {
-                    connections.end_expired(*clock.now_s().start());
+                    connections.end_expired(clock.now().earliest_s());
                     drop(connections);
                     tokio::time::sleep(EXPIRY_CHECK_EVERY).await;
                 }

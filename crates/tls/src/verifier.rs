@@ -1,7 +1,7 @@
 //! Checks the certificates of others during the handshake, and again when the trust changes.
 
-use crate::clock::Clock;
-use crate::{Certificate, fingerprint};
+use crate::clock::{Clock, KnownTime};
+use crate::{Certificate, Identity, fingerprint};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
@@ -74,11 +74,14 @@ impl Verifier {
     /// As [`Verifier::check`], now. If the time is in doubt, the certificate must be valid whatever it is.
     pub(crate) fn check_now(&self, chain: &[CertificateDer<'_>]) -> Result<Certificate, Error> {
         let check_at = |time_s| self.check(chain, UnixTime::since_unix_epoch(Duration::from_secs(time_s)));
-        let (earliest_s, latest_s) = self.clock.now_s().into_inner();
+        let KnownTime { possible_s, cut_off_s } = self.clock.now();
+        let (earliest_s, latest_s) = possible_s.into_inner();
+        let mut checked = check_at(earliest_s);
         if earliest_s != latest_s {
-            check_at(latest_s)?;
+            checked = check_at(latest_s).and(checked);
         }
-        check_at(earliest_s)
+        let is_servers = |it: &Certificate| matches!(it.identity, Some(Identity::Viewleader(_) | Identity::Node(_)));
+        checked.or_else(|refusal| cut_off_s.and_then(|own_s| check_at(own_s).ok()).filter(is_servers).ok_or(refusal))
     }
 
     fn check_handshake(

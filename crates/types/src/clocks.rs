@@ -218,6 +218,18 @@ impl Clocks {
         all.filter(|(_, ahead)| ahead.abs() > ODD_MS).map(|(address, ahead)| (address.clone(), ahead)).collect()
     }
 
+    /// Whether nothing speaks against the own calendar but old answers, which may never be replaced unless it is believed.
+    pub fn is_cut_off(&mut self, local: LocalTime) -> bool {
+        self.notice_jump(local);
+        let mut votes = vec![(self.own_address.as_str(), (0, 0))];
+        for (address, server) in self.servers.iter().filter(|(_, server)| !server.abstains) {
+            let recent = self.recent_answer(local, server);
+            votes.push((address, recent.map_or(UNKNOWN, |answer| answer.ahead_of(local.offset(), local.steady_ms))));
+        }
+        let (least, greatest) = median_of_hosts(&votes);
+        local.steady_ms > self.jumped_ms + REACHED_MS && (least..=greatest).contains(&0) && (least, greatest) != (0, 0)
+    }
+
     fn recent_answer(&self, local: LocalTime, server: &Server) -> Option<Answer> {
         server.answer.filter(|it| it.asked_ms > self.jumped_ms && local.steady_ms <= it.asked_ms + REACHED_MS)
     }
@@ -394,6 +406,23 @@ mod tests {
         assert!(machine.clocks.ask_again(machine.local(), question).is_some());
         machine.hears("b:1", 0);
         assert!(machine.is_right());
+    }
+
+    /// Guards against a server that heard the others just before their clocks were corrected, and refuses their certificates
+    /// by that time for good.
+    #[test]
+    fn a_server_that_hears_no_majority_any_more_is_cut_off() {
+        let mut machine = Machine::boot(0);
+        machine.hears("b:1", -DAY_MS);
+        machine.hears("c:1", -DAY_MS);
+        assert!(!machine.clocks.is_cut_off(machine.local()));
+        machine.steady_ms += REACHED_MS;
+        machine.hears("b:1", -DAY_MS);
+        assert!(machine.clocks.is_cut_off(machine.local()));
+        machine.hears("c:1", -DAY_MS);
+        assert!(!machine.clocks.is_cut_off(machine.local()));
+        machine.ahead_ms = DAY_MS;
+        assert!(!machine.clocks.is_cut_off(machine.local()), "answers are on their way");
     }
 
     #[test]

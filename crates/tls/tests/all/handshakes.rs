@@ -195,18 +195,33 @@ async fn certificates_are_judged_by_the_agreed_time() {
         (today_s..=tomorrow_s, false),
     ] {
         let (server, told_s) = (credentials(&authority, &node(1), LONG), time_s.clone());
-        server.set_clock(move || told_s.clone());
+        server.set_clock(move || told_s.clone().into());
         assert_eq!(connect(&server, &client, Expected::Server).await.is_ok(), is_accepted, "{time_s:?}");
     }
     // The client's certificate has expired only by the clock of the server's machine.
     let server = credentials(&authority, &node(1), LONG);
-    server.set_clock(move || today_s - 60..=today_s - 60);
+    server.set_clock(move || (today_s - 60..=today_s - 60).into());
     let expired = credentials(&authority, &node(2), Duration::ZERO);
     let (mut accepted, mut connected) = connect(&server, &expired, Expected::Server).await.unwrap();
     tokio::time::sleep(Duration::from_millis(2100)).await;
     connected.write_all(b"c").await.unwrap();
     connected.flush().await.unwrap();
     assert_eq!(accepted.read_u8().await.unwrap(), b'c');
+}
+
+/// Guards against a server that can't correct its idea of the time, because by it, nobody has a valid certificate.
+#[tokio::test]
+async fn a_server_that_is_cut_off_also_judges_servers_by_its_own_clock() {
+    let (authority, today_s) = (authority(), now_s());
+    for wrong_s in [today_s - 24 * 3600, today_s + 24 * 3600] {
+        for (identity, own_s, is_accepted) in
+            [(node(2), today_s, true), (node(2), wrong_s, false), (Identity::User("ada".into()), today_s, false)]
+        {
+            let (server, client) = (credentials(&authority, &node(1), LONG), credentials(&authority, &identity, LONG));
+            server.set_clock(move || tls::KnownTime { possible_s: wrong_s..=wrong_s, cut_off_s: Some(own_s) });
+            assert_eq!(connect(&server, &client, Expected::Server).await.is_ok(), is_accepted, "{identity} at {own_s}");
+        }
+    }
 }
 
 /// Guards against a server that stays locked out after its clock was set forward, and against giving up a valid certificate.
@@ -218,7 +233,7 @@ fn the_hosts_certificate_replaces_only_an_expired_one() {
         let server = Credentials::default();
         install(&server, Trust { generation: 5, ..trust(&[&authority]) }, &authority, &node(1), LONG);
         let time_s = now_s() + later.as_secs();
-        server.set_clock(move || time_s..=time_s);
+        server.set_clock(move || (time_s..=time_s).into());
         assert_eq!(server.replace_expired(&file).is_err(), later > 10 * LONG, "after {later:?}");
         assert_eq!((server.identity(), server.generation()), (Some(shown), 5), "after {later:?}");
     }
