@@ -1,7 +1,7 @@
 //! Answers that no working server gives. They must neither end the client's process nor count as success.
 
 use crate::fake_servers::*;
-use client::{Client, Error, Options, ScanOptions};
+use client::{Client, Options, ScanOptions};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -48,13 +48,8 @@ async fn malformed_answers_are_errors() {
     });
     let (views, _) = watch::channel(view(1, &[(1, node.address())]));
     let leader = viewleader(&views);
-    let options = Options { timeout: Duration::from_millis(30) };
-    let client = loop {
-        // On a busy machine, this may take longer.
-        if let Ok(client) = Client::connect(std::slice::from_ref(&leader.address), options.clone()).await {
-            break client;
-        }
-    };
+    let options = Options { timeout: Duration::from_secs(5) };
+    let client = Client::connect(std::slice::from_ref(&leader.address), options).await.unwrap();
     for malformed in answers() {
         *answer.lock().unwrap() = malformed.clone();
         let put = client.put("k", "v", Condition::None).await;
@@ -73,15 +68,5 @@ async fn malformed_answers_are_errors() {
     }
     // It still works.
     *answer.lock().unwrap() = Some(Answer::Found(v1::Found { value: "v".into(), version: 1 }));
-    let read = async {
-        loop {
-            match client.get("k").await {
-                // The timeout is short, and the machine may be busy.
-                Err(Error::NotDone { .. }) => tokio::task::yield_now().await,
-                outcome => return outcome.unwrap(),
-            }
-        }
-    };
-    let found = tokio::time::timeout(Duration::from_secs(30), read).await.unwrap();
-    assert_eq!(found.unwrap().value, "v");
+    assert_eq!(client.get("k").await.unwrap().unwrap().value, "v");
 }

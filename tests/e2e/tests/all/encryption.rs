@@ -204,6 +204,7 @@ async fn encrypt(playground: &Playground) -> Result<()> {
     let finished = run(playground, "cert finish")?;
     ensure!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     ensure!(unaware.put("plain", "refused", Condition::None).await.is_err(), "on an open connection");
+    ensure!(client.get("plain").await?.is_none_or(|found| found.value != "refused"), "it was stored all the same");
     load.progress(500).await?;
 
     let node = playground.of(Role::Storaged)?.remove(0);
