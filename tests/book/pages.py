@@ -110,7 +110,6 @@ def security(reader):
 
 
 def engines(reader):
-    reader.take("--example measure")  # a benchmark
     reader.read_on()
 
 
