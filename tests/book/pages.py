@@ -10,7 +10,7 @@ from reader import ROOT
 def readme(reader):
     # The program under test stands in for the one that cargo builds.
     reader.replacements = {
-        "cargo run --release --": "dhtctl",
+        "cargo quick-build && target/debug/dhtctl": "dhtctl",
         "cargo test --workspace": "",
         "cargo install --locked --path crates/dhtctl": "mkdir -p ~/.cargo/bin; PATH=~/.cargo/bin:$PATH",
     }
