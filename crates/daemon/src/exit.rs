@@ -1,10 +1,7 @@
 //! Exit codes, and the one-line error message of a failing process.
 
-use crate::plain_text::escape_line;
 use std::fmt;
-use std::pin::Pin;
 use std::process::ExitCode;
-use std::time::Duration;
 
 /// The exit codes. Scripts depend on the numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,77 +90,6 @@ impl From<anyhow::Error> for Failure {
             Err(error) => Failure::unavailable(format!("{error:#}")),
         }
     }
-}
-
-/// How long running tasks may delay the end of the process.
-const RUNTIME_SHUTDOWN_MAX: Duration = Duration::from_secs(2);
-
-/// Runs `future` on a new runtime and turns its result into the exit code of the process.
-///
-/// A failure is printed on stderr as one line, `program: message`. A panic in any task ends the process with
-/// [`Exit::Bug`], because a server must not continue without one of its tasks.
-pub fn main_with<F>(program: &'static str, future: F) -> ExitCode
-where
-    F: Future<Output = Result<Exit, Failure>>,
-{
-    main_on(program, None, future)
-}
-
-/// Like [`main_with`], with a fixed number of threads. `None` uses one thread per core. A single thread needs no handing over
-/// of tasks, which makes small requests cheaper.
-pub fn main_on<F>(program: &'static str, worker_threads: Option<usize>, future: F) -> ExitCode
-where
-    F: Future<Output = Result<Exit, Failure>>,
-{
-    std::panic::set_hook(Box::new(move |panic| {
-        let place = panic.location().map(|l| format!(" at {}:{}", l.file(), l.line())).unwrap_or_default();
-        print_error(program, &format!("internal error{place}: {}; please report this bug", panic_text(panic)));
-        std::process::exit(i32::from(Exit::Bug.code()));
-    }));
-    let mut builder = match worker_threads {
-        Some(1) => tokio::runtime::Builder::new_current_thread(),
-        _ => tokio::runtime::Builder::new_multi_thread(),
-    };
-    if let Some(worker_threads) = worker_threads {
-        builder.worker_threads(worker_threads.max(1));
-    }
-    let runtime = match builder.enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            print_error(program, &format!("cannot start threads: {error}; check the process limits of this user"));
-            return Exit::Unavailable.into();
-        }
-    };
-    // Otherwise, the compiler makes three copies of everything that the future does.
-    let future: Pin<Box<dyn Future<Output = Result<Exit, Failure>> + '_>> = Box::pin(future);
-    let outcome = runtime.block_on(future);
-    crate::traces::finish(&runtime);
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_MAX);
-    match outcome {
-        Ok(exit) => exit.into(),
-        Err(failure) => {
-            if !failure.message.is_empty() {
-                print_error(program, &failure.message);
-            }
-            failure.exit.into()
-        }
-    }
-}
-
-fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {
-    let payload = panic.payload();
-    payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or(payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("a panic")
-}
-
-/// Prints one line on stderr. If that fails, there is no other place to report it.
-fn print_error(program: &str, message: &str) {
-    use std::io::Write;
-    let line = format!("{program}: {}\n", escape_line(&one_line(message)));
-    let _nowhere_to_report = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// Joins the lines of a message, for errors of libraries that span several lines.

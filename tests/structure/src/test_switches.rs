@@ -9,7 +9,7 @@ const UNWANTED: &[(&str, &str)] = &[
 ];
 
 /// Chooses whether traces are compiled in. That is an option for users, and `cargo test` never sets it.
-const OPTIONAL_TRACES: &str = "crates/daemon/src/traces/mod.rs";
+const OPTIONAL_TRACES: &str = "crates/daemon/src/observation/traces/mod.rs";
 
 #[test]
 fn the_product_has_no_switches_for_tests() {

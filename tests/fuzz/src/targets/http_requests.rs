@@ -6,7 +6,7 @@ use axum::extract::Query;
 use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 
 #[expect(dead_code, unreachable_pub, reason = "only the decoders are used here")]
-#[path = "../../../../crates/daemon/src/browser_guard.rs"]
+#[path = "../../../../crates/daemon/src/network/browser_guard.rs"]
 mod browser_guard;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/storaged/src/http/conditions.rs"]

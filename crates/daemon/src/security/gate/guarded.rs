@@ -1,7 +1,7 @@
 //! [`Guarded`]: a gRPC service behind a gate.
 
 use super::visitor::{Gate, Visitor};
-use crate::traces::{self, Traced};
+use crate::observation::traces::{self, Traced};
 use bytes::Bytes;
 use futures::future::{Either, Ready, ready};
 use http_body::Frame;
@@ -81,7 +81,7 @@ impl http_body::Body for GuardedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gate::AuditLog;
+    use crate::security::gate::AuditLog;
     use crate::{Environment, Examiner};
     use futures::channel::mpsc;
     use std::sync::Arc;

@@ -27,9 +27,9 @@ const ALL: &str = "audit";
 /// The files with commands only.
 const COMMANDS: &str = "audit.commands";
 /// How many files of each kind there are at most.
-pub const FILES: usize = 4;
+const FILES: usize = 4;
 /// When a file is full.
-pub const FILE_BYTES_MAX: u64 = 8 << 20;
+const FILE_BYTES_MAX: u64 = 8 << 20;
 /// How long repeats are counted before their number is written.
 const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// Different denials that are written in that time. Further ones are counted together.

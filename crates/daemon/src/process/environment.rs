@@ -4,7 +4,7 @@
 //! [`Environment::default`] is the real machine. Tests put another environment into a server's settings, for example
 //! one whose clock jumps or whose disk fails.
 
-use crate::calendar::{Calendar, KnownClocks, WallClock};
+use crate::process::calendar::{Calendar, KnownClocks, WallClock};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;

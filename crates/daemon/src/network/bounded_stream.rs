@@ -2,9 +2,9 @@
 //!
 //! - A connection on which nothing moves for a while is closed. Idle gRPC connections are not affected: both ends send
 //!   pings.
-//! - A server can close a connection whose client does not take its answers ([`ConnectionHandle`](crate::places)).
+//! - A server can close a connection whose client does not take its answers ([`ConnectionHandle`](crate::network::places)).
 
-use crate::places::Place;
+use crate::network::places::Place;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;

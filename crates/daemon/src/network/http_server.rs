@@ -1,8 +1,8 @@
 //! Serves HTTP/1 with limits on what slow or silent clients can hold. Handlers find the [`ConnectionHandle`](connections::ConnectionHandle) in the extensions
-//! of a request, and [`gate`](crate::gate) finds the sender.
+//! of a request, and [`gate`](crate::security::gate) finds the sender.
 
-use crate::connections::{self, Connection};
-use crate::gate::AuditLog;
+use crate::network::connections::{self, Connection};
+use crate::observation::audit::AuditLog;
 use axum::Router;
 use axum::extract::{Extension, Request};
 use axum::http::StatusCode;
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     router: Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let router = crate::traces::http_calls(router.layer(from_fn(bound_time)));
+    let router = crate::observation::traces::http_calls(router.layer(from_fn(bound_time)));
     let mut connections = pin!(connections::accept(listener, connections::HTTP, credentials, audit));
     let mut shutdown = pin!(shutdown);
     let (stop, stopping) = watch::channel(());

@@ -4,13 +4,12 @@
 //! - [`Gate`] belongs to a server. It knows the users, and what each call needs.
 //! - A [`Visitor`] belongs to a connection or a stream. It looks its user up once, and again when the users change.
 //! - [`Guarded`] puts a visitor into each gRPC call, and refuses calls that the visitor may not make at all.
-//! - [`audit`] writes the audit log.
+//! - [`AuditLog`] writes the audit log.
 
-pub mod audit;
 mod guarded;
 mod headers;
 mod visitor;
 
-pub use audit::AuditLog;
+pub use crate::observation::audit::AuditLog;
 pub use guarded::Guarded;
 pub use visitor::{Gate, Visitor};

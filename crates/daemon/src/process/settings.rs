@@ -8,9 +8,9 @@
 //! the environment variables and the file.
 
 use crate::Error;
-use crate::environment::HostIdentity;
 use crate::exit::{Exit, Failure};
-use crate::logging::LogFormat;
+use crate::observation::logging::LogFormat;
+use crate::process::environment::HostIdentity;
 use clap::{ArgAction, Command, CommandFactory, Parser};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -57,7 +57,7 @@ impl CommonFlags {
     /// # Errors
     /// [`Error::LogFilter`] if the filter is invalid.
     pub fn init_logging(&self) -> Result<(), Error> {
-        crate::logging::init(self.log.as_deref(), self.log_format)
+        crate::observation::logging::init(self.log.as_deref(), self.log_format)
     }
 }
 

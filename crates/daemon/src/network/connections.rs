@@ -1,13 +1,13 @@
 //! Accepts connections, encrypted or not, and bounds what they can cost.
 //!
 //! - A listener has a limit of open connections. Beyond it, a new one replaces the one that was not used for the longest time.
-//! - Slow and silent clients lose their connections: see [`bounded_stream`](crate::bounded_stream).
+//! - Slow and silent clients lose their connections: see [`bounded_stream`](crate::network::bounded_stream).
 //! - The handshake of an encrypted connection is a part of reading from it. So no client has to wait for another one's
 //!   handshake, and a connection without one costs as much as any other that is not used.
 
-use crate::bounded_stream::BoundedStream;
-use crate::gate::AuditLog;
-use crate::places::Places;
+use crate::network::bounded_stream::BoundedStream;
+use crate::network::places::Places;
+use crate::observation::audit::AuditLog;
 use futures::future::BoxFuture;
 use futures::stream;
 use futures::{Stream, TryFutureExt};
@@ -21,8 +21,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 use tonic::transport::server::Connected;
 
-pub use crate::bounded_stream::Limits;
-pub use crate::places::ConnectionHandle;
+pub use crate::network::bounded_stream::Limits;
+pub use crate::network::places::ConnectionHandle;
 
 /// The first byte of each TLS handshake. No request without encryption begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;

@@ -2,8 +2,8 @@
 //!
 //! Strangers may send just enough to join the cluster, or to get the ordinary answer that denies a request.
 
-use crate::element_counter::{ElementCounter, request_type};
-use crate::gate::Visitor;
+use crate::security::element_counter::{ElementCounter, request_type};
+use crate::security::gate::Visitor;
 use prost_types::DescriptorProto;
 use tonic::Status;
 use tonic::body::Body;

@@ -5,10 +5,11 @@
 //! - `/metrics` serves metrics in the Prometheus text format.
 //! - `/version` names the program and its version.
 
-use crate::browser_guard::{self, HostNames};
-use crate::gate::AuditLog;
-use crate::metrics_page::MetricsPage;
-use crate::{Error, http_server};
+use crate::Error;
+use crate::network::browser_guard::{self, HostNames};
+use crate::network::http_server;
+use crate::observation::audit::AuditLog;
+use crate::observation::metrics_page::MetricsPage;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
@@ -21,7 +22,7 @@ use std::time::Duration;
 use tls::Credentials;
 use tokio::net::TcpListener;
 
-pub use crate::metrics_page::Refresh;
+pub use crate::observation::metrics_page::Refresh;
 
 /// The result of one readiness check.
 #[derive(Clone, PartialEq, Eq, Debug)]

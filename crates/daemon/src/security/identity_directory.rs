@@ -9,7 +9,7 @@
 //! ```
 
 use crate::Error;
-use crate::data_directory::{create_durably, write_atomically};
+use crate::process::data_directory::{create_durably, write_atomically};
 use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::process::umask;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! A new cluster begins with its authority, which `dhtctl cert init` creates on the host of the first viewleader.
 
 use crate::Failure;
-use crate::identity_directory::{Holder, IdentityDirectory};
+use crate::security::identity_directory::{Holder, IdentityDirectory};
 use std::time::Duration;
 use tls::{Authority, Identity, PrivateKey, now_s};
 use types::ClusterId;

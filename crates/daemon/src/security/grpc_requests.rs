@@ -6,8 +6,8 @@
 //!
 //! On their way in, messages also pass the checks in `message_limits`.
 
-use crate::connections::ConnectionHandle;
-use crate::message_limits::{MessageLimits, Piece};
+use crate::network::connections::ConnectionHandle;
+use crate::security::message_limits::{MessageLimits, Piece};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use std::future::Future;

@@ -1,7 +1,8 @@
 //! `/metrics`: everything that the process counts, in the Prometheus text format.
 
-use crate::durations::{self, BUCKETS_S};
-use crate::{Error, process_metrics};
+use crate::Error;
+use crate::observation::durations::{self, BUCKETS_S};
+use crate::observation::process_metrics;
 use futures::future::BoxFuture;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::sync::{Arc, OnceLock};

@@ -7,10 +7,11 @@
 //! | only this machine can reach the server | not encrypted, unless `--identity-dir` or a token is given |
 //! | other machines can reach it | encrypted with this host's certificate; without one, it needs a join token |
 
-use crate::data_directory::{DataDirectory, read_small};
-use crate::environment::{Environment, HostIdentity};
-use crate::identity_directory::{Holder, IdentityDirectory};
-use crate::{Error, listen};
+use crate::Error;
+use crate::network::listen;
+use crate::process::data_directory::{DataDirectory, read_small};
+use crate::process::environment::{Environment, HostIdentity};
+use crate::security::identity_directory::{Holder, IdentityDirectory};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

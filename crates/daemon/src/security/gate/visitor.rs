@@ -1,8 +1,8 @@
 //! [`Gate`] and [`Visitor`].
 
-use super::audit::AuditLog;
 use super::headers;
-use crate::connections::ConnectionHandle;
+use crate::network::connections::ConnectionHandle;
+use crate::observation::audit::AuditLog;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -1,0 +1,8 @@
+//! What a server records about itself: its log, the audit log, traces and metrics.
+
+pub(crate) mod audit;
+pub mod durations;
+pub mod logging;
+pub(crate) mod metrics_page;
+mod process_metrics;
+pub mod traces;

@@ -1,0 +1,10 @@
+//! A process and its machine: settings, the data directory, clocks, and how the process starts and ends.
+
+pub mod calendar;
+pub mod data_directory;
+pub mod environment;
+pub(crate) mod known_marks;
+pub(crate) mod main_function;
+pub mod settings;
+pub mod shutdown;
+pub(crate) mod started_by;
