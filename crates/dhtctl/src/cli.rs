@@ -1,12 +1,15 @@
 //! The command line: which commands there are, and which function runs each.
 
-use crate::commands::{
-    backup, batch, bench, cert, cluster_settings, completion, context, doctor, export, import, incr, keys, leaders,
-    lease, lock_exec, locks, man, node, nodes, partitions, playground, range, rebalance, recover, restore, ring, scan,
-    scratch, servers, status, top, txn, user, verify, watch,
-};
-use crate::global_flags::{ClusterFlags, GlobalFlags};
-use crate::{examples, output, waiting};
+use crate::commands::access::{cert, context, user};
+use crate::commands::coordination::{lease, lock_exec, locks};
+use crate::commands::help::{completion, examples, man};
+use crate::commands::inspection::{doctor, leaders, nodes, partitions, ring, status, top, verify};
+use crate::commands::keys::{batch, incr, range, scan, scratch, single_key, txn, watch};
+use crate::commands::operation::{cluster_settings, node, rebalance, recover, servers};
+use crate::commands::transfer::{backup, export, import, restore};
+use crate::commands::trial::{bench, playground};
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::{output, waiting};
 use clap::{Parser, Subcommand};
 use daemon::{Exit, Failure};
 use std::ffi::OsString;
@@ -35,13 +38,13 @@ struct Cli {
 enum Command {
     /// Write a key.
     #[command(visible_alias = "insert")]
-    Setr(keys::SetrFlags),
+    Setr(single_key::SetrFlags),
     /// Read a key.
     #[command(visible_alias = "search")]
-    Getr(keys::GetrFlags),
+    Getr(single_key::GetrFlags),
     /// Delete a key.
     #[command(visible_alias = "delete")]
-    Delr(keys::DelrFlags),
+    Delr(single_key::DelrFlags),
     /// Add to a number. A retry never adds twice.
     Incr(incr::IncrFlags),
     /// Change several keys together, or none of them.
@@ -188,9 +191,9 @@ async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
 
 async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Failure> {
     match command {
-        Command::Setr(flags) => keys::setr(globals, flags).await,
-        Command::Getr(flags) => keys::getr(globals, flags).await,
-        Command::Delr(flags) => keys::delr(globals, flags).await,
+        Command::Setr(flags) => single_key::setr(globals, flags).await,
+        Command::Getr(flags) => single_key::getr(globals, flags).await,
+        Command::Delr(flags) => single_key::delr(globals, flags).await,
         Command::Incr(flags) => incr::run(globals, flags).await,
         Command::Txn(flags) => txn::run(globals, flags).await,
         Command::Batch(flags) => batch::run(globals, flags).await,
@@ -243,7 +246,7 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::Format;
+    use crate::terminal::output::Format;
 
     fn parse(line: &str) -> Result<Cli, Failure> {
         daemon::settings::parse(line.split_whitespace())

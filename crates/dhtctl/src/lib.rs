@@ -1,31 +1,21 @@
 //! `dhtctl`, the command line: keys, locks, the cluster's administration, a benchmark and a playground.
 //!
-//! Each file in `commands` has the flags of one command, what it does and what it prints. [`cli`] is the only module
-//! that knows all of them. Results go to stdout, everything else to stderr. An error is one line, and the exit code
-//! says what kind of error it is ([`daemon::Exit`]).
+//! [`cli`] is the only module that knows all [`commands`]. They reach the cluster through [`connection`], and print through
+//! [`terminal`]. Results go to stdout, everything else to stderr. An error is one line, and the exit code says what kind of
+//! error it is ([`daemon::Exit`]).
 //!
 //! Without a command, `dhtctl` opens a [`shell`] on a terminal.
 //!
 //! The binary contains both servers: `dhtctl viewleader` and `dhtctl storaged`. The playground starts itself under
 //! these names. `dhtctl lock` starts itself as the guard of its [`job`].
 
-mod admin;
 mod cli;
-mod client_errors;
 mod commands;
-mod contexts;
-mod examples;
-mod global_flags;
+mod connection;
 mod job;
-mod key_lines;
-mod key_writer;
-mod output;
 mod parsers;
-mod progress;
 mod shell;
-mod user_credentials;
-mod user_directories;
-mod waiting;
+mod terminal;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

@@ -33,7 +33,7 @@ mod server_list {
         pub(crate) address: String,
     }
 }
-#[path = "../../../crates/dhtctl/src/commands/txn/transaction_file.rs"]
+#[path = "../../../crates/dhtctl/src/commands/keys/txn/transaction_file.rs"]
 mod transaction_file;
 
 // What the storage engine's decoders need of their crate.

@@ -1,37 +1,10 @@
-//! One file per command, or per group of related commands: the flags, what the command does and what it prints.
+//! The commands, grouped by purpose. A file has the flags of a command, what it does and what it prints.
 
-pub(crate) mod backup;
-pub(crate) mod batch;
-pub(crate) mod bench;
-pub(crate) mod cert;
-pub(crate) mod cluster_settings;
-pub(crate) mod completion;
-pub(crate) mod context;
-pub(crate) mod doctor;
-pub(crate) mod export;
-pub(crate) mod import;
-pub(crate) mod incr;
+pub(crate) mod access;
+pub(crate) mod coordination;
+pub(crate) mod help;
+pub(crate) mod inspection;
 pub(crate) mod keys;
-pub(crate) mod leaders;
-pub(crate) mod lease;
-pub(crate) mod lock_exec;
-pub(crate) mod locks;
-pub(crate) mod man;
-pub(crate) mod node;
-pub(crate) mod nodes;
-pub(crate) mod partitions;
-pub(crate) mod playground;
-pub(crate) mod range;
-pub(crate) mod rebalance;
-pub(crate) mod recover;
-pub(crate) mod restore;
-pub(crate) mod ring;
-pub(crate) mod scan;
-pub(crate) mod scratch;
-pub(crate) mod servers;
-pub(crate) mod status;
-pub(crate) mod top;
-pub(crate) mod txn;
-pub(crate) mod user;
-pub(crate) mod verify;
-pub(crate) mod watch;
+pub(crate) mod operation;
+pub(crate) mod transfer;
+pub(crate) mod trial;

@@ -1,7 +1,7 @@
 //! The cluster's keys, for completion. If the cluster doesn't answer soon, there are none.
 
 use super::completion::quoted;
-use crate::global_flags::{ClusterFlags, GlobalFlags};
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use client::{Client, ScanOptions};
 use std::time::Duration;
 use tokio::sync::OnceCell;

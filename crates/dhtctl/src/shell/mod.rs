@@ -6,10 +6,10 @@
 mod completion;
 mod known_keys;
 
-use crate::global_flags::GlobalFlags;
-use crate::output::note;
+use crate::connection::global_flags::GlobalFlags;
+use crate::connection::user_directories::user_directory;
 use crate::parsers;
-use crate::user_directories::user_directory;
+use crate::terminal::output::note;
 use completion::{Completion, complete};
 use daemon::{Exit, Failure};
 use known_keys::KnownKeys;

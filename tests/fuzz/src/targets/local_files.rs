@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../../crates/dhtctl/src/commands/playground/cluster_file.rs"]
+#[path = "../../../../crates/dhtctl/src/commands/trial/playground/cluster_file.rs"]
 mod cluster_file;
 
 use cluster_file::{ClusterFile, Role};

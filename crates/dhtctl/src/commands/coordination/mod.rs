@@ -1,0 +1,5 @@
+//! Commands for locks, elections and leases.
+
+pub(crate) mod lease;
+pub(crate) mod lock_exec;
+pub(crate) mod locks;

@@ -1,0 +1,5 @@
+//! Help for dhtctl itself: examples, manual pages and shell completion.
+
+pub(crate) mod completion;
+pub(crate) mod examples;
+pub(crate) mod man;

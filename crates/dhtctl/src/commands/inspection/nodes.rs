@@ -1,0 +1,182 @@
+//! `nodes` and `query_servers`: the storage nodes.
+
+use crate::connection::admin::Admin;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, print};
+use client::{NodeStatus, VerifiedAt};
+use daemon::{Exit, Failure};
+use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+use types::{Duty, NodeInfo, View};
+
+pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let (status, verified) = Admin::new(globals, flags)?.status_with_verifications().await?;
+    let nodes = status.nodes;
+    print(
+        globals.output,
+        || nodes_table(&nodes, &verified),
+        || nodes.iter().map(|node| node_json(node, &verified)).collect(),
+        || nodes.iter().map(|node| node.info.address.clone()).collect(),
+    )
+}
+
+pub(crate) async fn query_servers(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let view = Admin::new(globals, flags)?.view().await?;
+    print(
+        globals.output,
+        || servers_text(&view),
+        || servers_json(&view),
+        || view.nodes.values().filter(|node| node.alive).map(|node| node.address.clone()).collect(),
+    )
+}
+
+pub(crate) fn alive_or_dead(alive: bool) -> &'static str {
+    if alive { "alive" } else { "dead" }
+}
+
+fn node_state(node: &NodeInfo) -> String {
+    match node.duty {
+        Duty::Active => alive_or_dead(node.alive).to_owned(),
+        duty => format!("{}, {}", alive_or_dead(node.alive), duty_name(duty)),
+    }
+}
+
+pub(crate) fn duty_name(duty: Duty) -> &'static str {
+    match duty {
+        Duty::Active => "active",
+        Duty::Cordoned => "cordoned",
+        Duty::Draining => "draining",
+        Duty::Removed => "removed",
+    }
+}
+
+pub(crate) fn nodes_table(nodes: &[NodeStatus], verified: &VerifiedAt) -> String {
+    let row = |node: &NodeStatus| {
+        vec![
+            node.info.id.to_string(),
+            node.info.address.clone(),
+            if node.info.zone.is_empty() { "–".to_owned() } else { node.info.zone.clone() },
+            node_state(&node.info),
+            node.heartbeat_age_ms.map_or("–".to_owned(), |age| format!("{age} ms ago")),
+            node.partitions.to_string(),
+            node.primaries.to_string(),
+            node.keys.to_string(),
+            output::bytes(node.bytes),
+            node.epoch.0.to_string(),
+            verified.get(&node.info.id).copied().map_or("–".to_owned(), ago),
+        ]
+    };
+    if nodes.is_empty() {
+        return "  none yet; start one with: dhtctl storaged --leaders HOST:PORT,…".to_owned();
+    }
+    let rows: Vec<_> = nodes.iter().map(row).collect();
+    output::table(
+        &[
+            "node",
+            "address",
+            "zone",
+            "state",
+            "heartbeat",
+            "partitions",
+            "primaries",
+            "keys",
+            "bytes",
+            "epoch",
+            "verified",
+        ],
+        &rows,
+    )
+}
+
+/// `5 min ago`, for milliseconds since 1970.
+fn ago(at_ms: u64) -> String {
+    let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(at_ms));
+    match age.as_secs() / 60 {
+        minutes @ 0..120 => format!("{minutes} min ago"),
+        minutes => format!("{} h ago", minutes / 60),
+    }
+}
+
+pub(crate) fn node_json(node: &NodeStatus, verified: &VerifiedAt) -> Value {
+    json!({
+        "node": node.info.id.0,
+        "address": node.info.address,
+        "http_address": node.info.http_address,
+        "zone": node.info.zone,
+        "weight": node.info.weight,
+        "alive": node.info.alive,
+        "duty": duty_name(node.info.duty),
+        "heartbeat_age_ms": node.heartbeat_age_ms,
+        "partitions": node.partitions,
+        "primaries": node.primaries,
+        "keys": node.keys,
+        "bytes": node.bytes,
+        "epoch": node.epoch.0,
+        "verified_at_ms": verified.get(&node.info.id),
+    })
+}
+
+fn servers_text(view: &View) -> String {
+    let row = |node: &NodeInfo| vec![node.id.to_string(), node.address.clone(), node_state(node)];
+    let rows: Vec<_> = view.nodes.values().map(row).collect();
+    format!("epoch {}\n\n{}", view.epoch.0, output::table(&["node", "address", "state"], &rows))
+}
+
+fn servers_json(view: &View) -> Value {
+    let server = |node: &NodeInfo| {
+        let (address, http_address) = (&node.address, &node.http_address);
+        json!({ "node": node.id.0, "address": address, "http_address": http_address, "alive": node.alive })
+    };
+    let servers: Vec<Value> = view.nodes.values().map(server).collect();
+    json!({ "epoch": view.epoch.0, "servers": servers })
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use types::{ClusterId, Epoch, Incarnation, NodeId, PartitionCount};
+
+    pub(crate) fn node(id: u64, alive: bool) -> NodeInfo {
+        NodeInfo {
+            id: NodeId(id),
+            address: format!("127.0.0.1:3800{id}"),
+            http_address: format!("127.0.0.1:1380{id}"),
+            zone: String::new(),
+            weight: 100,
+            incarnation: Incarnation(1),
+            accepted_at: Epoch(1),
+            alive,
+            duty: Duty::Active,
+        }
+    }
+
+    pub(crate) fn node_status(info: NodeInfo) -> NodeStatus {
+        let heartbeat_age_ms = info.alive.then_some(40);
+        let (epoch, requests) = (Epoch(12), 40);
+        NodeStatus { info, heartbeat_age_ms, partitions: 2, primaries: 1, keys: 1200, bytes: 3 << 20, epoch, requests }
+    }
+
+    #[test]
+    fn a_dead_server_is_marked() {
+        let mut view = View::new(ClusterId(0xabc), PartitionCount::new(2).unwrap(), 2);
+        view.epoch = Epoch(12);
+        view.nodes = [node(1, true), node(2, false)].map(|node| (node.id, node)).into_iter().collect();
+        assert_eq!(
+            servers_text(&view),
+            "epoch 12\n\n  node  address          state\n  n1    127.0.0.1:38001  alive\n  n2    127.0.0.1:38002  dead"
+        );
+        assert_eq!(
+            servers_json(&view)["servers"][1],
+            json!({ "node": 2, "address": "127.0.0.1:38002", "http_address": "127.0.0.1:13802", "alive": false })
+        );
+    }
+
+    /// Guards against a node that is about to leave and looks like any other.
+    #[test]
+    fn a_draining_node_is_marked() {
+        let leaving = node_status(NodeInfo { duty: Duty::Draining, ..node(1, true) });
+        let table = nodes_table(std::slice::from_ref(&leaving), &VerifiedAt::new());
+        assert!(table.contains("  alive, draining  "), "{table}");
+        assert_eq!(node_json(&leaving, &VerifiedAt::new())["duty"], "draining");
+    }
+}

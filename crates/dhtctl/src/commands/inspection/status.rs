@@ -1,0 +1,314 @@
+//! `status`: whether the cluster is healthy.
+
+use crate::commands::access::cert::expiry_warning;
+use crate::commands::inspection::leaders::{member_json, members_table};
+use crate::commands::inspection::nodes::{node_json, nodes_table};
+use crate::connection::admin::Admin;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, counted, print};
+use client::{ClusterStatus, MemberStatus, Moves, Verdict, VerifiedAt};
+use daemon::{Exit, Failure};
+use serde_json::{Value, json};
+use types::PartitionId;
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let admin = Admin::new(globals, flags)?;
+    let (status, verified, moves, failure) =
+        match tokio::try_join!(admin.status_with_verifications(), admin.moves(None)) {
+            Ok(((status, verified), moves)) => (status, verified, moves, None),
+            // Without a majority, a viewleader still knows which others are missing.
+            Err(failure) => match admin.status_without_majority().await {
+                Ok(mut status) => {
+                    // Who led before may not have noticed yet that it is alone.
+                    for member in status.members.iter_mut().filter(|member| member.role == "leader") {
+                        member.role = "candidate".to_owned();
+                    }
+                    (status, VerifiedAt::new(), Moves::default(), Some(failure))
+                }
+                Err(_) => return Err(failure),
+            },
+        };
+    let scheme = if admin.authority().is_some() { "https" } else { "http" };
+    print(
+        globals.output,
+        || status_text(&status, &verified, &moves, scheme),
+        || status_json(&status, &verified, &moves),
+        || vec![health(&status).to_owned()],
+    )?;
+    if admin.authority().is_some()
+        && let Ok(directory) = globals.identity_directory_of(flags)
+        && let Some(warning) = expiry_warning(&directory)
+    {
+        output::note(&warning);
+    }
+    if let Some(failure) = failure {
+        return Err(failure);
+    }
+    // The exit code tells scripts whether every key can be read and written.
+    Ok(if status.has_map && status.without_quorum.is_empty() { Exit::Done } else { Exit::Unavailable })
+}
+
+/// The most serious problem, in one word.
+pub(crate) fn health(status: &ClusterStatus) -> &'static str {
+    if !status.members.iter().any(|member| member.role == "leader") {
+        "leaderless"
+    } else if !status.has_map {
+        "waiting"
+    } else if !status.without_quorum.is_empty() {
+        "unavailable"
+    } else if !status.under_replicated.is_empty() {
+        "under-replicated"
+    } else if !status.not_serving.is_empty() {
+        "settling"
+    } else {
+        "healthy"
+    }
+}
+
+/// Whether nothing is missing, so that any one server can be restarted: all viewleaders vote, and every replica is up to
+/// date. Upgrades wait for this between two servers.
+fn is_whole(status: &ClusterStatus) -> bool {
+    let problems = [&status.without_quorum, &status.not_serving, &status.under_replicated, &status.catching_up];
+    let all_vote = status.members.iter().all(|member| matches!(member.role.as_str(), "leader" | "follower"));
+    status.has_map && all_vote && problems.iter().all(|partitions| partitions.is_empty())
+}
+
+/// The same words as in the web console.
+fn verdict_text(verdict: &Verdict) -> String {
+    let command = if verdict.command.is_empty() { String::new() } else { format!("\n  {}", verdict.command) };
+    let afterwards = if verdict.afterwards.is_empty() { String::new() } else { format!("\n{}", verdict.afterwards) };
+    format!("{}\n{}\n\n{}{command}{afterwards}\n\n", verdict.sentence, verdict.meaning, verdict.advice)
+}
+
+fn console_text(members: &[MemberStatus], scheme: &str) -> String {
+    let with_console = |member: &&MemberStatus| !member.http_address.is_empty() && member.role != "unreachable";
+    let member = members.iter().filter(with_console).min_by_key(|member| member.role != "leader");
+    member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
+}
+
+fn status_text(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves, scheme: &str) -> String {
+    let mut text = format!(
+        "{}cluster {}, epoch {}: {}{}\n\nviewleaders\n{}\n\nstorage nodes\n{}\n\npartitions\n{}",
+        status.verdict.as_ref().map(verdict_text).unwrap_or_default(),
+        status.cluster,
+        status.epoch.0,
+        health(status),
+        console_text(&status.members, scheme),
+        members_table(&status.members),
+        nodes_table(&status.nodes, verified),
+        partitions_summary(status, moves),
+    );
+    if !status.alarms.is_empty() {
+        text.push_str("\n\nalarms");
+        status.alarms.iter().for_each(|alarm| text.push_str(&format!("\n  {alarm}")));
+    }
+    text
+}
+
+fn partitions_summary(status: &ClusterStatus, moves: &Moves) -> String {
+    if !status.has_map {
+        let (registered, expected) = (status.nodes.len(), status.expected_nodes);
+        return format!("  not assigned yet: {registered} of {expected} storage nodes have registered");
+    }
+    let (partitions, replicas) = (status.partition_count as usize, status.replication as usize);
+    let mut lines = vec![format!("  {}, {} each", counted(partitions, "partition"), counted(replicas, "replica"))];
+    for (problem, list) in [
+        ("UNAVAILABLE, no quorum", &status.without_quorum),
+        ("not serving yet", &status.not_serving),
+        ("UNDER-REPLICATED", &status.under_replicated),
+        ("still catching up", &status.catching_up),
+    ] {
+        if !list.is_empty() {
+            lines.push(format!("  {problem}: {} ({})", list.len(), output::partition_list(list)));
+        }
+    }
+    if lines.len() == 1 {
+        lines.push("  all are available and fully replicated".to_owned());
+    }
+    lines.extend(moves_summary(moves));
+    lines.join("\n")
+}
+
+/// `None` if nothing moves.
+fn moves_summary(moves: &Moves) -> Option<String> {
+    let (underway, planned) = (moves.underway.len(), moves.planned.len());
+    if underway + planned == 0 {
+        return None;
+    }
+    let blocked = moves.underway.iter().filter(|moving| moving.blocked.is_some()).count();
+    let blocked = if blocked == 0 { String::new() } else { format!(" ({blocked} BLOCKED)") };
+    let paused = if moves.paused { ", PAUSED" } else { "" };
+    Some(format!("  moving: {underway} under way{blocked}, {planned} planned{paused}; see dhtctl rebalance status"))
+}
+
+fn status_json(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves) -> Value {
+    let numbers = |list: &[PartitionId]| list.iter().map(|p| p.0).collect::<Vec<_>>();
+    json!({
+        "cluster": status.cluster.to_string(),
+        "epoch": status.epoch.0,
+        "health": health(status),
+        "leaders": status.members.iter().map(member_json).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(|node| node_json(node, verified)).collect::<Vec<_>>(),
+        "partition_count": status.partition_count,
+        "replication": status.replication,
+        "expected_nodes": status.expected_nodes,
+        "has_map": status.has_map,
+        "without_quorum": numbers(&status.without_quorum),
+        "not_serving": numbers(&status.not_serving),
+        "under_replicated": numbers(&status.under_replicated),
+        "catching_up": numbers(&status.catching_up),
+        "whole": is_whole(status),
+        "moves": {
+            "underway": moves.underway.len(), "planned": moves.planned.len(),
+            "paused": moves.paused, "complete": moves.complete,
+        },
+        "alarms": status.alarms,
+        "verdict": status.verdict.as_ref().map(|verdict| json!({
+            "level": verdict.level, "sentence": verdict.sentence, "meaning": verdict.meaning, "advice": verdict.advice,
+            "command": verdict.command, "afterwards": verdict.afterwards,
+        })),
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::commands::inspection::nodes::tests::{node, node_status};
+    use client::MemberStatus;
+    use types::{ClusterId, Epoch, NodeId, Term};
+
+    pub(crate) fn status() -> ClusterStatus {
+        let member = MemberStatus {
+            id: 1,
+            name: "v1".into(),
+            address: "127.0.0.1:39000".into(),
+            role: "leader".into(),
+            raft_term: Term(3),
+            last_applied: 17,
+            http_address: "127.0.0.1:39080".into(),
+        };
+        ClusterStatus {
+            cluster: ClusterId(0xabc),
+            epoch: Epoch(12),
+            members: vec![member],
+            nodes: vec![node_status(node(1, true)), node_status(node(2, false))],
+            partition_count: 2,
+            replication: 2,
+            expected_nodes: 2,
+            has_map: true,
+            without_quorum: vec![],
+            not_serving: vec![],
+            under_replicated: vec![PartitionId(0), PartitionId(1)],
+            catching_up: vec![],
+            alarms: vec!["n2 is gone".into()],
+            traffic: vec![],
+            verdict: Some(Verdict {
+                level: "care".into(),
+                sentence: "n2 is dead. Nothing is lost.".into(),
+                meaning: "Users notice nothing.".into(),
+                advice: "If it won't come back, replace it:".into(),
+                command: "dhtctl node remove n2".into(),
+                afterwards: String::new(),
+            }),
+        }
+    }
+
+    #[test]
+    fn status_shows_every_problem() {
+        assert_eq!(
+            status_text(&status(), &VerifiedAt::new(), &Moves::default(), "http"),
+            "\
+n2 is dead. Nothing is lost.
+Users notice nothing.
+
+If it won't come back, replace it:
+  dhtctl node remove n2
+
+cluster 00000000000000000000000000000abc, epoch 12: under-replicated
+web console: http://127.0.0.1:39080/
+
+viewleaders
+  id  name  address          role    term  applied
+   1  v1    127.0.0.1:39000  leader     3       17
+
+storage nodes
+  node  address          zone  state  heartbeat  partitions  primaries  keys    bytes  epoch  verified
+  n1    127.0.0.1:38001     –  alive  40 ms ago           2          1  1200  3.0 MiB     12         –
+  n2    127.0.0.1:38002     –  dead           –           2          1  1200  3.0 MiB     12         –
+
+partitions
+  2 partitions, 2 replicas each
+  UNDER-REPLICATED: 2 (p0, p1)
+
+alarms
+  n2 is gone"
+        );
+    }
+
+    #[test]
+    fn before_partitions_are_assigned_status_says_what_is_missing() {
+        let early = ClusterStatus { has_map: false, nodes: vec![], under_replicated: vec![], ..status() };
+        let text = status_text(&early, &VerifiedAt::new(), &Moves::default(), "http");
+        assert!(text.contains(": waiting\n"), "{text}");
+        assert!(text.contains("none yet; start one with: dhtctl storaged"), "{text}");
+        assert!(text.contains("0 of 2 storage nodes have registered"), "{text}");
+    }
+
+    /// Guards against changes that break scripts.
+    #[test]
+    fn json_keeps_its_fields() {
+        let json = status_json(&status(), &VerifiedAt::new(), &Moves::default());
+        assert_eq!(json["health"], "under-replicated");
+        assert_eq!(json["under_replicated"], json!([0, 1]));
+        assert_eq!(json["leaders"][0]["role"], "leader");
+        assert_eq!(json["verdict"]["command"], "dhtctl node remove n2");
+        assert_eq!(json["nodes"][1]["alive"], false);
+        assert_eq!(json["nodes"][1]["heartbeat_age_ms"], Value::Null);
+    }
+
+    /// Guards against an upgrade that stops a second server before the first one is back.
+    #[test]
+    fn a_cluster_is_whole_only_if_nothing_is_missing() {
+        let whole = ClusterStatus { under_replicated: vec![], ..status() };
+        assert!(is_whole(&whole));
+        let catching_up = ClusterStatus { catching_up: vec![PartitionId(1)], ..whole.clone() };
+        assert!(partitions_summary(&catching_up, &Moves::default()).ends_with("\n  still catching up: 1 (p1)"));
+        let mut silent = whole.clone();
+        silent.members[0].role = "unreachable".into();
+        let not_whole = [
+            status(),
+            catching_up,
+            silent,
+            ClusterStatus { not_serving: vec![PartitionId(0)], ..whole.clone() },
+            ClusterStatus { has_map: false, ..whole },
+        ];
+        for status in not_whole {
+            assert_eq!(status_json(&status, &VerifiedAt::new(), &Moves::default())["whole"], false, "{status:?}");
+        }
+    }
+
+    #[test]
+    fn moves_are_summarized() {
+        let moving = |blocked: Option<&str>| client::Move {
+            partition: PartitionId(1),
+            joins: Some(NodeId(1)),
+            leaves: None,
+            primary: Some(NodeId(2)),
+            filling: true,
+            keys: 1,
+            bytes: 1,
+            blocked: blocked.map(str::to_owned),
+        };
+        let moves = Moves {
+            underway: vec![moving(None), moving(Some("n2 is dead"))],
+            planned: vec![moving(None)],
+            paused: true,
+            ..Moves::default()
+        };
+        assert_eq!(
+            moves_summary(&moves).unwrap(),
+            "  moving: 2 under way (1 BLOCKED), 1 planned, PAUSED; see dhtctl rebalance status"
+        );
+        assert_eq!(moves_summary(&Moves::default()), None);
+    }
+}

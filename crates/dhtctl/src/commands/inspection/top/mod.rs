@@ -1,0 +1,127 @@
+//! `top`: nodes, requests and moves, live. [`page`] draws them.
+//!
+//! The figures are those of the web console, but they come from calls that every user may make.
+
+mod page;
+
+use crate::commands::inspection::status::health;
+use crate::connection::admin::Admin;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, Format};
+use crate::terminal::waiting;
+use client::{ClusterStatus, Moves};
+use daemon::{Exit, Failure};
+use page::Page;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+use serde_json::{Value, json};
+use std::io::IsTerminal;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the nodes. Without a terminal, one page is printed.\n\n\
+    Requests are counted and timed at the storage nodes, so the way from and to the client is not included.";
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let admin = Admin::new(globals, flags)?;
+    let (status, moves) = fetch(&admin).await?;
+    let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
+    if globals.output != Format::Table || !is_live {
+        return output::print(
+            globals.output,
+            || Page::new(&status, &moves).to_text(),
+            || as_json(&status, &moves),
+            || vec![health(&status).to_owned()],
+        );
+    }
+    let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
+    waiting::end();
+    let mut terminal = ratatui::try_init().map_err(cannot)?;
+    let outcome = watch(&mut terminal, &admin, status, moves).await;
+    ratatui::restore();
+    outcome.map_err(cannot)
+}
+
+async fn fetch(admin: &Admin) -> Result<(ClusterStatus, Moves), Failure> {
+    tokio::try_join!(admin.status(), admin.moves(None))
+}
+
+async fn watch(
+    terminal: &mut DefaultTerminal,
+    admin: &Admin,
+    mut status: ClusterStatus,
+    mut moves: Moves,
+) -> std::io::Result<Exit> {
+    let mut events = read_events();
+    let (mut scrolled, mut failure) = (0usize, None);
+    loop {
+        terminal.draw(|frame| {
+            Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &moves) }.draw(frame);
+        })?;
+        let next = async {
+            tokio::time::sleep(REFRESH_EVERY).await;
+            fetch(admin).await
+        };
+        tokio::pin!(next);
+        // Keys are answered at once, also while the cluster is not.
+        loop {
+            tokio::select! {
+                fetched = &mut next => {
+                    match fetched {
+                        Ok(fetched) => ((status, moves), failure) = (fetched, None),
+                        Err(why) => failure = Some(why.message),
+                    }
+                    break;
+                }
+                event = events.recv() => match event {
+                    None => return Ok(Exit::Done),
+                    Some(Event::Key(key)) if quits(&key) => return Ok(Exit::Done),
+                    Some(Event::Key(KeyEvent { code: KeyCode::Down, .. })) => {
+                        scrolled = (scrolled + 1).min(status.nodes.len().saturating_sub(1));
+                    }
+                    Some(Event::Key(KeyEvent { code: KeyCode::Up, .. })) => scrolled = scrolled.saturating_sub(1),
+                    Some(Event::Resize(..)) => {}
+                    Some(_) => continue,
+                },
+            }
+            terminal.draw(|frame| {
+                Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &moves) }.draw(frame);
+            })?;
+        }
+    }
+}
+
+fn quits(key: &KeyEvent) -> bool {
+    let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+    is_interrupt || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
+}
+
+/// Reads keys on a thread of its own, because that blocks. The thread ends with the process.
+fn read_events() -> mpsc::Receiver<Event> {
+    let (read, events) = mpsc::channel(16);
+    std::thread::spawn(move || {
+        while let Ok(event) = event::read() {
+            if read.blocking_send(event).is_err() {
+                return;
+            }
+        }
+    });
+    events
+}
+
+fn as_json(status: &ClusterStatus, moves: &Moves) -> Value {
+    let now = status.traffic.last().copied().unwrap_or_default();
+    let node = |node: &client::NodeStatus| {
+        json!({
+            "node": node.info.id.0, "address": node.info.address, "alive": node.info.alive, "requests": node.requests,
+            "primaries": node.primaries, "partitions": node.partitions, "keys": node.keys, "bytes": node.bytes,
+        })
+    };
+    json!({
+        "health": health(status), "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
+        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
+        "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
+    })
+}

@@ -1,0 +1,204 @@
+//! Draws the page of `top`. It fits into 80 columns and 24 lines, and uses more if there is more.
+
+use crate::commands::inspection::nodes::duty_name;
+use bytesize::ByteSize;
+use client::{ClusterStatus, Move, Moves, NodeStatus};
+use ratatui::backend::TestBackend;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Style, Stylize};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
+use ratatui::{Frame, Terminal};
+use types::Duty;
+
+/// The size of the page without a terminal.
+const COLUMNS: u16 = 80;
+const LINES_MIN: u16 = 24;
+/// The most moves that are listed.
+const MOVES_SHOWN: usize = 4;
+
+#[derive(Clone, Copy)]
+pub(super) struct Page<'a> {
+    pub(super) status: &'a ClusterStatus,
+    pub(super) moves: &'a Moves,
+    /// The first node that is shown.
+    pub(super) scrolled: usize,
+    /// Why the figures are old.
+    pub(super) failure: Option<&'a str>,
+    pub(super) is_live: bool,
+}
+
+impl<'a> Page<'a> {
+    pub(super) fn new(status: &'a ClusterStatus, moves: &'a Moves) -> Page<'a> {
+        Page { status, moves, scrolled: 0, failure: None, is_live: false }
+    }
+
+    /// The page as text, long enough for all nodes.
+    pub(super) fn to_text(self) -> String {
+        let lines = u16::try_from(self.status.nodes.len()).unwrap_or(u16::MAX - 100).saturating_add(16).max(LINES_MIN);
+        let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, lines));
+        let Ok(_) = terminal.draw(|frame| self.draw(frame));
+        let buffer = terminal.backend().buffer();
+        let line = |row: &[ratatui::buffer::Cell]| row.iter().map(|cell| cell.symbol()).collect::<String>();
+        let lines = buffer.content().chunks(COLUMNS.into()).map(|row| line(row).trim_end().to_owned());
+        lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
+    }
+
+    pub(super) fn draw(self, frame: &mut Frame<'_>) {
+        let moves = self.moves_lines();
+        let heights = [
+            Constraint::Length(3),
+            Constraint::Length(4),
+            Constraint::Min(3),
+            Constraint::Length(moves.len() as u16),
+            Constraint::Length(1),
+        ];
+        let [head, traffic, nodes, moving, foot] = Layout::vertical(heights).areas(frame.area());
+        frame.render_widget(Paragraph::new(self.head_lines()), head);
+        self.draw_traffic(frame, traffic);
+        self.draw_nodes(frame, nodes);
+        frame.render_widget(Paragraph::new(moves), moving);
+        let foot_line = match self.failure {
+            Some(why) => Line::from(format!("old figures: {why}")).red(),
+            None if self.is_live => Line::from("q quits, ↑ ↓ scroll").dim(),
+            None => Line::default(),
+        };
+        frame.render_widget(foot_line, foot);
+    }
+
+    fn head_lines(self) -> Vec<Line<'static>> {
+        let status = self.status;
+        let (sentence, style) = match &status.verdict {
+            Some(verdict) => (verdict.sentence.clone(), style_of(&verdict.level)),
+            None => ("the viewleaders don't say how the cluster is".to_owned(), Style::new()),
+        };
+        let voting = status.members.iter().filter(|member| matches!(member.role.as_str(), "leader" | "follower"));
+        let facts = format!(
+            "epoch {}, {} partitions with {} replicas, {} of {} viewleaders",
+            status.epoch.0,
+            status.partition_count,
+            status.replication,
+            voting.count(),
+            status.members.len(),
+        );
+        vec![Line::from(Span::styled(sentence, style.bold())), Line::from(facts)]
+    }
+
+    fn draw_traffic(self, frame: &mut Frame<'_>, area: Rect) {
+        let now = self.status.traffic.last().copied().unwrap_or_default();
+        let [figures, chart] = Layout::horizontal([Constraint::Length(44), Constraint::Min(10)]).areas(area);
+        let lines = vec![
+            Line::from(format!("reads   {:>9}/s    half within {:>8}", now.reads, time(now.p50_us))),
+            Line::from(format!("writes  {:>9}/s    99 % within {:>8}", now.writes, time(now.p99_us))),
+        ];
+        frame.render_widget(Paragraph::new(lines), figures);
+        let [chart, _] = Layout::vertical([Constraint::Length(3), Constraint::Min(0)]).areas(chart);
+        let shown = usize::from(chart.width.saturating_sub(2));
+        let skipped = self.status.traffic.len().saturating_sub(shown);
+        let requests = self.status.traffic.iter().skip(skipped).map(|second| second.reads + second.writes);
+        let [_, chart] = Layout::horizontal([Constraint::Length(2), Constraint::Min(0)]).areas(chart);
+        frame.render_widget(Sparkline::default().data(requests.collect::<Vec<u64>>()), chart);
+    }
+
+    fn draw_nodes(self, frame: &mut Frame<'_>, area: Rect) {
+        let widths = [
+            Constraint::Length(5),
+            Constraint::Min(15),
+            Constraint::Length(8),
+            Constraint::Length(10),
+            Constraint::Length(9),
+            Constraint::Length(10),
+            Constraint::Length(10),
+        ];
+        let header = Row::new(["node", "address", "state", "requests/s", "leads/has", "keys", "data"]);
+        let rows = self.status.nodes.iter().skip(self.scrolled).map(node_row);
+        frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
+    }
+
+    fn moves_lines(self) -> Vec<Line<'static>> {
+        let (underway, planned) = (&self.moves.underway, self.moves.planned.len());
+        if underway.is_empty() && planned == 0 {
+            return vec![Line::from("nothing moves")];
+        }
+        let paused = if self.moves.paused { ", paused" } else { "" };
+        let first = format!("moving: {} partitions, {planned} more planned{paused}", underway.len());
+        let each = underway.iter().take(MOVES_SHOWN).map(move_line);
+        std::iter::once(Line::from(first).bold()).chain(each).collect()
+    }
+}
+
+fn style_of(level: &str) -> Style {
+    match level {
+        "fine" => Style::new().green(),
+        "care" => Style::new().yellow(),
+        _ => Style::new().red(),
+    }
+}
+
+fn node_row(node: &NodeStatus) -> Row<'static> {
+    let (state, style) = match (node.info.alive, node.info.duty) {
+        (false, _) => ("dead", Style::new().red()),
+        (true, Duty::Active) => ("alive", Style::new()),
+        (true, duty) => (duty_name(duty), Style::new().yellow()),
+    };
+    Row::new([
+        Cell::from(node.info.id.to_string()),
+        Cell::from(node.info.address.clone()),
+        Cell::from(state).style(style),
+        Cell::from(node.requests.to_string()),
+        Cell::from(format!("{}/{}", node.primaries, node.partitions)),
+        Cell::from(node.keys.to_string()),
+        Cell::from(ByteSize(node.bytes).to_string()),
+    ])
+}
+
+fn move_line(moving: &Move) -> Line<'static> {
+    let joins = moving.joins.map(|node| format!(" to {node}")).unwrap_or_default();
+    let leaves = moving.leaves.map(|node| format!(" from {node}")).unwrap_or_default();
+    let size = ByteSize(moving.bytes);
+    match &moving.blocked {
+        Some(why) => Line::from(format!("  {}{leaves}{joins}: {why}", moving.partition)).red(),
+        None => Line::from(format!("  {}{leaves}{joins}, {size}", moving.partition)),
+    }
+}
+
+/// `840 µs`, `12 ms`.
+fn time(us: u32) -> String {
+    match us {
+        0 => "–".to_owned(),
+        1..1_000 => format!("{us} µs"),
+        1_000..10_000 => format!("{:.1} ms", f64::from(us) / 1000.0),
+        _ => format!("{} ms", us / 1000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::inspection::status::tests::status;
+    use client::TrafficSecond;
+
+    /// Guards against a page whose figures are cut off in an ordinary terminal.
+    #[test]
+    fn the_page_fits_into_80_columns() {
+        let busy = TrafficSecond { reads: 123_456, writes: 98_765, p50_us: 840, p99_us: 12_345 };
+        let status = ClusterStatus { traffic: vec![busy; 60], ..status() };
+        let text = Page::new(&status, &Moves::default()).to_text();
+        assert!(text.lines().count() <= LINES_MIN.into(), "{text}");
+        for part in [
+            "n2 is dead. Nothing is lost.",
+            "123456/s",
+            "98765/s",
+            "840 µs",
+            "12 ms",
+            "127.0.0.1:38001",
+            "dead",
+            "1/2",
+            "1200",
+            "3.0 MiB",
+            "nothing moves",
+        ] {
+            assert!(text.contains(part), "{part:?} is missing in\n{text}");
+        }
+    }
+}

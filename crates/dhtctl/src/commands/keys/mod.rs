@@ -1,0 +1,10 @@
+//! Commands that read and write keys.
+
+pub(crate) mod batch;
+pub(crate) mod incr;
+pub(crate) mod range;
+pub(crate) mod scan;
+pub(crate) mod scratch;
+pub(crate) mod single_key;
+pub(crate) mod txn;
+pub(crate) mod watch;

@@ -1,0 +1,87 @@
+//! `scan`: lists all keys, or those with a prefix, in order.
+
+use crate::connection::client_errors::to_failure;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, Format, Lines};
+use crate::terminal::progress::Progress;
+use clap::Args;
+use client::{ScanItem, ScanOptions};
+use daemon::{Exit, Failure};
+use serde_json::json;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Prints one line per key: the key, a tab and the value. With --output json, each line is an object. With \
+                  --output raw, keys and values are printed as they are, even if they contain line breaks.\n\n\
+                  The result includes every key that was written before the scan began. Changes made during the scan may \
+                  be included or not."
+)]
+pub(crate) struct ScanFlags {
+    /// List only keys that begin with this.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// Stop after this many keys.
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Leave out the values.
+    #[arg(long)]
+    keys_only: bool,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit, Failure> {
+    let ScanFlags { prefix, limit, keys_only, cluster } = flags;
+    let client = globals.connect(&cluster).await?;
+    let options = ScanOptions { prefix: prefix.into_vec().into(), limit, keys_only, ..ScanOptions::default() };
+    let mut scan = client.scan(options);
+    let mut lines = Lines::new();
+    let progress = Progress::of_printed_keys();
+    loop {
+        let next = scan.next().await;
+        let Ok(Some(item)) = next else {
+            // The keys before a failure are valid.
+            lines.flush()?;
+            return next.map(|_| Exit::Done).map_err(to_failure);
+        };
+        progress.add(1);
+        if !lines.line(&line(globals.output, &item, keys_only))? {
+            return Ok(Exit::Done);
+        }
+    }
+}
+
+fn line(format: Format, item: &ScanItem, keys_only: bool) -> Vec<u8> {
+    match format {
+        Format::Json => {
+            let mut object = json!({ "key": output::json_bytes(&item.key), "version": item.version.0 });
+            if !keys_only {
+                object["value"] = output::json_bytes(&item.value);
+            }
+            output::json_line(&object).into_bytes()
+        }
+        Format::Raw if keys_only => item.key.to_vec(),
+        Format::Raw => [&item.key[..], b"\t", &item.value].concat(),
+        Format::Table if keys_only => output::text_bytes(&item.key).into_bytes(),
+        Format::Table => format!("{}\t{}", output::text_bytes(&item.key), output::text_bytes(&item.value)).into_bytes(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::Seq;
+
+    /// Guards against changes that break scripts.
+    #[test]
+    fn each_format_has_one_line_per_key() {
+        let item = ScanItem { key: "k".into(), value: vec![0xff].into(), version: Seq(7), lifetime: None };
+        assert_eq!(line(Format::Table, &item, false), b"k\tbase64:/w==");
+        assert_eq!(line(Format::Table, &item, true), b"k");
+        assert_eq!(line(Format::Raw, &item, false), [b'k', b'\t', 0xff]);
+        assert_eq!(line(Format::Json, &item, false), br#"{"key":"k","value":{"base64":"/w=="},"version":7}"#);
+        assert_eq!(line(Format::Json, &item, true), br#"{"key":"k","version":7}"#);
+    }
+}

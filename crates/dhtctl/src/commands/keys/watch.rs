@@ -1,0 +1,228 @@
+//! `watch`: prints changes of a key, of all keys with a prefix, or of the view, as they happen.
+
+use crate::connection::client_errors::to_failure;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, Format, Lines};
+use bytes::Bytes;
+use clap::Args;
+use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchTarget};
+use daemon::{Exit, Failure};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use types::{PartitionId, Seq, View};
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Prints one line per change: `set`, the key and the value, or `deleted` and the key, with tabs in \
+                  between. Current values begin with `present`. With --output json, each line is an object. With --output \
+                  raw, it is only the value.\n\n\
+                  Every change is printed once. The changes of one key are in order; there is no order between keys.\n\n\
+                  Changes are not kept for ever. If those after --from or --cursor are gone, the command fails with \
+                  `compacted at …`. Start again with --with-current."
+)]
+pub(crate) struct WatchFlags {
+    /// The key to watch.
+    #[arg(required_unless_present_any = ["prefix", "view"])]
+    key: Option<OsString>,
+    /// Watch all keys that begin with this. An empty prefix stands for all keys.
+    #[arg(long, conflicts_with = "key")]
+    prefix: Option<OsString>,
+    /// Watch the view instead of keys: a line for each change of nodes or partitions.
+    #[arg(long, conflicts_with_all = ["key", "prefix", "from", "with_current", "cursor"])]
+    view: bool,
+    /// Begin with the changes after this version of the key.
+    #[arg(long, value_name = "VERSION", requires = "key", conflicts_with_all = ["prefix", "with_current", "cursor"])]
+    from: Option<u64>,
+    /// Begin with the current values, followed by every change.
+    #[arg(long)]
+    with_current: bool,
+    /// Save the position in this file at the end, and continue from it the next time.
+    #[arg(long, value_name = "FILE")]
+    cursor: Option<PathBuf>,
+    /// Stop after this many lines.
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit, Failure> {
+    let client = globals.connect(&flags.cluster).await?;
+    if flags.view {
+        return views(globals.output, &client, flags.limit).await;
+    }
+    let bytes = |text: OsString| Bytes::from(text.into_vec());
+    let what = match (flags.key, flags.prefix) {
+        (Some(key), _) => WatchTarget::Key(bytes(key)),
+        (None, prefix) => WatchTarget::Prefix(prefix.map(bytes).unwrap_or_default()),
+    };
+    let saved = flags.cursor.as_deref().map(read_cursor).transpose()?.flatten();
+    let from = match (&what, flags.from, saved) {
+        (_, _, Some(cursor)) => WatchFrom::After(cursor),
+        (WatchTarget::Key(key), Some(version), None) => {
+            let partition = client.view().partition_of(key);
+            WatchFrom::After(Cursor { positions: BTreeMap::from([(partition, Seq(version))]) })
+        }
+        _ if flags.with_current => WatchFrom::Current,
+        _ => WatchFrom::Now,
+    };
+    let mut watch = client.watch(what, from).map_err(to_failure)?;
+    let stop = daemon::shutdown::requested(false);
+    tokio::pin!(stop);
+    let ended = tokio::select! {
+        ended = print(globals.output, &mut watch, flags.limit) => ended,
+        // Not an error: the cursor is saved below.
+        _ = &mut stop => Ok(Exit::Done),
+    };
+    if let Some(path) = &flags.cursor {
+        write_cursor(path, watch.cursor())?;
+    }
+    ended
+}
+
+async fn print(format: Format, watch: &mut Watch, limit: Option<u64>) -> Result<Exit, Failure> {
+    let mut lines = Lines::new();
+    let mut printed = 0;
+    while limit.is_none_or(|limit| printed < limit) {
+        let event = watch.next().await.map_err(to_failure)?;
+        match &event {
+            WatchEvent::Watching => output::note("watching"),
+            WatchEvent::Restarted { partition } => {
+                output::note(&format!("changes of {partition} were lost; its current values follow"));
+            }
+            WatchEvent::Present { .. } | WatchEvent::Changed { .. } => printed += 1,
+        }
+        let is_read = match line(format, &event) {
+            // Each change must appear at once.
+            Some(line) => lines.line(&line)? && lines.flush()?,
+            None => true,
+        };
+        if !is_read {
+            break;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn line(format: Format, event: &WatchEvent) -> Option<Vec<u8>> {
+    let (word, key, value) = match event {
+        WatchEvent::Watching => return None,
+        _ if format == Format::Json => return Some(output::json_line(&client::json::watch_event(event)).into_bytes()),
+        WatchEvent::Restarted { .. } => return None,
+        WatchEvent::Present { key, value, .. } => ("present", key, Some(value)),
+        WatchEvent::Changed { key, value: Some(value), .. } => ("set", key, Some(value)),
+        WatchEvent::Changed { key, value: None, .. } => ("deleted", key, None),
+    };
+    if format == Format::Raw {
+        return Some(value.map(|value| value.to_vec()).unwrap_or_default());
+    }
+    let value = value.map(|value| format!("\t{}", output::text_bytes(value))).unwrap_or_default();
+    Some(format!("{word}\t{}{value}", output::text_bytes(key)).into_bytes())
+}
+
+async fn views(format: Format, client: &Client, limit: Option<u64>) -> Result<Exit, Failure> {
+    let mut views = client.watch_views();
+    let mut lines = Lines::new();
+    let mut before = None;
+    let mut printed = 0;
+    while limit.is_none_or(|limit| printed < limit) {
+        let view = views.next().await;
+        if !lines.line(view_line(format, before.as_deref(), &view).as_bytes())? || !lines.flush()? {
+            break;
+        }
+        before = Some(view);
+        printed += 1;
+    }
+    Ok(Exit::Done)
+}
+
+fn view_line(format: Format, before: Option<&View>, view: &View) -> String {
+    let alive = view.nodes.values().filter(|node| node.alive).count();
+    let changed = match before {
+        None => view.configurations.len(),
+        Some(before) => view.changes_since(before).count(),
+    };
+    match format {
+        Format::Json => {
+            json!({ "epoch": view.epoch.0, "nodes": view.nodes.len(), "alive": alive, "partitions_changed": changed })
+                .to_string()
+        }
+        Format::Raw => view.epoch.0.to_string(),
+        Format::Table => format!(
+            "{}: {}, {alive} alive, {} changed",
+            view.epoch,
+            output::counted(view.nodes.len(), "storage node"),
+            output::counted(changed, "partition")
+        ),
+    }
+}
+
+/// Reads a cursor: a JSON object with a position for each partition. Returns `None` if the file does not exist.
+fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
+    let text = match std::fs::read_to_string(path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            return Err(Failure::usage(format!("can't read {}: {error}; check --cursor", path.display())));
+        }
+    };
+    let positions: BTreeMap<u32, u64> = serde_json::from_str(&text).map_err(|error| {
+        Failure::usage(format!("{} is not a cursor file: {error}; delete it to start over", path.display()))
+    })?;
+    let positions = positions.into_iter().map(|(partition, seq)| (PartitionId(partition), Seq(seq)));
+    Ok(Some(Cursor { positions: positions.collect() }))
+}
+
+/// Replaces the file in one step, so that it is never incomplete.
+fn write_cursor(path: &Path, cursor: &Cursor) -> Result<(), Failure> {
+    let positions: BTreeMap<String, Value> =
+        cursor.positions.iter().map(|(partition, seq)| (partition.0.to_string(), seq.0.into())).collect();
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    let written = std::fs::write(&new, json!(positions).to_string()).and_then(|()| std::fs::rename(&new, path));
+    written.map_err(|error| Failure::unavailable(format!("can't write {}: {error}", path.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against changes that break scripts.
+    #[test]
+    fn each_format_has_one_line_per_event() {
+        let set = WatchEvent::Changed {
+            key: "k".into(),
+            value: Some("v".into()),
+            version: Seq(7),
+            lifetime: None,
+            expired: false,
+        };
+        let deleted =
+            WatchEvent::Changed { key: "k".into(), value: None, version: Seq(8), lifetime: None, expired: false };
+        let present =
+            WatchEvent::Present { key: "k".into(), value: vec![0xff].into(), version: Seq(6), lifetime: None };
+        let text = |format, event: &WatchEvent| line(format, event).map(|line| String::from_utf8(line).unwrap());
+        assert_eq!(text(Format::Table, &set).unwrap(), "set\tk\tv");
+        assert_eq!(text(Format::Table, &deleted).unwrap(), "deleted\tk");
+        assert_eq!(text(Format::Table, &present).unwrap(), "present\tk\tbase64:/w==");
+        assert_eq!(text(Format::Json, &set).unwrap(), r#"{"event":"set","key":"k","value":"v","version":7}"#);
+        assert_eq!(text(Format::Json, &deleted).unwrap(), r#"{"event":"deleted","key":"k","version":8}"#);
+        assert_eq!(text(Format::Table, &WatchEvent::Watching), None);
+    }
+
+    #[test]
+    fn a_cursor_is_read_as_it_was_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cursor");
+        assert_eq!(read_cursor(&path).unwrap(), None);
+        let cursor = Cursor { positions: BTreeMap::from([(PartitionId(3), Seq(7)), (PartitionId(200), Seq(0))]) };
+        write_cursor(&path, &cursor).unwrap();
+        assert_eq!(read_cursor(&path).unwrap(), Some(cursor));
+        std::fs::write(&path, "[").unwrap();
+        assert!(read_cursor(&path).is_err());
+    }
+}

@@ -1,0 +1,184 @@
+//! `cluster show` and `cluster set`: settings that apply to the whole cluster.
+
+use crate::connection::admin::Admin;
+use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::terminal::output::{self, counted, print};
+use clap::{Args, Subcommand};
+use client::{Configure, Moves, Operation};
+use daemon::{Exit, Failure};
+use serde_json::{Value, json};
+use std::time::Duration;
+use types::limits::REPLICATION_MAX;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ClusterAction {
+    /// Show all settings.
+    Show(ClusterFlags),
+    /// Change a setting.
+    #[command(subcommand)]
+    Set(Setting),
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum Setting {
+    /// How many replicas each partition has.
+    Replication(Replication),
+    /// How long a node may be dead before its replicas are rebuilt on other nodes.
+    ReplaceAfter(ReplaceAfter),
+    /// How much data per second a node sends to fill other nodes; 0 means no limit.
+    RebalanceRate(RebalanceRate),
+    /// How many replicas a node sends or receives at a time.
+    MovesPerNode(MovesPerNode),
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Replication {
+    #[arg(value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICATION_MAX)))]
+    replicas: u8,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ReplaceAfter {
+    #[arg(value_name = "TIME", value_parser = daemon::settings::duration)]
+    time: Duration,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RebalanceRate {
+    #[arg(value_name = "SIZE", value_parser = daemon::settings::size_bytes)]
+    bytes_per_second: u64,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct MovesPerNode {
+    #[arg(value_name = "N")]
+    moves: u32,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<Exit, Failure> {
+    let (admin, change) = match action {
+        ClusterAction::Show(cluster) => (Admin::new(globals, &cluster)?, None),
+        ClusterAction::Set(setting) => {
+            let (cluster, change) = configuration(setting)?;
+            (Admin::new(globals, &cluster)?, Some(change))
+        }
+    };
+    if let Some(change) = change {
+        admin.operate(&Operation::Configure(change)).await?;
+    }
+    // After a change, too, show all settings.
+    let moves = admin.moves(None).await?;
+    print(globals.output, || text(&moves), || json(&moves), || raw(&moves))
+}
+
+fn configuration(setting: Setting) -> Result<(ClusterFlags, Configure), Failure> {
+    let nothing = Configure::default();
+    Ok(match setting {
+        Setting::Replication(Replication { replicas, cluster }) => {
+            (cluster, Configure { replication: Some(replicas), ..nothing })
+        }
+        Setting::ReplaceAfter(ReplaceAfter { time, cluster }) => {
+            let after_ms = u64::try_from(time.as_millis())
+                .map_err(|_| Failure::usage("replace-after is too long; write it as 10m"))?;
+            (cluster, Configure { replace_after_ms: Some(after_ms), ..nothing })
+        }
+        Setting::RebalanceRate(RebalanceRate { bytes_per_second, cluster }) => {
+            (cluster, Configure { fill_bytes_per_second: Some(bytes_per_second), ..nothing })
+        }
+        Setting::MovesPerNode(MovesPerNode { moves, cluster }) => {
+            (cluster, Configure { moves_per_node: Some(moves), ..nothing })
+        }
+    })
+}
+
+/// Name, value and meaning. `cluster set` accepts the names and values as they are printed.
+fn rows(moves: &Moves) -> [(&'static str, String, String); 4] {
+    let rate = moves.fill_bytes_per_second;
+    let rate_meaning = match rate {
+        0 => "no limit on how fast a node fills others".to_owned(),
+        rate => format!("a node fills others with at most {}/s", output::bytes(rate)),
+    };
+    let replace_after = humantime::format_duration(Duration::from_millis(moves.replace_after_ms)).to_string();
+    let replace_meaning = format!("a node is replaced once it has been dead for {replace_after}");
+    [
+        ("replication", moves.replication.to_string(), {
+            format!("{} of each partition", counted(moves.replication as usize, "replica"))
+        }),
+        ("replace-after", replace_after.replace(' ', ""), replace_meaning),
+        ("rebalance-rate", rate.to_string(), rate_meaning),
+        ("moves-per-node", moves.moves_per_node.to_string(), {
+            format!("a node sends or receives {} at a time", counted(moves.moves_per_node as usize, "replica"))
+        }),
+    ]
+}
+
+fn text(moves: &Moves) -> String {
+    let cells: Vec<_> = rows(moves).map(|(name, value, meaning)| vec![name.to_owned(), value, meaning]).into();
+    let paused = if moves.paused { "\n\nmoves are paused; start them with: dhtctl rebalance resume" } else { "" };
+    format!("{}{paused}", output::table(&["setting", "value", "meaning"], &cells))
+}
+
+fn json(moves: &Moves) -> Value {
+    json!({
+        "epoch": moves.epoch.0,
+        "replication": moves.replication,
+        "replace_after_ms": moves.replace_after_ms,
+        "rebalance_bytes_per_second": moves.fill_bytes_per_second,
+        "moves_per_node": moves.moves_per_node,
+        "paused": moves.paused,
+    })
+}
+
+fn raw(moves: &Moves) -> Vec<String> {
+    rows(moves).map(|(name, value, _)| format!("{name} {value}")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn moves() -> Moves {
+        Moves {
+            replication: 3,
+            replace_after_ms: 90_000,
+            fill_bytes_per_second: 64 << 20,
+            moves_per_node: 1,
+            ..Moves::default()
+        }
+    }
+
+    /// Guards against values that are printed and not accepted.
+    #[test]
+    fn settings_are_printed_as_they_are_set() {
+        assert_eq!(
+            text(&moves()),
+            "  setting            value  meaning
+  replication            3  3 replicas of each partition
+  replace-after      1m30s  a node is replaced once it has been dead for 1m 30s
+  rebalance-rate  67108864  a node fills others with at most 64.0 MiB/s
+  moves-per-node         1  a node sends or receives 1 replica at a time"
+        );
+        let unlimited = Moves { fill_bytes_per_second: 0, paused: true, ..moves() };
+        let shown = text(&unlimited);
+        assert!(shown.contains("no limit") && shown.ends_with("dhtctl rebalance resume"), "{shown}");
+        let typed = raw(&moves());
+        assert_eq!(typed[1], "replace-after 1m30s");
+        assert_eq!(daemon::settings::duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(daemon::settings::size_bytes("67108864"), Ok(64 << 20));
+    }
+
+    #[test]
+    fn a_change_leaves_other_settings_alone() {
+        let rate = RebalanceRate { bytes_per_second: 0, cluster: ClusterFlags::default() };
+        let (_, change) = configuration(Setting::RebalanceRate(rate)).unwrap();
+        assert_eq!(change, Configure { fill_bytes_per_second: Some(0), ..Configure::default() });
+    }
+}

@@ -1,0 +1,8 @@
+//! Commands that copy keys between a cluster and files.
+
+pub(crate) mod backup;
+pub(crate) mod export;
+pub(crate) mod import;
+mod key_lines;
+mod key_writer;
+pub(crate) mod restore;

@@ -1,0 +1,5 @@
+//! What commands print: results on stdout, and progress on stderr.
+
+pub(crate) mod output;
+pub(crate) mod progress;
+pub(crate) mod waiting;
