@@ -30,6 +30,7 @@ mod engine_kind;
 mod engine_options;
 mod error;
 mod faulty_engine;
+mod keyspace;
 mod keyspace_header;
 mod memory_engine;
 mod open;
@@ -53,41 +54,17 @@ pub use crate::open::open;
 pub use crate::redb::RedbEngine;
 pub use crate::sled::SledEngine;
 pub use crate::store_directory::{quarantine, stored_engine};
+pub use keyspace::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
-use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq};
-
-/// Longest record name.
-pub const NAME_BYTES_MAX: usize = types::limits::RECORD_NAME_BYTES_MAX;
-/// Longest value. A hidden record's value may be longer than a user's.
-pub const VALUE_BYTES_MAX: usize = types::limits::MESSAGE_BYTES_MAX;
+use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 /// A call of [`Engine::apply`] should not have many more changes than this, because readers may have to wait for it.
 pub const CHANGES_PER_CALL: usize = 128;
 /// Nor many more bytes of values. Sled takes a millisecond or two for so many.
 pub const BYTES_PER_CALL: usize = 128 << 10;
-
-/// The data of one generation of one partition on this node (P4, removed replicas).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Keyspace {
-    pub partition: PartitionId,
-    /// A node that loses a replica and gets it back begins a new generation.
-    pub generation: Generation,
-}
-
-impl fmt::Display for Keyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.partition, self.generation)
-    }
-}
-
-impl fmt::Debug for Keyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// Changes to one keyspace, as part of an [`Engine::apply`].
 #[derive(Clone, PartialEq, Eq, Debug)]

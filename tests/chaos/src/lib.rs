@@ -35,15 +35,11 @@ mod workload;
 
 use clap::Parser as _;
 use cli::{Cli, Command, RunFlags};
+use cluster::{CHILD_VARIABLE, TRACED_VARIABLE};
 use daemon::{Exit, Failure};
+use progress_display::print;
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::ExitCode;
-
-/// Marks the servers that the harness has started.
-const CHILD_VARIABLE: &str = "DHT_CHAOS_CHILD";
-/// Marks the servers whose disk can lose power.
-const TRACED_VARIABLE: &str = "DHT_CHAOS_TRACED";
 
 /// Runs the command line in `arguments`, which begin with the program's name. If a server's name follows, this process
 /// becomes that server; this is how the harness starts servers.
@@ -100,15 +96,4 @@ fn list(lines: impl Iterator<Item = (&'static str, &'static str)>) -> Result<Exi
     let text: String = lines.map(|(name, about)| format!("  {name:<20}{about}\n")).collect();
     print(&text)?;
     Ok(Exit::Done)
-}
-
-/// Writes to stdout. A closed pipe is not an error.
-fn print(text: &str) -> Result<(), Failure> {
-    let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::unavailable(format!("cannot write to stdout: {error}")))
-        }
-        _ => Ok(()),
-    }
 }

@@ -1,6 +1,7 @@
 //! Shows the progress of a run on stderr: a line for each fault, and with `--live` the current load.
 
 use crate::load_meter::SecondSummary;
+use daemon::Failure;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::Write;
 use std::sync::{Mutex, PoisonError};
@@ -108,6 +109,17 @@ impl DisplayState {
             self.last.p99_us as f64 / 1_000.0,
             width = HISTORY,
         )
+    }
+}
+
+/// Writes to stdout. A closed pipe is not an error.
+pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(Failure::unavailable(format!("cannot write to stdout: {error}")))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -33,6 +33,7 @@ mod server_list {
         pub(crate) address: String,
     }
 }
+mod target;
 #[path = "../../../crates/dhtctl/src/commands/keys/txn/transaction_file.rs"]
 mod transaction_file;
 
@@ -46,18 +47,8 @@ impl EngineError {
 }
 
 pub use mutation::Mutator;
+pub use target::Target;
 pub use targets::TARGETS;
-
-/// A decoder to test.
-#[derive(Debug)]
-pub struct Target {
-    /// Its name on the command line.
-    pub name: &'static str,
-    /// Valid input.
-    pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Decodes the input. Panics if the decoder does something wrong.
-    pub check: fn(&[u8]),
-}
 
 /// The target with this name.
 ///

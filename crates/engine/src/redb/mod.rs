@@ -19,31 +19,31 @@ mod checked_file;
 mod checkpoint_reader;
 mod failure;
 mod layout;
+mod store;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod write;
+
+pub use store::RedbEngine;
 
 use crate::keyspace_header::{self, KeyspaceHeader};
 use crate::prefix_range::end_of;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics, VerifyStep};
-use ::redb::{
-    Builder, Database, Error, ReadOnlyDatabase, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
-};
+use ::redb::{Builder, Database, Error, ReadOnlyTable, ReadableDatabase, ReadableTable};
 use bytes::Bytes;
-use checked_file::{CheckedFile, Checksums};
-use checkpoint_reader::Checkpoint;
+use checked_file::CheckedFile;
 use failure::{redb_error, unknown_row};
 use layout::StoredRecord;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError, RwLock};
+use store::{KEYSPACES, PARTS, RECORDS};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 static FORMAT: StoreFormat =
@@ -54,30 +54,6 @@ static FORMAT: StoreFormat =
 const CHECKED_AT_OPEN_BYTES_MAX: u64 = 1 << 30;
 /// For each byte of checksums in memory, there are so many in the file.
 const FILE_BYTES_PER_CHECKSUM_BYTE: u64 = 1024;
-
-type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
-const KEYSPACES: Rows = TableDefinition::new("keyspaces");
-const RECORDS: Rows = TableDefinition::new("records");
-const PARTS: Rows = TableDefinition::new("parts");
-
-/// An engine on disk. The top of `redb/mod.rs` describes how it works.
-pub struct RedbEngine {
-    database: Database,
-    /// redb's file, for its size.
-    pages: File,
-    path: PathBuf,
-    checksums: Checksums,
-    /// Allows one writer at a time. Must be locked before `keyspaces`. Holds the last checkpoint since the start.
-    writer: Mutex<Option<Arc<Checkpoint>>>,
-    /// What the last step of a verification has read.
-    verifying: Mutex<Option<(Arc<Checkpoint>, ReadOnlyDatabase)>>,
-    /// The headers of all keyspaces, as of the last batch.
-    keyspaces: RwLock<BTreeMap<Keyspace, KeyspaceHeader>>,
-    /// The first failure. After that, every call returns the error.
-    failure: StoreFailure,
-    /// The last field, so that the directory's lock is released last.
-    directory: StoreDirectory,
-}
 
 impl fmt::Debug for RedbEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -2,7 +2,8 @@
 
 use super::checkpoint_reader::Checkpoint;
 use super::failure::redb_error;
-use super::{KEYSPACES, PARTS, RECORDS, RedbEngine, Rows, Snapshot};
+use super::store::{KEYSPACES, PARTS, RECORDS, Rows};
+use super::{RedbEngine, Snapshot};
 use crate::rebuild::{PAGE_BYTES, PAGE_RECORDS, rebuild};
 use crate::store_failure::write_panicked;
 use crate::{EngineError, Keyspace, VerifyStep};

@@ -1,9 +1,10 @@
 //! Everything that changes the store.
 
+use super::RedbEngine;
 use super::checkpoint_reader::Checkpoint;
 use super::failure::unknown_row;
 use super::layout::{self, StoredRecord};
-use super::{KEYSPACES, PARTS, RECORDS, RedbEngine};
+use super::store::{KEYSPACES, PARTS, RECORDS};
 use crate::keyspace_header::{self, KeyspaceHeader};
 use crate::prefix_range::end_of;
 use crate::store_failure::write_panicked;

@@ -9,9 +9,8 @@
 //! Sled only gives up segments from before the marker's. So after a power cut, the log is valid up to its first gap after
 //! the marker, whatever the headers say.
 
-use super::SEGMENT_BYTES;
 use super::durable_marker::{DurableMarker, MarkerFile};
-use super::log_format::{LogSegmentHeader, read_header};
+use super::log_format::{LogSegmentHeader, SEGMENT_BYTES, read_header};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;

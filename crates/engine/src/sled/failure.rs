@@ -1,30 +1,9 @@
 //! Translates sled's errors.
 
-use super::SledEngine;
 use crate::{EngineError, Keyspace};
 use std::io::ErrorKind;
 use std::path::Path;
 use types::RecordKind;
-
-impl SledEngine {
-    /// Returns the error again if a write has failed before.
-    pub(super) fn usable(&self) -> Result<(), EngineError> {
-        self.failure.check()
-    }
-
-    /// The error of a read. It affects only this keyspace.
-    pub(super) fn read_error(&self, keyspace: Keyspace, error: ::sled::Error) -> EngineError {
-        match sled_error("read", &self.path, error) {
-            EngineError::Corrupt { what, .. } => EngineError::corrupt_in(keyspace, what),
-            other => other,
-        }
-    }
-
-    /// The error of a write. It affects the whole store, and every later call.
-    pub(super) fn fail(&self, action: &'static str, error: ::sled::Error) -> EngineError {
-        self.failure.remember(sled_error(action, &self.path, error))
-    }
-}
 
 pub(super) fn corrupt_record(keyspace: Keyspace, (kind, name): (RecordKind, &[u8]), what: &str) -> EngineError {
     EngineError::corrupt_in(keyspace, format!("{kind:?} \"{}\": {what}", name.escape_ascii()))

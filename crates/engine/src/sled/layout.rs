@@ -17,7 +17,7 @@
 //! - Chunks are stored apart from records, so a scan over records doesn't have to skip them.
 //! - A chunk contains the seq of its record, so parts of two values are never joined.
 
-use super::SEGMENT_BYTES;
+use super::log_format::SEGMENT_BYTES;
 use crate::{Keyspace, NAME_BYTES_MAX};
 use bytes::Bytes;
 use types::{Generation, PartitionId, RecordKey, RecordKind, Seq};

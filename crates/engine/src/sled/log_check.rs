@@ -23,12 +23,11 @@
 //! Not checked: whether all old segments that the snapshot needs are still in the file. Sled panics if the file was cut
 //! in the middle, but no crash does that.
 
-use super::SEGMENT_BYTES;
 use super::directory::Directory;
 use super::durability::IS_HOOKED;
 use super::durable_marker::DurableMarker;
 use super::log_format::{
-    LogSegmentHeader, SEGMENT_HEADER_BYTES, SegmentEnd, pages_in_damaged, read_header, segment_of, walk,
+    LogSegmentHeader, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentEnd, pages_in_damaged, read_header, segment_of, walk,
 };
 use crate::EngineError;
 use std::collections::BTreeMap;

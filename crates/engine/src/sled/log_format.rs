@@ -9,7 +9,6 @@
 //! snapshot = body, its length u64, crc32 of the body u32; the name has the lsn in hexadecimal
 //! ```
 
-use super::SEGMENT_BYTES;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -177,3 +176,6 @@ fn take_varint(input: &mut &[u8]) -> Option<u64> {
     *input = &rest[bytes..];
     Some(number)
 }
+
+/// Sled writes and reuses its file in units of this size. It is stored with the data and can't be changed later.
+pub(super) const SEGMENT_BYTES: usize = 2 << 20;

@@ -70,23 +70,17 @@ use failure::{corrupt_record, sled_error};
 use fair_rwlock::FairRwLock;
 use keyspace_headers::{KeyspaceState, KeyspaceStates};
 use layout::{StoredRecord, StoredValue};
+use recovery::open_sled;
 use std::fmt;
 use std::fs::File;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
-use std::time::{Duration, Instant};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 use watchdog::Watchdog;
 
-/// Sled writes and reuses its file in units of this size. It is stored with the data and can't be changed later.
-const SEGMENT_BYTES: usize = 2 << 20;
 /// Sled keeps something in memory for every page, and doesn't say how much. Measured: 500 MiB for a file of 3.9 GiB.
 const DISK_BYTES_PER_INDEX_BYTE: u64 = 8;
-/// Cached pages take more memory than sled counts: it evicts them late, and they are scattered over the heaps of several threads.
-const MEMORY_PER_CACHED_BYTE: u64 = 2;
-/// How long sled's threads may keep the file locked after an engine is dropped.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An engine on disk. The top of `sled/mod.rs` describes what it has to watch out for.
 pub struct SledEngine {
@@ -309,33 +303,22 @@ impl Engine for SledEngine {
     }
 }
 
-/// Opens sled itself. Sled's threads keep its own lock for a moment after an engine is dropped. We hold the directory's
-/// lock, so it is safe to wait.
-fn open_sled(folder: &Path, options: &EngineOptions) -> ::sled::Result<Db> {
-    let config = ::sled::Config::new()
-        .path(folder)
-        .segment_size(SEGMENT_BYTES)
-        .cache_capacity(options.cache_bytes / MEMORY_PER_CACHED_BYTE)
-        .flush_every_ms(None)
-        .use_compression(false);
-    // On a thread of its own: sled allocates 28 MiB of zeros when it opens, and uses little of them. A new thread gets
-    // memory that is zero already, and what is never written takes no room.
-    let open = || {
-        std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().name("sled-open".to_owned());
-            let opened = thread.spawn_scoped(scope, || config.open())?.join();
-            opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    };
-    let begun = Instant::now();
-    loop {
-        match open() {
-            Err(::sled::Error::Io(error))
-                if error.to_string().contains("could not acquire lock") && begun.elapsed() < RELEASE_TIMEOUT =>
-            {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            result => return result,
+impl SledEngine {
+    /// Returns the error again if a write has failed before.
+    pub(super) fn usable(&self) -> Result<(), EngineError> {
+        self.failure.check()
+    }
+
+    /// The error of a read. It affects only this keyspace.
+    pub(super) fn read_error(&self, keyspace: Keyspace, error: ::sled::Error) -> EngineError {
+        match sled_error("read", &self.path, error) {
+            EngineError::Corrupt { what, .. } => EngineError::corrupt_in(keyspace, what),
+            other => other,
         }
+    }
+
+    /// The error of a write. It affects the whole store, and every later call.
+    pub(super) fn fail(&self, action: &'static str, error: ::sled::Error) -> EngineError {
+        self.failure.remember(sled_error(action, &self.path, error))
     }
 }

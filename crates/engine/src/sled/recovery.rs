@@ -11,14 +11,15 @@ use super::directory::Directory;
 use super::durable_marker::{DurableMarker, MarkerFile};
 use super::failure::sled_error;
 use super::log_check::{LogRepair, check_log};
-use super::log_format::{SEGMENT_HEADER_BYTES, encode_header};
-use super::open_sled;
+use super::log_format::{SEGMENT_BYTES, SEGMENT_HEADER_BYTES, encode_header};
 use crate::store_directory::sync_file;
 use crate::{EngineError, EngineOptions};
+use ::sled::Db;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// Recovers a store that has been open before. `file` is sled's file.
 ///
@@ -89,3 +90,39 @@ fn keep_snapshot(scratch: &Path, sled: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Opens sled itself. Sled's threads keep its own lock for a moment after an engine is dropped. We hold the directory's
+/// lock, so it is safe to wait.
+pub(super) fn open_sled(folder: &Path, options: &EngineOptions) -> ::sled::Result<Db> {
+    let config = ::sled::Config::new()
+        .path(folder)
+        .segment_size(SEGMENT_BYTES)
+        .cache_capacity(options.cache_bytes / MEMORY_PER_CACHED_BYTE)
+        .flush_every_ms(None)
+        .use_compression(false);
+    // On a thread of its own: sled allocates 28 MiB of zeros when it opens, and uses little of them. A new thread gets
+    // memory that is zero already, and what is never written takes no room.
+    let open = || {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("sled-open".to_owned());
+            let opened = thread.spawn_scoped(scope, || config.open())?.join();
+            opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    };
+    let begun = Instant::now();
+    loop {
+        match open() {
+            Err(::sled::Error::Io(error))
+                if error.to_string().contains("could not acquire lock") && begun.elapsed() < RELEASE_TIMEOUT =>
+            {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Cached pages take more memory than sled counts: it evicts them late, and they are scattered over the heaps of several threads.
+const MEMORY_PER_CACHED_BYTE: u64 = 2;
+/// How long sled's threads may keep the file locked after an engine is dropped.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);

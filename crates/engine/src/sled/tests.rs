@@ -1,5 +1,6 @@
 //! Tests that need to look inside: single steps of a deletion, and damaged items of sled.
 
+use super::log_format::SEGMENT_BYTES;
 use super::*;
 use crate::VersionedChange;
 use types::{Generation, PartitionId, Seq, Term};

@@ -6,8 +6,8 @@
 
 use super::durable_marker::MarkerFile;
 use super::log_check::{corrupt, newest_snapshot};
-use super::log_format::{LogSegmentHeader, MESSAGE_HEADER_BYTES_MAX, SegmentEnd, walk};
-use super::{SEGMENT_BYTES, SledEngine, watchdog};
+use super::log_format::{LogSegmentHeader, MESSAGE_HEADER_BYTES_MAX, SEGMENT_BYTES, SegmentEnd, walk};
+use super::{SledEngine, watchdog};
 use crate::store_failure::write_panicked;
 use crate::uncached_file::{UncachedFile, evict_file};
 use crate::{EngineError, VerifyStep};

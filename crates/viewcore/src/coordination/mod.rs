@@ -34,170 +34,18 @@ pub mod lease_ages;
 pub mod lease_clock;
 pub mod leases;
 pub mod locks;
+mod request;
 
 pub use claim::Claim;
 pub use lease_ages::{LeaseAges, TimeReport};
 pub use lease_clock::{LeaseClock, LedTime};
 pub use leases::{Lease, Leases};
 pub use locks::{Holding, Lock, Locks};
+pub use request::{Done, Outcome, Refusal, Request, check_lock_name};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use types::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN, LOCK_NAME_BYTES_MAX, LOCK_VALUE_BYTES_MAX};
-use types::{FencingToken, LeaseId, RequestId};
-
-/// Leaves room for more tokens than any cluster issues, and for programs that keep numbers as 64-bit floats.
-const RETIRED_TOKENS_MAX: FencingToken = FencingToken(1 << 53);
-
-/// A request for leases or locks. The log contains its encoding, which names variants and fields by their position:
-/// append new ones at the end, never reorder or remove any.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Request {
-    /// Creates a lease. The same request again gets the same lease while it is alive.
-    Grant {
-        /// Identifies the request.
-        request: RequestId,
-        /// The lease ends if it is not renewed for this long.
-        ttl_ms: u64,
-    },
-    /// Renews leases.
-    KeepAlive(Vec<LeaseId>),
-    /// Ends a lease now.
-    Revoke(LeaseId),
-    /// Ends expired leases. Each comes with the renewal that the leader's clock counted from. Also carries a
-    /// [`TimeReport`].
-    Expire(Vec<(LeaseId, u64)>),
-    /// Takes a lock.
-    Acquire {
-        /// The name of the lock.
-        name: String,
-        /// The client and its lease.
-        claim: Claim,
-        /// Whether to wait if the lock is held. Otherwise the request is refused then.
-        wait: bool,
-    },
-    /// Releases a lock.
-    Release {
-        /// The name of the lock.
-        name: String,
-        /// The client that holds it.
-        client: String,
-        /// The token of the grant. If the client has taken the lock again since, that newer grant stays.
-        token: FencingToken,
-    },
-    /// Stops waiting for a lock.
-    Abandon {
-        /// The name of the lock.
-        name: String,
-        /// The lease of the claim.
-        lease: LeaseId,
-        /// The number of the claim.
-        number: u64,
-    },
-    /// As [`Request::Grant`], for a lease that only its owner may use.
-    GrantTo {
-        /// The name of the user who asks.
-        owner: String,
-        /// Identifies the request.
-        request: RequestId,
-        /// The lease ends if it is not renewed for this long.
-        ttl_ms: u64,
-    },
-    /// Issue only tokens after this one. Those up to it belong to a cluster whose backup was restored here. With 0, this only
-    /// asks for the newest token.
-    RetireTokens(FencingToken),
-    /// The end of the group's log may be lost, with newer leases and locks. Skips as many numbers, so that none is issued twice.
-    SkipNumbers(u32),
-}
-
-impl Request {
-    /// Checks names, values and times against their limits. Servers check a request before it goes into the log, where
-    /// an oversized one would do harm. [`Coordination::apply`] checks it again.
-    ///
-    /// # Errors
-    /// [`Refusal::Invalid`].
-    pub fn check(&self) -> Result<(), Refusal> {
-        match self {
-            Request::Grant { ttl_ms, .. } => check_ttl(*ttl_ms),
-            Request::GrantTo { owner, ttl_ms, .. } => {
-                check_name("user", owner)?;
-                check_ttl(*ttl_ms)
-            }
-            Request::KeepAlive(_) | Request::Revoke(_) | Request::Expire(_) => Ok(()),
-            Request::RetireTokens(through) if *through > RETIRED_TOKENS_MAX => {
-                Err(Refusal::Invalid(format!("no cluster has issued the fencing token {}", through.0)))
-            }
-            Request::RetireTokens(_) | Request::SkipNumbers(_) => Ok(()),
-            Request::Acquire { name, claim, .. } => {
-                check_lock_name(name)?;
-                check_name("client", &claim.client)?;
-                check_value(&claim.value)
-            }
-            Request::Release { name, client, .. } => {
-                check_lock_name(name)?;
-                check_name("client", client)
-            }
-            Request::Abandon { name, .. } => check_lock_name(name),
-        }
-    }
-}
-
-/// The effect of a request.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Done {
-    /// The lease exists.
-    Granted {
-        lease: LeaseId,
-        /// Its time to live without a renewal.
-        ttl_ms: u64,
-    },
-    /// For each lease, in the same order, whether it is alive.
-    KeptAlive(Vec<bool>),
-    /// The lease has ended. It was alive until now if this is true.
-    Revoked(bool),
-    /// The number of leases that ended.
-    Expired(usize),
-    /// The client holds the lock.
-    Held(FencingToken),
-    /// The client waits for the lock.
-    Queued {
-        /// The number of clients that wait before it.
-        ahead: usize,
-    },
-    /// The client does not hold the lock with this token any more. It did until now if this is true.
-    Released(bool),
-    /// The client does not wait any more.
-    Abandoned,
-    /// The newest token. All later ones are greater.
-    TokensRetired(FencingToken),
-}
-
-/// Why a request changed nothing: one line for the client's user.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
-pub enum Refusal {
-    /// There is no such lease.
-    #[error("there is no lease {0}: it has expired or was revoked")]
-    NoLease(LeaseId),
-    /// Another client holds the lock.
-    #[error("{holder} holds the lock")]
-    HeldBy {
-        /// The client that holds it.
-        holder: String,
-    },
-    /// A delayed copy of a request that was completed or replaced before.
-    #[error("the request arrived too late, after a newer one; try again")]
-    Late,
-    /// A name, value or time to live is outside its limits.
-    #[error("{0}")]
-    Invalid(String),
-    /// A limit on the number of leases or claims is reached.
-    #[error("{0}")]
-    Full(String),
-}
-
-/// The result of applying a request. It is the same on every member.
-pub type Outcome = Result<Done, Refusal>;
+use types::{FencingToken, LeaseId};
 
 /// All leases and locks. Snapshots contain its encoding: append fields, never reorder them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -290,36 +138,4 @@ impl Coordination {
         self.locks.lease_ended(&mut self.leases, lease, &ended.claims, touched);
         true
     }
-}
-
-/// Checks the name of a lock against its limits.
-///
-/// # Errors
-/// [`Refusal::Invalid`].
-pub fn check_lock_name(name: &str) -> Result<(), Refusal> {
-    check_name("lock", name)
-}
-
-fn check_ttl(ttl_ms: u64) -> Result<(), Refusal> {
-    let (ttl_min_ms, ttl_max_ms) = (LEASE_TTL_MIN.as_millis() as u64, LEASE_TTL_MAX.as_millis() as u64);
-    if !(ttl_min_ms..=ttl_max_ms).contains(&ttl_ms) {
-        return Err(Refusal::Invalid(format!("the TTL of a lease must be 1 second to 1 day, not {ttl_ms} ms")));
-    }
-    Ok(())
-}
-
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
-    if name.is_empty() || name.len() > LOCK_NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        let why = format!("the name of a {what} must have 1 to {LOCK_NAME_BYTES_MAX} bytes and no control characters");
-        return Err(Refusal::Invalid(why));
-    }
-    Ok(())
-}
-
-fn check_value(value: &Bytes) -> Result<(), Refusal> {
-    if value.len() > LOCK_VALUE_BYTES_MAX {
-        let why = format!("the value has {} bytes, but only {LOCK_VALUE_BYTES_MAX} are allowed", value.len());
-        return Err(Refusal::Invalid(why));
-    }
-    Ok(())
 }

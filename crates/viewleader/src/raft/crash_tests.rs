@@ -1,9 +1,10 @@
 //! Tests of crashes between the two steps that install a snapshot: writing it, and purging the log.
 
+use super::group_types::{Entry, Vote};
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
+use super::storage;
 use super::storage_tests::{any_snapshot, entries, ids};
-use super::{Entry, Vote, storage};
 use crate::Error;
 use crate::identity::of_stopped;
 use daemon::DataDirectory;
@@ -54,7 +55,11 @@ impl Disk {
     }
 }
 
-async fn write_snapshot(machine: &mut StateMachine, term: u64, index: u64) -> Result<(), super::StorageError> {
+async fn write_snapshot(
+    machine: &mut StateMachine,
+    term: u64,
+    index: u64,
+) -> Result<(), super::group_types::StorageError> {
     machine.apply(entries(term, index..=index)).await?;
     machine.get_snapshot_builder().await.build_snapshot().await.map(drop)
 }

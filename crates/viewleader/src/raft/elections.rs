@@ -4,9 +4,10 @@
 //! lately: the machines may just be slow. Then it asks the others for pre-votes, and
 //! starts an election only if a majority would vote for it: see [`super::pre_vote`].
 
+use super::Group;
+use super::group_types::LogId;
 use super::messages::{PreVote, PreVoteReply};
 use super::pre_vote::{LEADER_HEARD, PreVoteState};
-use super::{Group, LogId};
 use crate::identity::MemberId;
 use openraft::ServerState;
 use std::collections::BTreeSet;

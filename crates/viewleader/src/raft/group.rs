@@ -1,6 +1,6 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
-use super::codec;
+use super::group_types::{Membership, Raft};
 use super::heartbeats::ENTRIES_TIMEOUT;
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
@@ -10,7 +10,7 @@ use super::peer_client::PeerClients;
 use super::peer_service::PeerService;
 use super::pre_vote::LEADER_HEARD;
 use super::snapshot_assembly::SnapshotAssembly;
-use super::{Membership, Raft, storage};
+use super::{codec, storage};
 use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use crate::{Error, Network};

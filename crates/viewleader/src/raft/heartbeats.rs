@@ -4,7 +4,7 @@
 //! another member's disk would then be repeated forever, and the group would commit nothing. So openraft's setting is only
 //! the timeout, and its own heartbeats are off.
 
-use super::Raft;
+use super::group_types::Raft;
 use openraft::ServerState;
 use std::time::Duration;
 

@@ -8,9 +8,10 @@
 //! changed the view, storage nodes notice it. Then the viewleader makes no changes until an operator accepts the loss: P20 (node
 //! registration).
 
+use super::group_types::{Entry, LogId, StorageError, Vote};
 use super::log_store::LogStore;
 use super::member_list::MemberNode;
-use super::{Entry, LogId, StorageError, Vote, storage};
+use super::storage;
 use crate::Error;
 use crate::identity::{self, Identity};
 use daemon::DataDirectory;

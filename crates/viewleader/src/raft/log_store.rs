@@ -10,8 +10,8 @@
 //! Entries are purged only when a snapshot that contains them is on disk. openraft does not wait for that.
 
 use super::codec;
+use super::group_types::{Entry, GroupTypes, LogId, StorageError, Vote};
 use super::snapshot_store::DurableSnapshot;
-use super::{Entry, GroupTypes, LogId, StorageError, Vote};
 use crate::Error;
 use crate::identity::MemberId;
 use bytes::Bytes;

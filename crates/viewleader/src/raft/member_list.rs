@@ -3,7 +3,6 @@
 //! Member IDs are never reused. The highest ID that ever existed is remembered forever, also in snapshots. So a lower
 //! ID that is not in the list belongs to a member that was removed for good.
 
-use super::LogId;
 use crate::identity::{DirectoryId, MemberId};
 use openraft::StoredMembership;
 use serde::{Deserialize, Serialize};
@@ -53,7 +52,7 @@ impl TryFrom<String> for MemberNode {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MemberList {
     /// The log entry that contains the last change.
-    pub(super) log_id: Option<LogId>,
+    pub(super) log_id: Option<openraft::LogId<u64>>,
     /// All members, voters and learners.
     pub(crate) members: BTreeMap<MemberId, MemberNode>,
     /// The members that vote. During a change with two steps, the voters after the second step.

@@ -6,8 +6,8 @@
 //!
 //! A message from an earlier term needs no check: openraft answers it with the present term, and does nothing else.
 
+use super::group_types::{GroupTypes, LogId, Vote};
 use super::member_list::MemberNode;
-use super::{GroupTypes, LogId, Vote};
 use crate::identity::MemberId;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use openraft::{EntryPayload, Membership};
@@ -172,7 +172,7 @@ pub(super) fn commit_within(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Entry, Membership as Stored};
+    use crate::raft::group_types::{Entry, Membership as Stored};
     use openraft::{CommittedLeaderId, SnapshotMeta};
 
     fn id(term: u64, index: u64) -> LogId {

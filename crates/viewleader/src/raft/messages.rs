@@ -1,7 +1,7 @@
 //! The messages between members. Each names its sender, the sender's data directory, and the receiver.
 
-use super::LogId;
 use super::codec::{self, CodecError};
+use super::group_types::LogId;
 use crate::identity::{DirectoryId, MemberId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -17,6 +17,7 @@ mod codec;
 mod crash_tests;
 mod elections;
 mod group;
+mod group_types;
 mod heartbeats;
 mod last_member;
 mod lock_table;
@@ -47,7 +48,6 @@ pub(crate) use member_upkeep::ended;
 pub(crate) use membership_change::NotChanged;
 
 use crate::Error;
-use viewcore::{Command, Outcome};
 
 /// Starts this member. It takes part in elections and commits once [`found_or_join`] has returned.
 pub(crate) async fn start(options: GroupOptions) -> Result<Group, Error> {
@@ -57,19 +57,3 @@ pub(crate) async fn start(options: GroupOptions) -> Result<Group, Error> {
     tokio::spawn(heartbeats::send_heartbeats(group.raft.clone()));
     Ok(group)
 }
-
-openraft::declare_raft_types!(
-    pub(crate) GroupTypes:
-        D = Command,
-        R = Option<Outcome>,
-        NodeId = u64,
-        Node = member_list::MemberNode,
-        SnapshotData = std::io::Cursor<Vec<u8>>,
-);
-
-type Entry = openraft::Entry<GroupTypes>;
-type LogId = openraft::LogId<u64>;
-type Vote = openraft::Vote<u64>;
-type Membership = openraft::StoredMembership<u64, member_list::MemberNode>;
-type StorageError = openraft::StorageError<u64>;
-type Raft = openraft::Raft<GroupTypes>;

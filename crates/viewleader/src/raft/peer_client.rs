@@ -1,6 +1,6 @@
 //! Sends messages to the other members.
 
-use super::GroupTypes;
+use super::group_types::GroupTypes;
 use super::heartbeats::HEARTBEAT_TIMEOUT;
 use super::member_list::MemberNode;
 use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};

@@ -1,6 +1,7 @@
 //! Answers messages from the other members.
 
 use super::codec::CodecError;
+use super::group_types::{GroupTypes, Raft};
 use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
@@ -8,7 +9,6 @@ use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};
 use super::peer_client::REMOVED;
 use super::pre_vote::PreVoteState;
 use super::snapshot_assembly::{ChunkRefused, SnapshotAssembly};
-use super::{GroupTypes, Raft};
 use crate::Error;
 use crate::identity::{DirectoryId, Identity, MemberId};
 use daemon::gate::Visitor;

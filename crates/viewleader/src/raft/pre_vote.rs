@@ -5,8 +5,8 @@
 //! pre-votes, a member first asks the others whether they would vote for it. They refuse while they hear a leader, so
 //! nothing happens. (D. Ongaro, *Consensus: Bridging Theory and Practice*, section 9.6.)
 
+use super::group_types::{LogId, Raft};
 use super::log_store::LogStore;
-use super::{LogId, Raft};
 use std::time::Duration;
 
 /// Members refuse pre-votes and votes for this long after they have heard from a leader.

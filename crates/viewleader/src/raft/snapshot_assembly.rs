@@ -3,7 +3,7 @@
 //! openraft could do this too. But it would write each chunk wherever the message says, and end the process if the
 //! result is not a snapshot.
 
-use super::GroupTypes;
+use super::group_types::GroupTypes;
 use super::snapshot_store::SnapshotContent;
 use openraft::error::{InstallSnapshotError, SnapshotMismatch};
 use openraft::raft::InstallSnapshotRequest;

@@ -7,8 +7,8 @@
 //! - A damaged file is an error. It must not count as a missing snapshot, because the log before it is purged.
 
 use super::codec::{self, CodecError};
+use super::group_types::{GroupTypes, StorageError};
 use super::member_list::MemberNode;
-use super::{GroupTypes, StorageError};
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;

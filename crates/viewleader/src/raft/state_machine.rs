@@ -3,10 +3,10 @@
 //! The state is kept in memory. After a restart it is rebuilt from the last snapshot and the log after it.
 
 use super::codec;
+use super::group_types::{Entry, GroupTypes, LogId, Membership, StorageError};
 use super::lock_table::LockTable;
 use super::member_list::MemberList;
 use super::snapshot_store::{DurableSnapshot, Meta, SnapshotContent, SnapshotStore};
-use super::{Entry, GroupTypes, LogId, Membership, StorageError};
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;

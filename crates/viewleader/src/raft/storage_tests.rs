@@ -1,9 +1,9 @@
 //! Tests of what openraft expects from the storage: its own test suite, and what survives a crash.
 
+use super::group_types::{Entry, GroupTypes, LogId, StorageError, Vote};
 use super::log_store::LogStore;
 use super::snapshot_store::DurableSnapshot;
 use super::state_machine::StateMachine;
-use super::{Entry, GroupTypes, LogId, StorageError, Vote};
 use crate::Error;
 use daemon::DataDirectory;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};

@@ -1,5 +1,6 @@
 //! The gRPC services for storage nodes, clients and operators. Any member answers any request.
 //!
+//! - [`leaders_calls`]: passes each call to one of the following.
 //! - [`node_session`]: a storage node's session with the leader: registration, heartbeats and reports up, views down.
 //! - [`views`]: the view and its changes.
 //! - [`status`]: the state of the cluster, for operators.
@@ -22,6 +23,7 @@ mod coordination;
 mod facts;
 mod forward_to_leader;
 mod key_leases;
+mod leaders_calls;
 mod members;
 mod node_messages;
 mod node_session;
@@ -29,6 +31,7 @@ mod operations;
 mod overview;
 mod partition_sizes;
 mod status;
+mod trust_generations;
 mod trust_steps;
 mod users;
 mod views;
@@ -37,7 +40,6 @@ pub(crate) use coordination::CoordinationService;
 pub(crate) use overview::Overview;
 pub(crate) use status::known_members;
 
-use crate::certificates::Proof;
 use crate::history_keeper::HistoryKeeper;
 use crate::introductions::Introductions;
 use crate::leader_task::{LeaderHandle, LeaderInput, LeaderMemory};
@@ -46,7 +48,7 @@ use crate::raft::{Group, NotDone};
 use crate::recent_views::RecentViews;
 use crate::{Config, Error};
 use activation_batcher::ActivationBatcher;
-use daemon::gate::{Gate, Visitor};
+use daemon::gate::Gate;
 use daemon::relay::RelayService;
 use daemon::{Environment, Examiner, KnownMarks};
 use std::sync::atomic::AtomicU64;
@@ -54,16 +56,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
-use trust_steps::TrustGenerations;
-use types::access::Action;
-use types::{ErrorCode, NodeId, View};
+use tonic::{Response, Status};
+use trust_generations::TrustGenerations;
+use types::{ErrorCode, View};
 use viewcore::{ClusterState, Command, Done, OrderTickets, Outcome};
 use wire::convert::error;
 use wire::v1;
-use wire::v1::leaders_server::Leaders;
 use wire::v1::relay_server::RelayServer;
 
 /// How long a request waits until a member that has just been elected starts to lead.
@@ -243,93 +242,4 @@ fn view_update(have: Option<&View>, view: &View) -> v1::ViewUpdate {
         None => v1::view_update::Update::Whole(view.into()),
     };
     v1::ViewUpdate { update: Some(update) }
-}
-
-#[tonic::async_trait]
-impl Leaders for LeadersService {
-    type SessionStream = ReceiverStream<Result<v1::LeaderMessage, Status>>;
-    type WatchViewStream = ReceiverStream<Result<v1::ViewUpdate, Status>>;
-
-    async fn session(
-        &self,
-        request: Request<Streaming<v1::NodeMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        let sender = (Visitor::of(&request)?, Proof::of(&request));
-        Ok(Response::new(self.begin_session(request.into_inner(), sender)))
-    }
-
-    async fn last_mark(&self, request: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
-        Ok(Response::new(self.answer_last_mark(NodeId(request.get_ref().node))))
-    }
-
-    async fn get_view(&self, request: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
-        Ok(Response::new(self.answer_view(request).await))
-    }
-
-    async fn watch_view(
-        &self,
-        request: Request<v1::WatchViewRequest>,
-    ) -> Result<Response<Self::WatchViewStream>, Status> {
-        Ok(Response::new(self.watch(request.get_ref().have_epoch, Visitor::of(&request)?)))
-    }
-
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
-        let visitor = Visitor::of(&request)?;
-        let what = format!("add viewleader at {}", request.get_ref().address);
-        let service = self.clone();
-        run_to_end(async move {
-            let reply = service.add_member(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
-            reply
-        })
-        .await
-    }
-
-    async fn remove_member(
-        &self,
-        request: Request<v1::RemoveMemberRequest>,
-    ) -> Result<Response<v1::RemoveMemberReply>, Status> {
-        let visitor = Visitor::of(&request)?;
-        visitor.refuse_storage_node("remove viewleaders")?;
-        let what = format!("remove viewleader {}", request.get_ref().member);
-        let service = self.clone();
-        run_to_end(async move {
-            let reply = service.answer_remove_member(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
-            reply
-        })
-        .await
-    }
-
-    async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
-        Ok(Response::new(self.answer_status(request).await))
-    }
-
-    async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
-        let visitor = Visitor::of(&request)?;
-        if operations::changes_user(request.get_ref()) {
-            visitor.refuse_storage_node("change users")?;
-        }
-        let what = operations::describe(request.get_ref());
-        let service = self.clone();
-        run_to_end(async move {
-            let reply = service.answer_operate(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
-            reply
-        })
-        .await
-    }
-
-    async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
-        // A dry run tells which users exist and what they may do.
-        if request.get_ref().if_done.as_ref().is_some_and(operations::changes_user) {
-            let checked = Visitor::of(&request)?.check(&Action::Operate);
-            checked.map_err(|denied| Status::permission_denied(denied.to_string()))?;
-        }
-        Ok(Response::new(self.answer_moves(request).await))
-    }
-
-    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
-        Ok(Response::new(self.answer_users(request).await))
-    }
 }

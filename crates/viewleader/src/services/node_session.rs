@@ -9,7 +9,7 @@
 use super::activation_batcher::ActivationBatcher;
 use super::key_leases::KeyLeases;
 use super::node_messages::{self, existing};
-use super::trust_steps::TrustGenerations;
+use super::trust_generations::TrustGenerations;
 use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};

@@ -8,23 +8,6 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-#[derive(Debug)]
-pub(super) struct ServerDisk {
-    /// `None` in a run without power cuts.
-    power: Option<Disk>,
-    /// Flipped bits may be noticed at any later time, so this lasts until the directory is removed.
-    may_be_damaged: bool,
-    /// How much of the server's log has been searched for reports of damage.
-    log_checked: Cell<u64>,
-}
-
-impl ServerDisk {
-    pub(super) fn new(slot: &ServerSlot, power_cuts: bool) -> Result<ServerDisk, Error> {
-        let power = power_cuts.then(|| Disk::new(&slot.data_dir)).transpose().map_err(Error::file(&slot.data_dir))?;
-        Ok(ServerDisk { power, may_be_damaged: false, log_checked: Cell::new(0) })
-    }
-}
-
 impl TestCluster {
     /// The disk of a slot, if it can lose power.
     pub(crate) fn disk(&self, index: usize) -> Option<&Disk> {

@@ -10,18 +10,20 @@ mod access;
 mod disks;
 mod health;
 mod process;
+mod server_disk;
 mod server_slot;
 mod verification;
 mod work_directory;
 
 use crate::error::Error;
-use crate::network::LinkState;
+use crate::network::{ClusterNetwork, LinkState};
 use crate::random::Random;
 use client::Leaders;
 use daemon::identity_directory::IdentityDirectory;
 use daemon::{Exit, Failure, new_authority};
 use faults::Fault;
 use rustix::process::Signal;
+use server_disk::ServerDisk;
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -29,10 +31,11 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use storaged::EngineKind;
 
-use crate::network::ClusterNetwork;
 pub(crate) use access::ClusterAccess;
 pub(crate) use disks::reports_damage;
-pub(crate) use process::{ProcessState, ServerProcess, describe_exit, die_with_parent};
+pub(crate) use process::{
+    CHILD_VARIABLE, ProcessState, ServerProcess, TRACED_VARIABLE, describe_exit, die_with_parent,
+};
 pub(crate) use server_slot::{REDIS_PORT, ServerRole, ServerSlot};
 pub(crate) use work_directory::{WorkDirectory, clean_up_on_panic};
 
@@ -69,7 +72,7 @@ pub(crate) struct TestCluster {
     pub(crate) shape: ClusterShape,
     slots: Vec<ServerSlot>,
     processes: Vec<Option<ServerProcess>>,
-    disks: Vec<disks::ServerDisk>,
+    disks: Vec<ServerDisk>,
     network: ClusterNetwork,
     access: ClusterAccess,
     leaders: Leaders,
@@ -114,7 +117,7 @@ impl TestCluster {
             leaders: access.leaders()?,
             access,
             processes: slots.iter().map(|_| None).collect(),
-            disks: slots.iter().map(|slot| disks::ServerDisk::new(slot, shape.power_cuts)).collect::<Result<_, _>>()?,
+            disks: slots.iter().map(|slot| ServerDisk::new(slot, shape.power_cuts)).collect::<Result<_, _>>()?,
             expected_down: vec![false; slots.len()],
             joins: vec![false; slots.len()],
             shape,
@@ -191,7 +194,7 @@ impl TestCluster {
             .args(slot.arguments())
             .args(self.role_arguments(index))
             .env(faults::CONTROL_VARIABLE, slot.control.path())
-            .env(crate::CHILD_VARIABLE, "1")
+            .env(CHILD_VARIABLE, "1")
             // The user's settings are not meant for these servers.
             .env_remove("DHT_CONFIG")
             .stdin(Stdio::piped())

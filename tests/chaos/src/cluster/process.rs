@@ -55,7 +55,7 @@ impl ServerProcess {
 
     /// Starts a server whose disk can lose power.
     pub(super) fn start_on(disk: &Disk, mut command: Command) -> Result<ServerProcess, Error> {
-        command.env(crate::TRACED_VARIABLE, "1");
+        command.env(TRACED_VARIABLE, "1");
         let (sender, ended) = watch::channel(None);
         let traced = disk.spawn(command.into_std(), move |status| _ = sender.send_replace(Some(status)));
         let traced = traced.map_err(Error::machine("start a server"))?;
@@ -162,3 +162,8 @@ pub(crate) fn die_with_parent() -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|error| Failure::unavailable(format!("cannot tie this process to its parent: {error}")))
 }
+
+/// Marks the servers that the harness has started.
+pub(crate) const CHILD_VARIABLE: &str = "DHT_CHAOS_CHILD";
+/// Marks the servers whose disk can lose power.
+pub(crate) const TRACED_VARIABLE: &str = "DHT_CHAOS_TRACED";

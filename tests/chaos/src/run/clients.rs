@@ -1,6 +1,6 @@
 //! The clients of a run.
 
-use super::{CLIENT_TIMEOUT, DRAWS_LOAD};
+use super::plan::{CLIENT_TIMEOUT, DRAWS_LOAD};
 use crate::cluster::ClusterAccess;
 use crate::error::Error;
 use crate::progress_display::ProgressDisplay;

@@ -1,7 +1,7 @@
 //! Injects the faults of a run, one after the other.
 
 use super::clients::{LoadClients, watch};
-use super::{DRAWS_SCHEDULE, PATIENT_TIMEOUT, RunPlan};
+use super::plan::{DRAWS_SCHEDULE, PATIENT_TIMEOUT, RunPlan};
 use crate::cluster::TestCluster;
 use crate::error::Error;
 use crate::fault_schedule::{FaultSchedule, PlannedFault};

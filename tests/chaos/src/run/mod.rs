@@ -3,6 +3,7 @@
 
 mod clients;
 mod inject_faults;
+mod plan;
 mod verdict;
 
 use crate::cli::RunFlags;
@@ -18,24 +19,13 @@ use check::report::{Report, Verdict};
 use client::{Client, Options};
 use clients::LoadClients;
 use daemon::{Exit, Failure};
+use plan::{DRAWS_ENGINES, DRAWS_NETWORK, DRAWS_PRIMARIES, DRAWS_SECURITY, PATIENT_TIMEOUT, RunPlan};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use storaged::EngineKind;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The parts of a run with a random sequence of their own.
-const DRAWS_NETWORK: u64 = 1;
-const DRAWS_SCHEDULE: u64 = 2;
-const DRAWS_LOAD: u64 = 3;
-const DRAWS_ENGINES: u64 = 4;
-const DRAWS_SECURITY: u64 = 5;
-const DRAWS_PRIMARIES: u64 = 6;
-
-/// How long the clients of workloads wait for an answer.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for operations that must succeed.
-const PATIENT_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLICATION: u8 = 3;
 const SPARES: u8 = 1;
 
@@ -97,9 +87,9 @@ pub(crate) async fn run(flags: &RunFlags) -> Result<Exit, Failure> {
         eprint(&format!("could not delete the keys with the prefix {prefix}: {error}"));
     }
     let report = outcome?;
-    crate::print(&summary(&report))?;
+    crate::progress_display::print(&summary(&report))?;
     match index.write(&report) {
-        Ok(path) => crate::print(&format!("report: {}\n", path.display()))?,
+        Ok(path) => crate::progress_display::print(&format!("report: {}\n", path.display()))?,
         // A failure of the cluster is more important than a report that cannot be written.
         Err(error) if !held => eprint(&error.to_string()),
         Err(error) => return Err(error.into()),
@@ -166,18 +156,6 @@ fn was_interrupted(outcome: &Result<Report, Failure>) -> bool {
 fn eprint(text: &str) {
     use std::io::Write;
     let _unread = writeln!(std::io::stderr(), "{text}");
-}
-
-/// The settings of a run.
-struct RunPlan<'a> {
-    flags: &'a RunFlags,
-    seed: u64,
-    began: SystemTime,
-    /// The prefix of all keys.
-    prefix: &'a str,
-    kinds: Vec<FaultKind>,
-    workloads: Vec<usize>,
-    display: &'a ProgressDisplay,
 }
 
 impl RunPlan<'_> {

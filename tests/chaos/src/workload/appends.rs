@@ -1,7 +1,9 @@
 //! Clients append elements to lists with compare-and-set. The lists must be strictly serializable.
 
-use super::timed_request::{RequestOutcome, get, put};
-use super::{Workload, WorkloadClient, read_all};
+use super::contract::read_all;
+use super::request_outcome::RequestOutcome;
+use super::timed_request::{get, put};
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use check::append::{Step, Transaction};
 use check::report::WorkloadResult;

@@ -1,8 +1,10 @@
 //! Clients transfer money between accounts in transactions and read all accounts at once. Money must neither appear nor
 //! disappear, and a failed transfer must never become visible.
 
-use super::timed_request::{RequestOutcome, timed};
-use super::{Workload, WorkloadClient, never_read_back};
+use super::contract::never_read_back;
+use super::request_outcome::RequestOutcome;
+use super::timed_request::timed;
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
 use check::bank::{Account, Action, Transaction};

@@ -4,8 +4,10 @@
 //! The workload `bulk` does the same with many large values. It makes the storage nodes checkpoint their engines, reuse
 //! space and trim their logs every second or so.
 
-use super::timed_request::{RequestOutcome, TimedRequest, get, put};
-use super::{Workload, WorkloadClient, never_read_back, read_all};
+use super::contract::{never_read_back, read_all};
+use super::request_outcome::RequestOutcome;
+use super::timed_request::{TimedRequest, get, put};
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
 use check::counters::{Action, Operation};

@@ -4,8 +4,10 @@
 //! Some clients pause until their lease has expired and then keep writing, which the fencing tokens must prevent. The
 //! other clients check their lease before each write. While it is valid, no other client may be granted the lock.
 
-use super::timed_request::{RequestOutcome, TimedRequest, in_line, timed};
-use super::{Workload, WorkloadClient, never_read_back, read_all};
+use super::contract::{never_read_back, read_all};
+use super::request_outcome::RequestOutcome;
+use super::timed_request::{TimedRequest, in_line, timed};
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
 use check::locks::{Action, Operation};

@@ -2,8 +2,9 @@
 //! a counter that has no other writer, and two counters together in a transaction that watches them. Every value read must
 //! include all acknowledged increments, and can only exceed them by increments with an unknown outcome.
 
-use super::timed_request::RequestOutcome;
-use super::{Workload, WorkloadClient, never_read_back, read_all};
+use super::contract::{never_read_back, read_all};
+use super::request_outcome::RequestOutcome;
+use super::{Workload, WorkloadClient};
 use crate::cluster::REDIS_PORT;
 use crate::error::Error;
 use bytes::Bytes;

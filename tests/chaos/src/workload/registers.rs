@@ -3,8 +3,10 @@
 //! The keys are replaced every few seconds. Otherwise their histories would become too long to check, because a write
 //! with an unknown outcome could take effect at any later time.
 
-use super::timed_request::{RequestOutcome, TimedRequest, get, put, timed};
-use super::{Workload, WorkloadClient, read_all};
+use super::contract::read_all;
+use super::request_outcome::RequestOutcome;
+use super::timed_request::{TimedRequest, get, put, timed};
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
 use check::register::{Action, Operation, Response, STEPS_MAX, judge};

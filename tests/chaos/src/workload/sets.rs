@@ -1,8 +1,10 @@
 //! Clients add elements, each under its own key, all over the key space. In the end, all acknowledged elements must
 //! exist, and none whose addition had failed.
 
-use super::timed_request::{RequestOutcome, put};
-use super::{Workload, WorkloadClient, never_read_back, read_all};
+use super::contract::{never_read_back, read_all};
+use super::request_outcome::RequestOutcome;
+use super::timed_request::put;
+use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
 use check::report::WorkloadResult;

@@ -1,7 +1,9 @@
 //! Clients write keys with TTLs, and read them before, around and long after their end.
 
-use super::timed_request::{RequestOutcome, get, timed};
-use super::{SharedLoad, Workload, WorkloadClient, read_all};
+use super::contract::read_all;
+use super::request_outcome::RequestOutcome;
+use super::timed_request::{get, timed};
+use super::{SharedLoad, Workload, WorkloadClient};
 use crate::error::Error;
 use check::report::WorkloadResult;
 use check::ttls::{ExpiringKey, Read};

@@ -3,7 +3,8 @@
 //! edges and adds more, so that each cycle gets the most serious name that fits.
 
 use super::graph::{Edge, Graph, Why};
-use super::{AnomalyKind, TOLD_MAX, Transaction};
+use super::history::TOLD_MAX;
+use super::{AnomalyKind, Transaction};
 use crate::Anomaly;
 use std::collections::VecDeque;
 

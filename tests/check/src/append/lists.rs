@@ -1,6 +1,7 @@
 //! What the lists alone show: who appended what, in which order, and anomalies that need no graph.
 
-use super::{AnomalyKind, Step, TOLD_MAX, Transaction};
+use super::history::TOLD_MAX;
+use super::{AnomalyKind, Step, Transaction};
 use crate::{Anomaly, Outcome};
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};

@@ -1,7 +1,9 @@
 //! Histories with a known result, and random ones that are compared with trying every order.
 
 use super::*;
+use crate::Outcome;
 use crate::random::Random;
+use bytes::Bytes;
 use std::collections::BTreeMap;
 
 fn append(key: &str, element: u64) -> Step {

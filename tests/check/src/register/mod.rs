@@ -22,53 +22,6 @@ mod version_order;
 use crate::report::{Excerpt, Verdict, WorkloadResult};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Condition, MutationKind, Record, Seq, Transaction, TransactionOutcome, WriteOutcome};
-
-/// What a client requested.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Action {
-    Get,
-    Mutate { kind: MutationKind, condition: Condition },
-    Transact(Transaction),
-}
-
-impl Action {
-    pub fn changes(&self) -> bool {
-        match self {
-            Action::Get => false,
-            Action::Mutate { .. } => true,
-            Action::Transact(transaction) => !transaction.is_read_only(),
-        }
-    }
-}
-
-/// What the client was answered.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Response {
-    /// Nothing. The write may take effect at any later time, or never.
-    Unknown,
-    /// The write took effect.
-    Written(WriteOutcome),
-    Found(Record),
-    /// The key has no value. If this answers a delete, it had no effect.
-    NotFound,
-    /// The condition was false. This is the key's version.
-    ConditionFailed(Option<Seq>),
-    Transacted(TransactionOutcome),
-}
-
-/// One operation. All times are of the same clock, in any unit.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Operation {
-    pub client: u64,
-    /// For a transaction, the first key.
-    pub key: Bytes,
-    pub called_at: u64,
-    /// Without meaning if the response is [`Response::Unknown`].
-    pub answered_at: u64,
-    pub action: Action,
-    pub response: Response,
-}
 
 /// Why a history is not accepted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -224,5 +177,8 @@ fn objects(history: &[Operation]) -> Vec<Object<'_>> {
     objects.into_values().collect()
 }
 
+mod history;
 #[cfg(test)]
 mod tests;
+
+pub use history::{Action, Operation, Response};

@@ -1,6 +1,7 @@
 //! Histories with a known result.
 
 use super::*;
+use types::{Condition, MutationKind, Record, Seq, WriteOutcome};
 
 fn put(value: &str) -> Action {
     put_if(value, Condition::None)

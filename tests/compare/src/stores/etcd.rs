@@ -1,6 +1,6 @@
 //! etcd: three members with its defaults. They fsync each write before they acknowledge it.
 
-use super::{Server, free_addresses};
+use super::server::{Server, free_addresses};
 use anyhow::Result;
 use std::path::Path;
 

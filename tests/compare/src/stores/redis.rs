@@ -1,7 +1,7 @@
 //! Redis: a primary that fsyncs each write before it acknowledges it, and two replicas. The clients wait until one
 //! replica has received the write.
 
-use super::{Server, free_addresses};
+use super::server::{Server, free_addresses};
 use anyhow::Result;
 use std::path::Path;
 

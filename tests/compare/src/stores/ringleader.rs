@@ -1,6 +1,7 @@
 //! Ringleader: a playground of three viewleaders and three storage nodes.
 
-use super::{Cluster, Server};
+use super::Cluster;
+use super::server::Server;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::ffi::OsString;

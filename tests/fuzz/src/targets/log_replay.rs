@@ -1,6 +1,6 @@
 //! The records of a partition in the write-ahead log, replayed in sequence. Each has a two-byte length before it.
 
-use super::full_batch;
+use super::samples::full_batch;
 use crate::Target;
 use bytes::Bytes;
 use replcore::{Membership, PersistRecord, Recovery, ReplicaMeta};

@@ -9,6 +9,7 @@ mod peer_connections;
 mod peer_messages;
 mod raft_messages;
 mod redis_requests;
+mod samples;
 mod server_answers;
 mod store_files;
 mod stored_values;
@@ -20,7 +21,6 @@ mod views;
 mod write_ahead_log;
 
 use crate::Target;
-use types::{Batch, Change, RecordKey, Remembered, RequestId, Seq, Stamp, WriteOutcome};
 
 /// All targets, ordered by name.
 pub const TARGETS: &[Target] = &[
@@ -43,21 +43,3 @@ pub const TARGETS: &[Target] = &[
     views::TARGET,
     write_ahead_log::TARGET,
 ];
-
-/// A log entry with everything that one can contain.
-fn full_batch() -> Batch {
-    let change = |name: &'static str, value: Option<&'static str>| Change {
-        key: RecordKey::user(name.into()),
-        value: value.map(Into::into),
-    };
-    Batch {
-        changes: vec![change("key", Some("value")), change("gone", None)],
-        request: Some(Remembered {
-            id: RequestId { client: 7, counter: 300 },
-            stamp: Stamp(1_700_000_000_000),
-            outcome: WriteOutcome { version: Seq(9), replaced: true },
-        }),
-        forgotten_before: Some(Stamp(1_600_000_000_000)),
-        transaction: Some("outcome".into()),
-    }
-}

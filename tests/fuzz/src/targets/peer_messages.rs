@@ -1,6 +1,6 @@
 //! What storage nodes send to each other.
 
-use super::full_batch;
+use super::samples::full_batch;
 use crate::Target;
 use crate::codec::{replication, transactions};
 use prost::Message as _;

@@ -1,15 +1,22 @@
 //! What viewleaders send to each other. The first byte says which message it is.
 
 use crate::Target;
+use group_types::{GroupTypes, LogId, Vote};
+use member_list::MemberNode;
+use message_checks::{Known, commit_within};
+use messages::{Envelope, Hello, PreVote};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use viewcore::{Command, Outcome};
+use viewcore::Command;
 
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/viewleader/src/raft/codec.rs"]
 mod codec;
+#[expect(dead_code, reason = "only the decoders are used here")]
+#[path = "../../../../crates/viewleader/src/raft/group_types.rs"]
+mod group_types;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/viewleader/src/raft/member_list.rs"]
 mod member_list;
@@ -18,22 +25,6 @@ mod message_checks;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/viewleader/src/raft/messages.rs"]
 mod messages;
-
-use member_list::MemberNode;
-use message_checks::{Known, commit_within};
-use messages::{Envelope, Hello, PreVote};
-
-// As in `crates/viewleader/src/raft/mod.rs`.
-openraft::declare_raft_types!(
-    pub(crate) GroupTypes:
-        D = Command,
-        R = Option<Outcome>,
-        NodeId = u64,
-        Node = MemberNode,
-        SnapshotData = std::io::Cursor<Vec<u8>>,
-);
-type LogId = openraft::LogId<u64>;
-type Vote = openraft::Vote<u64>;
 
 pub(super) const TARGET: Target = Target { name: "raft_messages", seeds, check };
 

@@ -6,8 +6,6 @@ use crate::Target;
 use engine::Keyspace;
 use types::{Generation, PartitionId, RecordKey, Seq};
 
-const SEGMENT_BYTES: usize = 2 << 20;
-
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/engine/src/sled/layout.rs"]
 mod layout;

@@ -1,6 +1,6 @@
 //! What log entries and hidden records contain. Other nodes send them too.
 
-use super::full_batch;
+use super::samples::full_batch;
 use crate::Target;
 use bytes::Bytes;
 use types::{

@@ -1,7 +1,8 @@
 //! What can happen next, and its consequences.
 
 use super::history::{DURABLE, value_of};
-use super::{KEYS, PARTITIONS, PartitionMessage, Request, WorldState, count, home_of, place};
+use super::world::{KEYS, PARTITIONS, count, home_of, place};
+use super::{PartitionMessage, Request, WorldState};
 use crate::fingerprint::hash_of;
 use crate::node::{EmptyState, Node};
 use crate::viewleaders::{Viewleaders, registration};

@@ -1,10 +1,10 @@
 //! What clients learned about transactions so far, and whether it still holds.
 
-use super::{KEYS, PARTITIONS, Request, TransactionWorld, WorldState, home_of, place};
-use crate::violation::{ASSERTED, HONEST, ONCE, RECOVERS, Violation, properties};
+use super::Request;
+use super::world::{KEYS, PARTITIONS, home_of, place};
+use crate::violation::{HONEST, ONCE, Violation};
 use bytes::Bytes;
 use replcore::{Answer, Replica, Token};
-use stateright::Property;
 use types::{Batch, Entry, ErrorCode, OperationResult, PartitionId, RecordKind, Seq};
 
 /// The part of the past that limits what may happen later. Requests are known by their numbers.
@@ -40,41 +40,6 @@ pub(super) const ORDER: &str = "there is one order of transactions that fits all
 pub(super) const READ: &str = "a read sees all earlier transactions, each completely";
 pub(super) const KEPT: &str = "committed entries are kept";
 pub(super) const EDITED: &str = "an edit changes the value that the request before it has written";
-
-properties!(TransactionWorld: DURABLE ATOMIC ORDER READ KEPT EDITED ONCE HONEST ASSERTED RECOVERS);
-
-/// What must be possible. A world in which nothing happens proves nothing.
-pub(super) fn expected(world: &TransactionWorld) -> Vec<Property<TransactionWorld>> {
-    let has = |request| world.requests.contains(&request);
-    let mut expected = vec![Property::sometimes("all requests write everything", written_everywhere)];
-    if has(Request::WriteBoth) && world.crashes > 0 {
-        expected.push(Property::sometimes("a transaction is completed after a crash", |world, state: &WorldState| {
-            state.history.interrupted && written_everywhere(world, state)
-        }));
-    }
-    if world.requests.iter().filter(|request| **request == Request::WriteBoth).count() > 1 {
-        expected.push(Property::sometimes("a transaction is refused", |_, state: &WorldState| {
-            !state.history.refused.is_empty()
-        }));
-    }
-    if world.reads > 0 && world.crashes > 0 {
-        expected.push(Property::sometimes(
-            "a read sees a write before the write is acknowledged",
-            |_, state: &WorldState| state.history.known.len() > state.history.acknowledged.len(),
-        ));
-    }
-    if has(Request::WriteOne) && has(Request::ReadBoth) {
-        expected.push(Property::sometimes("a read sees one write and misses another", |_, state: &WorldState| {
-            state.history.order.iter().any(|(first, second)| home_of(*first) != home_of(*second))
-        }));
-    }
-    expected
-}
-
-fn written_everywhere(world: &TransactionWorld, state: &WorldState) -> bool {
-    let to_write = |partition| (0..).zip(world.requests).filter(|(n, request)| request.writes(*n, partition)).count();
-    PARTITIONS.iter().all(|partition| state.history.written[place(*partition)].len() == to_write(*partition))
-}
 
 /// What this entry writes to the partition's key.
 fn written(entry: &Entry, partition: PartitionId) -> Option<Bytes> {

@@ -4,7 +4,8 @@
 //! An answer also says how many replicas have the write on disk. That number must not be too high, as long as no later
 //! configuration has removed a replica. A primary that was paused may send its answer long after that.
 
-use super::{Site, Verdict};
+use super::Site;
+use super::site::Verdict;
 use replcore::Replica;
 use std::collections::BTreeMap;
 use types::{Configuration, EntryId, NodeId, Seq, Term};

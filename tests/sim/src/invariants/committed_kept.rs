@@ -4,8 +4,9 @@
 //! There is one exception: a replica that has not promised the term in which the entry was committed. Its copy did not count
 //! for the majority, and a late message from the primary of an earlier term may still replace it.
 
+use super::Site;
 use super::committed_logs::CommittedLogs;
-use super::{Site, Verdict};
+use super::site::Verdict;
 use replcore::PersistRecord;
 use types::Seq;
 

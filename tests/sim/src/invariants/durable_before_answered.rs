@@ -1,6 +1,7 @@
 //! P2 (durable before answered): an answer leaves only when what it confirms is on disk.
 
-use super::{Site, Verdict};
+use super::Site;
+use super::site::Verdict;
 use replcore::{Body, Message};
 use types::NodeId;
 

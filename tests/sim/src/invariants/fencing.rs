@@ -1,6 +1,6 @@
 //! After a fencing token was used in a partition, no write with an older one is accepted there.
 
-use super::Verdict;
+use super::site::Verdict;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use types::{Batch, Change, Entry, Fence, FencingToken, PartitionId, RecordKind, RequestId};

@@ -12,17 +12,19 @@ mod one_primary;
 mod only_committed_applied;
 mod requests_once;
 mod scans_and_watches;
+mod site;
 mod stale_copies;
 mod terms_and_promises;
 
-use crate::disk::{Disk, PartitionLogs};
+pub(crate) use site::Site;
+
+use crate::disk::Disk;
 use crate::event_queue::Micros;
 use bytes::Bytes;
-use replcore::CommittedChanges;
-use replcore::{Apply, Message, PersistRecord, Replica};
-use std::collections::BTreeMap;
+use replcore::{Apply, CommittedChanges, Message, PersistRecord, Replica};
+use site::Verdict;
 use std::fmt;
-use types::{EntryId, Fence, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
+use types::{Fence, NodeId, Page, PageQuery, PartitionId, RequestId, Seq, Term, Time, View};
 
 /// The invariant that was violated, and how.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,9 +38,6 @@ impl fmt::Display for Violation {
         write!(f, "{}: {}", self.invariant, self.what)
     }
 }
-
-/// An error says what is wrong.
-type Verdict = Result<(), String>;
 
 /// All invariants, and what they have to remember.
 #[derive(Debug)]
@@ -54,36 +53,6 @@ pub(crate) struct Invariants {
     copies: Vec<stale_copies::Copies>,
     /// By partition, the highest acknowledged version.
     acknowledged: Vec<Seq>,
-}
-
-/// A replica, and all disks.
-#[derive(Clone, Copy)]
-pub(crate) struct Site<'a> {
-    pub(crate) node: usize,
-    pub(crate) start: u64,
-    pub(crate) partition: PartitionId,
-    pub(crate) disks: &'a [Disk],
-    pub(crate) machine_of: &'a BTreeMap<NodeId, usize>,
-    pub(crate) lost: &'a BTreeMap<NodeId, Disk>,
-}
-
-impl<'a> Site<'a> {
-    fn logs(&self) -> &'a PartitionLogs {
-        self.disks[self.node].logs(self.partition)
-    }
-
-    fn at(&self, node: NodeId) -> Option<&'a PartitionLogs> {
-        let disk = match self.machine_of.get(&node) {
-            Some(place) => &self.disks[*place],
-            None => self.lost.get(&node)?,
-        };
-        Some(disk.logs(self.partition))
-    }
-
-    /// How many of `members` have the entry on disk.
-    fn holders(&self, members: &[NodeId], id: EntryId) -> usize {
-        members.iter().filter(|n| self.at(**n).is_some_and(|logs| logs.durable.holds(id))).count()
-    }
 }
 
 impl Invariants {

@@ -1,6 +1,6 @@
 //! P18 (terms and members), P11 (one content per term and seq): only one process ever serves a term, and only once.
 
-use super::Verdict;
+use super::site::Verdict;
 use std::collections::BTreeMap;
 use types::{NodeId, PartitionId, Term};
 

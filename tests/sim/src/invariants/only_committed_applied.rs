@@ -1,7 +1,8 @@
 //! P1 (committed state only): the engine gets only entries that are committed and in the replica's own log on disk.
 
+use super::Site;
 use super::committed_logs::CommittedLogs;
-use super::{Site, Verdict};
+use super::site::Verdict;
 use replcore::{Apply, Replica};
 
 pub(super) fn check(committed_logs: &CommittedLogs, site: Site<'_>, replica: &Replica, apply: &Apply) -> Verdict {

@@ -1,6 +1,6 @@
 //! P28 (request IDs): a request takes effect once, however often it is retried, and never after its ID was forgotten.
 
-use super::Verdict;
+use super::site::Verdict;
 use std::collections::BTreeSet;
 use types::{Batch, Entry, PartitionId, RequestId, Stamp};
 

@@ -1,7 +1,7 @@
 //! Scans and watches show exactly what is committed, and no key expires too early.
 
-use super::Verdict;
 use super::committed_logs::CommittedLogs;
+use super::site::Verdict;
 use crate::event_queue::{CALENDAR_MS, MS, Micros};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges};

@@ -1,7 +1,8 @@
 //! P32 (stale copies): the mark that goes with a message gives away every copy that lacks what the message confirms. It never
 //! condemns the node's real disk, whatever a crash has cost it.
 
-use super::{Site, Verdict};
+use super::Site;
+use super::site::Verdict;
 use crate::disk::Disk;
 use replcore::{Body, Message, Starts};
 use types::{Incarnation, LogMark, PartitionId, Seq, Term};

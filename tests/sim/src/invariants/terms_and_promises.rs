@@ -1,8 +1,9 @@
 //! A promise never falls, even after a crash. P18 (terms and members): each view has the next epoch, and a partition's
 //! term grows with every change of its replicas.
 
+use super::Site;
 use super::acknowledged_on_majority::Members;
-use super::{Site, Verdict};
+use super::site::Verdict;
 use crate::disk::Disk;
 use std::collections::BTreeMap;
 use types::{Epoch, NodeId, PartitionId, Term, View};

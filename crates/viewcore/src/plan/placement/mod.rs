@@ -36,22 +36,10 @@ mod draft;
 mod min_cost_flow;
 mod targets;
 
+pub use targets::Holder;
+
 use draft::Draft;
 use targets::{PartitionTarget, Targets};
-
-/// A node, as the planner sees it. This module refers to a node by its *place*: its index in the list of holders.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Holder {
-    /// Nodes of the same zone have the same number.
-    pub zone: usize,
-    /// Its share relative to the other nodes; 0 counts as 1.
-    pub weight: u32,
-    /// Whether it may receive replicas.
-    pub receives: bool,
-    /// Whether it has to give all its replicas away, because it is drained, removed or gone for good. Then it receives
-    /// none.
-    pub leaves: bool,
-}
 
 /// One step of one partition. At least one of `joins` and `leaves` is there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,6 @@
 //! What a placement has to reach: the number of replicas that each partition gets on nodes that can receive some, the
 //! number that may share a zone, and the number that each node holds.
 
-use super::Holder;
 use crate::plan::weighted_shares::{WeightedNode, fill};
 use std::collections::BTreeMap;
 
@@ -176,4 +175,18 @@ impl Spread {
         let most = target.pinned.len() + target.wanted;
         (1..most).find(|most| fits(*most)).unwrap_or(most.max(1))
     }
+}
+
+/// A node, as the planner sees it. This module refers to a node by its *place*: its index in the list of holders.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Holder {
+    /// Nodes of the same zone have the same number.
+    pub zone: usize,
+    /// Its share relative to the other nodes; 0 counts as 1.
+    pub weight: u32,
+    /// Whether it may receive replicas.
+    pub receives: bool,
+    /// Whether it has to give all its replicas away, because it is drained, removed or gone for good. Then it receives
+    /// none.
+    pub leaves: bool,
 }

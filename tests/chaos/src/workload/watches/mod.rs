@@ -4,49 +4,28 @@
 //! Each key is checked separately, because there is no order between keys. If a partition no longer has the requested
 //! history, the check starts anew for its keys.
 
+mod records;
 mod watcher;
 
-use super::timed_request::{RequestOutcome, TimedRequest, put, timed};
+use super::timed_request::{TimedRequest, put, timed};
 use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use crate::random::Random;
+use crate::workload::request_outcome::RequestOutcome;
 use bytes::Bytes;
 use check::report::{Verdict, WorkloadResult};
-use check::watches::{Watch, Write};
+use check::watches::Write;
 use client::{Client, DeleteOutcome, PutOutcome};
 use futures::future::BoxFuture;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use records::{KEYS, WatchResults, WatchesWorkload};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use types::Condition;
 use watcher::Watcher;
 
-const KEYS: usize = 6;
 /// Pauses between two writes, because every watcher records every change.
 const RESTS: usize = 3;
 const DELETES_PERCENT: u64 = 8;
-
-#[derive(Debug, Default)]
-struct WatchesWorkload {
-    prefix: String,
-    writes: Mutex<Vec<Write>>,
-    /// The acknowledged write with the highest version for each key. In the end, the watchers wait for these.
-    newest: Mutex<BTreeMap<Bytes, Write>>,
-    heard: Mutex<WatchResults>,
-    /// The number of clients that are still writing.
-    writing: AtomicUsize,
-}
-
-/// What all watchers have received.
-#[derive(Debug, Default)]
-struct WatchResults {
-    /// Changes of one key without a gap.
-    pieces: Vec<Watch>,
-    /// How many watches were resumed from a cursor.
-    resumed: u64,
-    /// How often a history was no longer available.
-    started_over: u64,
-}
 
 pub(super) fn make(prefix: &str) -> Arc<dyn Workload> {
     Arc::new(WatchesWorkload { prefix: format!("{prefix}watched-"), ..WatchesWorkload::default() })

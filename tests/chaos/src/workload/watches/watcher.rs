@@ -1,7 +1,7 @@
 //! A watcher. From time to time it interrupts its watch and resumes it from the cursor, sometimes seconds later. If it
 //! is told to, it starts over. At the end it waits until it has received the last changes.
 
-use super::{KEYS, WatchesWorkload};
+use super::records::{KEYS, WatchesWorkload};
 use crate::workload::WorkloadClient;
 use bytes::Bytes;
 use check::watches::{Event, Watch as Piece};

@@ -1,0 +1,100 @@
+//! The calls of the `Leaders` service: who may make each, and which module answers it.
+
+use super::{LeadersService, operations, outcome, run_to_end};
+use crate::certificates::Proof;
+use daemon::gate::Visitor;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use types::NodeId;
+use types::access::Action;
+use wire::v1;
+use wire::v1::leaders_server::Leaders;
+
+#[tonic::async_trait]
+impl Leaders for LeadersService {
+    type SessionStream = ReceiverStream<Result<v1::LeaderMessage, Status>>;
+    type WatchViewStream = ReceiverStream<Result<v1::ViewUpdate, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<v1::NodeMessage>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let sender = (Visitor::of(&request)?, Proof::of(&request));
+        Ok(Response::new(self.begin_session(request.into_inner(), sender)))
+    }
+
+    async fn last_mark(&self, request: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        Ok(Response::new(self.answer_last_mark(NodeId(request.get_ref().node))))
+    }
+
+    async fn get_view(&self, request: Request<v1::GetViewRequest>) -> Result<Response<v1::GetViewReply>, Status> {
+        Ok(Response::new(self.answer_view(request).await))
+    }
+
+    async fn watch_view(
+        &self,
+        request: Request<v1::WatchViewRequest>,
+    ) -> Result<Response<Self::WatchViewStream>, Status> {
+        Ok(Response::new(self.watch(request.get_ref().have_epoch, Visitor::of(&request)?)))
+    }
+
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
+        let visitor = Visitor::of(&request)?;
+        let what = format!("add viewleader at {}", request.get_ref().address);
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.add_member(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<v1::RemoveMemberRequest>,
+    ) -> Result<Response<v1::RemoveMemberReply>, Status> {
+        let visitor = Visitor::of(&request)?;
+        visitor.refuse_storage_node("remove viewleaders")?;
+        let what = format!("remove viewleader {}", request.get_ref().member);
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.answer_remove_member(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
+    }
+
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {
+        Ok(Response::new(self.answer_status(request).await))
+    }
+
+    async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
+        let visitor = Visitor::of(&request)?;
+        if operations::changes_user(request.get_ref()) {
+            visitor.refuse_storage_node("change users")?;
+        }
+        let what = operations::describe(request.get_ref());
+        let service = self.clone();
+        run_to_end(async move {
+            let reply = service.answer_operate(request).await;
+            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            reply
+        })
+        .await
+    }
+
+    async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
+        // A dry run tells which users exist and what they may do.
+        if request.get_ref().if_done.as_ref().is_some_and(operations::changes_user) {
+            let checked = Visitor::of(&request)?.check(&Action::Operate);
+            checked.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        }
+        Ok(Response::new(self.answer_moves(request).await))
+    }
+
+    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
+        Ok(Response::new(self.answer_users(request).await))
+    }
+}

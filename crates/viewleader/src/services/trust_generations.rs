@@ -1,0 +1,46 @@
+//! Which generation of trust the storage nodes and clients have.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::NodeId;
+
+/// Who uses which generation of the trust, as far as this leader knows. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct TrustGenerations(Arc<Mutex<Known>>);
+
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) nodes: BTreeMap<NodeId, u64>,
+    /// When each node's certificate expires.
+    expires_s: BTreeMap<NodeId, u64>,
+    /// The newest generation that all servers have, and since when.
+    everywhere: Option<(u64, Instant)>,
+}
+
+impl TrustGenerations {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A storage node has told which generation it uses, and when its certificate expires.
+    pub(super) fn note(&self, node: NodeId, generation: u64, expires_s: u64) {
+        let mut known = self.lock();
+        known.nodes.insert(node, generation);
+        known.expires_s.insert(node, expires_s);
+    }
+
+    /// When the node's certificate expires, in seconds since 1970; 0 if it has none or has not told.
+    pub(super) fn expires_s(&self, node: NodeId) -> u64 {
+        self.lock().expires_s.get(&node).copied().unwrap_or(0)
+    }
+
+    /// How long all servers have had this generation.
+    pub(super) fn everywhere_for(&self, generation: u64) -> Duration {
+        let everywhere = &mut self.lock().everywhere;
+        let (_, since) = everywhere.filter(|(known, _)| *known == generation).unwrap_or((generation, Instant::now()));
+        *everywhere = Some((generation, since));
+        since.elapsed()
+    }
+}

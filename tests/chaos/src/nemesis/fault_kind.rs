@@ -1,0 +1,98 @@
+//! The kinds of faults, and their names.
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum FaultKind {
+    Kill,
+    Pause,
+    LongPause,
+    Restart,
+    Rolling,
+    CrashLoop,
+    Blackout,
+    LeadersDown,
+    PowerOne,
+    PowerMajority,
+    PowerAll,
+    Cut,
+    OneWay,
+    Split,
+    Bridge,
+    Slow,
+    Lossy,
+    FsyncSlow,
+    FsyncFails,
+    DiskFull,
+    Flip,
+    Rot,
+    Wipe,
+    Revert,
+    LeaderFsyncSlow,
+    LeaderFsyncFails,
+    LeaderDiskFull,
+    LeaderFlip,
+    LeaderWipe,
+    Clock,
+    LeaderClock,
+    AllClocks,
+    Members,
+    Rotate,
+    EmptyCut,
+    OwnEnd,
+}
+
+/// All faults with their names and descriptions, roughly from mild to severe.
+pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
+    (FaultKind::Kill, "kill", "kill one server and restart it later"),
+    (FaultKind::Pause, "pause", "stop one server for less than all timeouts"),
+    (FaultKind::LongPause, "long-pause", "stop one server for longer than all timeouts"),
+    (FaultKind::Restart, "restart", "restart one server cleanly"),
+    (FaultKind::Rolling, "rolling", "restart all servers one after the other, as for an upgrade"),
+    (FaultKind::CrashLoop, "crash-loop", "kill one server repeatedly while it starts"),
+    (FaultKind::Blackout, "blackout", "kill all servers at once"),
+    (FaultKind::LeadersDown, "leaders-down", "kill all viewleaders"),
+    (FaultKind::PowerOne, "power-one", "cut the power of one server: it loses a part of what it has not synced"),
+    (FaultKind::PowerMajority, "power-majority", "cut the power of most storage nodes and most viewleaders"),
+    (FaultKind::PowerAll, "power-all", "cut the power of all servers"),
+    (FaultKind::Cut, "cut", "cut one server off from all others"),
+    (FaultKind::OneWay, "one-way", "keep one server from sending, or from receiving"),
+    (FaultKind::Split, "split", "split the servers into two halves"),
+    (FaultKind::Bridge, "bridge", "split the servers so that only one can reach both halves"),
+    (FaultKind::Slow, "slow", "delay everything sent to and from one server"),
+    (FaultKind::Lossy, "lossy", "lose packets and break connections everywhere"),
+    (FaultKind::FsyncSlow, "fsync-slow", "slow down the fsyncs of a storage node"),
+    (FaultKind::FsyncFails, "fsync-fails", "make an fsync of a storage node fail; the node must exit"),
+    (FaultKind::DiskFull, "disk-full", "fill the disk of a storage node; the node must exit"),
+    (FaultKind::Flip, "flip", "flip bits in the files of a stopped storage node"),
+    (FaultKind::Rot, "rot", "flip bits in cold data of a running storage node; a verification must repair them"),
+    (FaultKind::Wipe, "wipe", "delete the data of a storage node; it returns as a new node"),
+    (FaultKind::Revert, "revert", "start a storage node on an old copy of its directory; it must exit"),
+    (FaultKind::LeaderFsyncSlow, "leader-fsync-slow", "slow down the fsyncs of a viewleader"),
+    (FaultKind::LeaderFsyncFails, "leader-fsync-fails", "make an fsync of a viewleader fail; it must exit"),
+    (FaultKind::LeaderDiskFull, "leader-disk-full", "fill the disk of a viewleader; it must exit"),
+    (FaultKind::LeaderFlip, "leader-flip", "flip a bit in the files of a stopped viewleader; it must not use them"),
+    (FaultKind::LeaderWipe, "leader-wipe", "delete the data of a viewleader; it returns as a new member"),
+    (FaultKind::Clock, "clock", "move the wall clock of a storage node by hours or days"),
+    (FaultKind::LeaderClock, "leader-clock", "move the wall clock of a viewleader by hours or days"),
+    (FaultKind::AllClocks, "all-clocks", "move all wall clocks by hours or days, and correct them again"),
+    (FaultKind::Members, "members", "add and remove a storage node, change weights, abort moves, kill a server"),
+    (FaultKind::Rotate, "rotate", "replace the certificate authority of an encrypted cluster, and kill a server"),
+];
+
+/// Faults for testing the harness. Each must fail the run.
+const FOR_TESTS: &[(FaultKind, &str)] = &[(FaultKind::EmptyCut, "empty-cut"), (FaultKind::OwnEnd, "own-end")];
+
+impl FaultKind {
+    pub(crate) fn name(self) -> &'static str {
+        let mut all = KINDS.iter().map(|(kind, name, _)| (*kind, *name)).chain(FOR_TESTS.iter().copied());
+        all.find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
+    }
+
+    pub(crate) fn named(name: &str) -> Option<FaultKind> {
+        let mut all = KINDS.iter().map(|(kind, name, _)| (*kind, *name)).chain(FOR_TESTS.iter().copied());
+        all.find(|(_, known)| *known == name).map(|(kind, _)| kind)
+    }
+
+    pub(crate) fn cuts_power(self) -> bool {
+        matches!(self, FaultKind::PowerOne | FaultKind::PowerMajority | FaultKind::PowerAll)
+    }
+}

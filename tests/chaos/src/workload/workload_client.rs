@@ -1,0 +1,86 @@
+//! One client of a workload, and what all clients share.
+
+use super::request_outcome::RequestOutcome;
+use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
+use crate::random::Random;
+use check::ttls::AllClocksWrong;
+use client::{Client, Connector, Coordination};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// What a client of a workload works with.
+#[derive(Clone)]
+pub(crate) struct WorkloadClient {
+    pub(crate) client: Client,
+    /// Opens connections with the credentials of `client`, which keeps them valid.
+    pub(crate) connector: Connector,
+    pub(crate) coordination: Coordination,
+    /// The index of the workload in the list of this run.
+    pub(crate) workload: usize,
+    /// Distinguishes the clients of a workload.
+    pub(crate) number: u64,
+    pub(crate) random: Random,
+    pub(crate) load: Arc<SharedLoad>,
+}
+
+/// The state that all clients share.
+#[derive(Debug)]
+pub(crate) struct SharedLoad {
+    pub(crate) began: Instant,
+    pub(crate) meter: LoadMeter,
+    stopped: AtomicBool,
+    all_clocks_wrong: Mutex<Vec<AllClocksWrong>>,
+}
+
+/// The pause between two operations. Without it, checking the histories would take longer than the run.
+const REST: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(10));
+
+impl SharedLoad {
+    pub(crate) fn new(began: Instant, workloads: usize) -> SharedLoad {
+        SharedLoad {
+            began,
+            meter: LoadMeter::new(began, workloads),
+            stopped: AtomicBool::new(false),
+            all_clocks_wrong: Mutex::default(),
+        }
+    }
+
+    /// The times in which no server could know the right time.
+    pub(crate) fn all_clocks_wrong(&self) -> MutexGuard<'_, Vec<AllClocksWrong>> {
+        self.all_clocks_wrong.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the clients to finish their current operation.
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
+    }
+}
+
+impl WorkloadClient {
+    /// Pauses briefly. Returns false when the load should end.
+    pub(crate) async fn next(&mut self) -> bool {
+        let rest = self.random.between(REST.0, REST.1);
+        tokio::time::sleep(rest).await;
+        !self.load.has_ended()
+    }
+
+    /// Counts an answer. `in_line` means that the client had to queue, so the latency says nothing about the servers.
+    pub(crate) fn count<T>(&self, outcome: &RequestOutcome<T>, called_us: u64, in_line: bool) {
+        let ended = match outcome {
+            RequestOutcome::Done(_) => RequestEnd::Done,
+            RequestOutcome::NotDone => RequestEnd::NotDone,
+            RequestOutcome::Unknown => RequestEnd::Unknown,
+        };
+        let called = Duration::from_micros(called_us);
+        self.load.meter.record(CompletedRequest { workload: self.workload, called, ended, in_line });
+    }
+}

@@ -1,0 +1,180 @@
+//! The worlds: what may happen in each, and how often.
+
+/// One world. The numbers say how often each thing may happen.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicationWorld {
+    /// The name on the command line.
+    pub name: &'static str,
+    pub description: &'static str,
+    /// Whether it takes longer than a minute.
+    pub large: bool,
+    /// Storage nodes. The first three are the replicas, and the first is the primary.
+    pub nodes: u64,
+    /// Writes of the same key, each with its own value.
+    pub writes: u8,
+    /// Writes that the client sends again.
+    pub retries: u8,
+    pub reads: u8,
+    /// Reads arrive at followers, which vouch for them. Messages wait for their views, as in a real node.
+    pub vouching: bool,
+    /// A read may wait for a follower's count instead of its replica's round.
+    pub counting: bool,
+    /// Processes that die and lose some or all of what was not synced.
+    pub crashes: u8,
+    /// Failovers.
+    pub takeovers: u8,
+    /// Messages that arrive twice.
+    pub duplicates: u8,
+    /// Messages between two nodes keep their order.
+    pub ordered: bool,
+    /// Node 4 replaces node 3.
+    pub member_change: bool,
+    /// See [`crate::explore::World::expecting_violation`].
+    pub expect_violation: bool,
+}
+
+/// A world in which nothing happens.
+pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
+    name: "",
+    description: "",
+    large: false,
+    nodes: 3,
+    writes: 0,
+    retries: 0,
+    reads: 0,
+    vouching: false,
+    counting: false,
+    crashes: 0,
+    takeovers: 0,
+    duplicates: 0,
+    ordered: false,
+    member_change: false,
+    expect_violation: false,
+};
+
+pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
+    ReplicationWorld {
+        name: "writes",
+        description: "two writes, a duplicated message",
+        writes: 2,
+        duplicates: 1,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "retry",
+        description: "a write, its retry, a read",
+        writes: 1,
+        retries: 1,
+        reads: 1,
+        ..NOTHING
+    },
+    ReplicationWorld { name: "crash", description: "two writes, a crash", writes: 2, crashes: 1, ..NOTHING },
+    ReplicationWorld { name: "takeover", description: "a write, a failover", writes: 1, takeovers: 1, ..NOTHING },
+    ReplicationWorld {
+        name: "takeover-read",
+        description: "a write, a read, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "vouched-read",
+        description: "a write, a read that a follower forwards, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        vouching: true,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "counted-read",
+        description: "a write, a read that waits for a follower's count, a failover; ordered messages",
+        writes: 1,
+        reads: 1,
+        counting: true,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "takeover-reads",
+        description: "two reads, a write, a failover; ordered messages",
+        writes: 1,
+        reads: 2,
+        takeovers: 1,
+        ordered: true,
+        large: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "takeover-writes",
+        description: "two writes, a failover; ordered messages",
+        writes: 2,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "members",
+        description: "a write, node 4 replaces node 3; ordered messages",
+        nodes: 4,
+        writes: 1,
+        member_change: true,
+        ordered: true,
+        large: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "two-takeovers",
+        description: "a write, two failovers; ordered messages",
+        large: true,
+        writes: 1,
+        takeovers: 2,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "crash-takeover",
+        description: "a write, a crash, a failover; ordered messages",
+        large: true,
+        writes: 1,
+        crashes: 1,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "everything",
+        description: "two writes, a crash, a failover; ordered messages",
+        large: true,
+        writes: 2,
+        crashes: 1,
+        takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "members-takeover",
+        description: "a write, node 4 replaces node 3, a failover; ordered messages",
+        large: true,
+        nodes: 4,
+        writes: 1,
+        takeovers: 1,
+        member_change: true,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "members-crash",
+        description: "node 4 replaces node 3, a crash; ordered messages",
+        large: true,
+        nodes: 4,
+        crashes: 1,
+        member_change: true,
+        ordered: true,
+        ..NOTHING
+    },
+];
