@@ -1,166 +1,120 @@
 //! Files of one crate must not import each other in a circle: then none of them can be understood, tested or moved
-//! alone.
-//!
-//! A module may use its own submodules, and they may use it: together they are one unit.
-//!
-//! This is a simple reading of `use` and of paths such as `crate::log::Log`, not a compiler's. A name that a module
-//! only re-exports counts as imported from the file that defines it. Tests inside a file are skipped.
+//! alone. The same holds for the top-level folders of the crates whose folders show their architecture.
 
-use crate::files::{assert_none, read_all};
+use crate::files::assert_none;
+use crate::imports::{CRATES, Crate, top_level};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of modules from the crate's root on; the last element may be any item.
-type Path = Vec<String>;
+const CRATES_WITH_LAYERS: &[&str] = &["crates/daemon", "crates/dhtctl", "crates/storaged"];
 
-/// A source file.
-#[derive(Default)]
-struct Module {
-    file: String,
-    /// What it uses, as written.
-    uses: BTreeSet<Path>,
-    /// What it passes on (`pub use`), by name.
-    re_exports: BTreeMap<String, Path>,
-}
-
-/// The module that a file is: `src/log/writer.rs` is `log::writer`.
-fn module_path(file: &str) -> Path {
-    let name = file.split_once("/src/").unwrap().1.trim_end_matches(".rs").trim_end_matches("/mod");
-    if matches!(name, "lib" | "main") { Vec::new() } else { name.split('/').map(str::to_owned).collect() }
-}
-
-/// All paths of a `use`: `a::{b, c::d as e}` has `a::b` and `a::c::d`.
-fn expand(tree: &str, prefix: &[String], paths: &mut Vec<Path>) {
-    let mut depth = 0;
-    let parts = tree.split(|c| {
-        depth += i32::from(c == '{') - i32::from(c == '}');
-        c == ',' && depth == 0
-    });
-    for part in parts.map(str::trim).filter(|part| !part.is_empty()) {
-        let (before, group) = part.split_once('{').map_or((part, None), |(before, group)| (before, Some(group)));
-        let before = before.split(" as ").next().unwrap_or_default();
-        let names = before.split("::").map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
-        let path: Path = prefix.iter().cloned().chain(names).collect();
-        match group {
-            Some(group) => expand(group.trim_end().trim_end_matches('}'), &path, paths),
-            None => paths.push(path),
-        }
+/// The imports that are part of a circle, one line for each pair of files. `unit` says what a file counts as.
+fn circles(package: &Crate, unit: fn(&str) -> &str) -> Vec<String> {
+    let mut imports = package.imports();
+    imports.retain(|import| unit(import.from) != unit(import.to));
+    let mut edges: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for import in &imports {
+        edges.entry(unit(import.from)).or_default().insert(unit(import.to));
     }
-}
-
-fn read(file: &str, text: &str) -> Module {
-    let text = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
-    let code: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
-    let mut module = Module { file: file.to_owned(), ..Module::default() };
-    for statement in code.join("\n").split_inclusive(';') {
-        let start = statement.rfind("use ").filter(|start| {
-            let before = statement[..*start].trim_end();
-            before.is_empty() || before.ends_with([';', '}', ']', ')']) || before.ends_with("pub")
-        });
-        let Some(start) = start else {
-            // Not an import: paths within code.
-            for (place, _) in statement.match_indices("::") {
-                let is_name = |c: char| c.is_alphanumeric() || c == '_';
-                let first = statement[..place].rfind(|c| !is_name(c)).map_or(0, |before| before + 1);
-                if !statement[..first].ends_with("::") {
-                    let end = statement[place..].find(|c| !is_name(c) && c != ':').unwrap_or(statement.len() - place);
-                    let path = statement[first..place + end].split("::").filter(|name| !name.is_empty());
-                    module.uses.insert(path.map(str::to_owned).collect());
-                }
-            }
-            continue;
-        };
-        let mut paths = Vec::new();
-        expand(statement[start + 4..].trim_end_matches(';'), &[], &mut paths);
-        if statement[..start].trim_end().ends_with([')', 'b']) {
-            module.re_exports.extend(paths.into_iter().map(|path| (path.last().cloned().unwrap_or_default(), path)));
-        } else {
-            module.uses.extend(paths);
-        }
-    }
-    module
-}
-
-/// The module that defines what `from` calls `path`; `None` if it is in another crate.
-fn resolve(modules: &BTreeMap<Path, Module>, from: &Path, path: &[String], depth: usize) -> Option<Path> {
-    let mut module = match path.first()?.as_str() {
-        "crate" => Vec::new(),
-        "self" => from.clone(),
-        "super" => from[..from.len().checked_sub(1)?].to_vec(),
-        child => [from.as_slice(), &[child.to_owned()]].concat(),
-    };
-    let mut rest = &path[1..];
-    modules.get(&module)?;
-    while let Some((name, after)) = rest.split_first() {
-        let next = if name == "super" {
-            module[..module.len().checked_sub(1)?].to_vec()
-        } else {
-            module.iter().chain([name]).cloned().collect()
-        };
-        if modules.contains_key(&next) {
-            (module, rest) = (next, after);
-        } else if let Some(origin) = modules[&module].re_exports.get(name).filter(|_| depth < 9) {
-            return resolve(modules, &module, origin, depth + 1).or(Some(module));
-        } else {
-            break;
-        }
-    }
-    Some(module)
-}
-
-/// The groups of files that import each other in a circle, with the imports that tie them.
-fn cycles(modules: &BTreeMap<Path, Module>) -> Vec<Vec<String>> {
-    let mut imports: BTreeMap<&Path, BTreeMap<Path, BTreeSet<&str>>> = BTreeMap::new();
-    for (path, module) in modules {
-        for used in &module.uses {
-            if let Some(target) = resolve(modules, path, used, 0).filter(|target| !target.starts_with(path)) {
-                let name = used.last().map_or("", String::as_str);
-                imports.entry(path).or_default().entry(target).or_default().insert(name);
-            }
-        }
-    }
-    let reached_from = |start: &Path| {
-        let (mut reached, mut open) = (BTreeSet::new(), vec![start.clone()]);
+    let leads_to = |start: &str, goal: &str| {
+        let (mut reached, mut open) = (BTreeSet::new(), vec![start]);
         while let Some(next) = open.pop() {
-            let targets = imports.get(&next).into_iter().flat_map(BTreeMap::keys);
-            open.extend(targets.filter(|target| reached.insert((*target).clone())).cloned().collect::<Vec<_>>());
+            open.extend(edges.get(next).into_iter().flatten().filter(|target| reached.insert(**target)));
         }
-        reached
+        reached.contains(goal)
     };
-    let reached: BTreeMap<&Path, BTreeSet<Path>> = modules.keys().map(|path| (path, reached_from(path))).collect();
-    let mut groups: BTreeSet<Vec<&Path>> = BTreeSet::new();
-    for (path, others) in &reached {
-        let group: Vec<&Path> =
-            reached.keys().filter(|o| others.contains(**o) && reached[*o].contains(*path)).copied().collect();
-        if !group.is_empty() {
-            groups.insert(group);
-        }
+    let mut names: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    for import in imports.iter().filter(|import| leads_to(unit(import.to), unit(import.from))) {
+        names.entry((import.from, import.to)).or_default().push(import.name);
     }
-    let describe = |group: Vec<&Path>| {
-        let mut lines = vec![format!("{} files import each other in a circle:", group.len())];
-        for path in &group {
-            for (target, names) in imports[*path].iter().filter(|(target, _)| group.contains(target)) {
-                let names: Vec<&str> = names.iter().copied().collect();
-                lines.push(format!(
-                    "    {} uses {} of {}",
-                    modules[*path].file,
-                    names.join(", "),
-                    modules[target].file
-                ));
-            }
-        }
-        lines
-    };
-    groups.into_iter().map(describe).collect()
+    names.iter().map(|((from, to), names)| format!("{from} uses {} of {to}", names.join(", "))).collect()
+}
+
+fn circles_in(directory: &str, unit: fn(&str) -> &str) -> Vec<String> {
+    circles(&CRATES[directory], unit).iter().map(|line| format!("{directory}/src: {line}")).collect()
 }
 
 #[test]
 fn files_do_not_import_each_other_in_a_circle() {
-    let mut crates: BTreeMap<String, BTreeMap<Path, Module>> = BTreeMap::new();
-    for (file, text) in [read_all("crates", ".rs"), read_all("tests", ".rs")].concat() {
-        if let Some((package, _)) = file.split_once("/src/").filter(|(_, name)| !name.starts_with("bin/")) {
-            crates.entry(package.to_owned()).or_default().insert(module_path(&file), read(&file, &text));
-        }
-    }
-    let problems: Vec<String> = crates.values().flat_map(cycles).flatten().collect();
+    let problems: Vec<String> = CRATES.keys().flat_map(|directory| circles_in(directory, |file| file)).collect();
     assert_none(&problems, "Move what both sides need into a file of its own, or pass it as an argument.");
+}
+
+#[test]
+fn folders_do_not_import_each_other_in_a_circle() {
+    let problems: Vec<String> = CRATES_WITH_LAYERS.iter().flat_map(|name| circles_in(name, top_level)).collect();
+    assert_none(&problems, "Move what both folders need into the lower one, or pass it as an argument.");
+}
+
+#[test]
+fn a_circle_through_a_child_is_found() {
+    let package = Crate::read(&[
+        ("lib.rs", "mod commands;"),
+        ("commands/mod.rs", "mod info; mod scripts; pub struct Table; fn run() { scripts::run() }"),
+        ("commands/scripts.rs", "use super::info::version;"),
+        ("commands/info.rs", "use super::Table;"),
+    ]);
+    let expected = [
+        "commands/info.rs uses Table of commands/mod.rs",
+        "commands/mod.rs uses run of commands/scripts.rs",
+        "commands/scripts.rs uses version of commands/info.rs",
+    ];
+    assert_eq!(circles(&package, |file| file), expected);
+}
+
+/// Whether `a.rs` with this text forms a circle with `b/inner.rs`, which imports it.
+fn closes_a_circle(text: &str) -> bool {
+    let package = Crate::read(&[
+        ("lib.rs", "mod a; mod b; pub use b::B as Renamed; pub use b::inner::*;"),
+        ("main.rs", "fn main() {}"),
+        ("a.rs", text),
+        ("a/tests.rs", "use crate::b::B; use super::A;"),
+        ("b/mod.rs", "pub mod inner; pub use inner::B;"),
+        ("b/inner.rs", "use crate::a::A; pub struct B;"),
+    ]);
+    !circles(&package, |file| file).is_empty()
+}
+
+#[test]
+fn every_way_to_import_is_seen() {
+    for text in [
+        "use crate::b::inner::B;",
+        "use crate::{b::{inner::{B as _,}}, a};",
+        "use crate::Renamed;",
+        "use crate::B;",
+        "use super::b::inner::*;",
+        "use crate::b::*; fn f(_: B) {}",
+        "use crate::b::{self as other}; fn f(_: other::B) {}",
+        "pub(crate) use crate::b::B; fn f(_: B) {}",
+        "fn f() { for _ in 0..crate::b::B::COUNT {} }",
+        "fn f<'a>() { g(\"http://\\\"\", '\"', r#\"\"\"#, crate::b::B) }",
+        "#[cfg(test)]\nmod tests;\nuse crate::b::B;",
+        "struct S { #[cfg(test)] count: u8, b: crate::b::B }",
+    ] {
+        assert!(closes_a_circle(text), "{text}");
+    }
+}
+
+#[test]
+fn comments_strings_tests_and_re_exports_import_nothing() {
+    for text in [
+        "/// See [`crate::b::B`].\nfn f() { /* crate::b::B */ g(\"crate::b::B\") }",
+        "#[cfg(test)]\nmod tests { fn f() {} use crate::b::B; }",
+        "#[cfg(test)]\nfn f<T, U>(_: crate::b::B) {}",
+        "pub use crate::b::B;",
+        "mod open; pub use crate::b::B as open;",
+    ] {
+        assert!(!closes_a_circle(text), "{text}");
+    }
+}
+
+#[test]
+fn folders_can_form_a_circle_although_their_files_do_not() {
+    let package = Crate::read(&[
+        ("lib.rs", ""),
+        ("a/mod.rs", "use crate::b::B;"),
+        ("a/low.rs", ""),
+        ("b/mod.rs", "use crate::a::low::Low;"),
+    ]);
+    assert_eq!(circles(&package, |file| file), [""; 0]);
+    assert_eq!(circles(&package, top_level), ["a/mod.rs uses B of b/mod.rs", "b/mod.rs uses Low of a/low.rs"]);
 }
