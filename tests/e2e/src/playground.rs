@@ -1,6 +1,7 @@
 //! A cluster of real processes, started by `dhtctl playground`.
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -188,9 +189,18 @@ impl Drop for Playground {
 /// # Errors
 /// If there is no such process.
 pub fn signal(pid: i32, name: &str) -> Result<()> {
-    let status = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status()?;
-    ensure!(status.success(), "kill -{name} {pid} failed");
-    Ok(())
+    let signal = match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "QUIT" => Signal::QUIT,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => bail!("unknown signal {name}"),
+    };
+    let process = Pid::from_raw(pid).context("0 is not a process ID")?;
+    kill_process(process, signal).with_context(|| format!("cannot send {name} to {pid}"))
 }
 
 /// Whether a process is running. One that has ended and was not waited for is not.

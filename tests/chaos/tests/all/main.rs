@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -199,8 +200,7 @@ fn ctrl_c_leaves_nothing_behind() {
     lines.find(|line| line.as_ref().unwrap().contains("clients started")).unwrap().unwrap();
     // A stopped process would not notice the end of the harness.
     wait_for_a_stopped_server(&mut child, directory.path());
-    let asked = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(asked.success());
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let rest: Vec<String> = lines.map_while(Result::ok).collect();
     assert_eq!(child.wait().unwrap().code(), Some(4), "{rest:?}");
     assert_nothing_is_left(directory.path());
@@ -209,6 +209,7 @@ fn ctrl_c_leaves_nothing_behind() {
 
 /// Guards against namespaces and links that remain after Ctrl-C. Without root there cannot be any.
 #[test]
+#[ignore = "slow: needs ip"]
 fn ctrl_c_leaves_no_network_namespaces() {
     if !rustix::process::geteuid().is_root() {
         return;
@@ -228,8 +229,7 @@ fn ctrl_c_leaves_no_network_namespaces() {
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     lines.find(|line| line.as_ref().unwrap().contains("clients started")).unwrap().unwrap();
     assert!(there() > 0, "the cluster has namespaces");
-    let asked = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(asked.success());
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let rest: Vec<String> = lines.map_while(Result::ok).collect();
     assert_eq!(child.wait().unwrap().code(), Some(4), "{rest:?}");
     assert_eq!(there(), 0);

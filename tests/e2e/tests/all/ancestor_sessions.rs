@@ -30,6 +30,7 @@ fn run(session: &str) -> Result<()> {
 
 /// Guards against servers that can't join through any other one, and against `batch` and `ring`.
 #[test]
+#[ignore = "slow: needs bash and pkill"]
 fn a_chord_ring() -> Result<()> {
     run("chord_ring.sh")
 }
@@ -37,27 +38,28 @@ fn a_chord_ring() -> Result<()> {
 /// Guards against a server's own memory that can be mistaken for the cluster's keys, and against locks that two clients
 /// hold.
 #[test]
+#[ignore = "slow: needs bash and pkill"]
 fn a_viewleader_with_locks() -> Result<()> {
     run("viewleader_and_locks.sh")
 }
 
 /// Guards against a write that happens on some servers and not on others, and against a dead server that stops the rest.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs bash and pkill"]
 fn a_distributed_commit() -> Result<()> {
     run("distributed_commit.sh")
 }
 
 /// Guards against requests of old HTTP clients that are refused, and against keys that a view change loses.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs bash, pkill and curl"]
 fn a_sharded_http_store() -> Result<()> {
     run("sharded_http_store.sh")
 }
 
 /// Guards against keys that are lost while servers leave and join, without a pause between the steps.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs bash and pkill"]
 fn a_main_server_with_ten_servers() -> Result<()> {
     run("main_server.sh")
 }

@@ -36,7 +36,7 @@ impl Drop for Started {
 
 /// Guards against a page that shows a dead node too late or not at all, and against a command on it that doesn't help.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs Chromium and its driver"]
 fn a_dead_node_shows_within_two_seconds_and_the_command_brings_it_back() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     kill_and_restart(&playground).with_context(|| playground.log_tails())
@@ -74,7 +74,7 @@ fn start(command: &str) -> Result<Started> {
 
 /// Guards against a page that stops with the viewleader that it came from, and against a command that doesn't start it again.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs Chromium and its driver"]
 fn the_page_continues_with_another_viewleader() -> Result<()> {
     let playground = Playground::start(&[], &[])?;
     kill_the_pages_viewleader(&playground).with_context(|| playground.log_tails())
@@ -98,6 +98,7 @@ fn kill_the_pages_viewleader(playground: &Playground) -> Result<()> {
 
 /// Guards against the name of a lock that runs a script in the browser of everybody who looks at the page.
 #[test]
+#[ignore = "slow: needs Chromium and its driver"]
 fn names_of_locks_stay_text() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[])?;
     show_a_hostile_lock(&playground).with_context(|| playground.log_tails())

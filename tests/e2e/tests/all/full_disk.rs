@@ -204,6 +204,7 @@ fn http_status(address: &str, request: &str, body: &str) -> Result<String> {
 
 /// Guards against a full disk that ends nodes, stops reads or deletes, loses writes, or needs a restart.
 #[test]
+#[ignore = "slow: needs unshare and mount"]
 fn a_full_disk_only_refuses_new_values() -> Result<()> {
     with_small_disk("full_disk::a_full_disk_only_refuses_new_values", true, async |disk| {
         let ballast = disk.join("ballast");
@@ -247,7 +248,7 @@ async fn fill_and_free(playground: &Playground, ballast: &Path) -> Result<()> {
 /// Guards against one full disk that stops partitions although others have room, and against a node that takes the others'
 /// writes until its disk is full.
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: needs unshare and mount"]
 fn one_full_disk_of_three_stops_nothing() -> Result<()> {
     with_small_disk("full_disk::one_full_disk_of_three_stops_nothing", false, async |disk| {
         let playground = Playground::start(&["--leaders", "1", "--storage", "2"], &SMALL)?;

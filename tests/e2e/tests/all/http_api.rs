@@ -216,6 +216,7 @@ async fn change_views(playground: &Playground) -> Result<()> {
 
 /// Guards against an interface that works with our own client only.
 #[test]
+#[ignore = "slow: needs Python's requests"]
 fn python_requests() -> Result<()> {
     let has_requests = |python: &&str| {
         Command::new(python).args(["-c", "import requests"]).output().is_ok_and(|run| run.status.success())

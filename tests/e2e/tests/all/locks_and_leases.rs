@@ -423,6 +423,7 @@ fn a_job_ends_when_its_lock_is_taken_away() -> Result<()> {
 /// Guards against a job that can't read its terminal, against children that outlive a finished job, and against ending a daemon
 /// that it has started.
 #[test]
+#[ignore = "slow: needs script and setsid"]
 fn a_job_uses_the_terminal_and_leaves_only_daemons_behind() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1"], &[])?;
     let directory = playground.directory();
