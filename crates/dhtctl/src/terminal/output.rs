@@ -84,6 +84,15 @@ pub(crate) fn note(text: &str) {
     let _closed = writeln!(io::stderr(), "{}", escape_controls(text));
 }
 
+/// For commands by which people judge the speed.
+pub(crate) fn note_debug_build() {
+    if cfg!(debug_assertions) {
+        note(
+            "this is a debug build, which is slow; for the fast one, run `cargo build --release` and use target/release/dhtctl",
+        );
+    }
+}
+
 pub(crate) fn write_json(value: &Value) -> Result<(), Failure> {
     line(&escape_json(&format!("{value:#}")))
 }

@@ -24,6 +24,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BenchFlags) -> Result<Exit
         load.write_all_keys().await.map_err(to_failure)?;
     }
     let cpu_time = flags.cluster_file.as_deref().map(CpuTime::start).transpose()?;
+    output::note_debug_build();
     let mut running = load.start(Duration::from_secs(flags.seconds));
     show_progress(&mut running, &flags).await;
     let results = running.finish().await?;

@@ -80,6 +80,7 @@ async fn serve(
         ready = startup::wait_until_ready(&cluster, connector, flags.preferred_primary) => ready?,
         ended = processes.next_end() => return Err(processes.ended_early(&ended)),
     }
+    output::note_debug_build();
     output::line(&format!(
         "Ready after {:.1} s.{}",
         started.elapsed().as_secs_f64(),
