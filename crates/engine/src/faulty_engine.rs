@@ -107,7 +107,8 @@ impl<E: Engine> FaultyEngine<E> {
         call: impl FnOnce(&E) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
         let fault = self.lock().next(operation, keyspaces)?;
-        let error = |kind| EngineError::io("reach", "the faulty engine")(io::Error::from(kind));
+        let error =
+            |kind| EngineError::Io { action: "reach", path: "the faulty engine".into(), source: io::Error::from(kind) };
         match fault {
             None => call(&self.engine),
             Some(EngineFault::Io(kind)) => Err(error(kind)),
@@ -135,7 +136,7 @@ impl FaultPlan {
             return Err(whole_store());
         }
         if let Some(damaged) = keyspaces.iter().find(|keyspace| self.corrupt_keyspaces.contains(keyspace)) {
-            return Err(EngineError::corrupt_in(*damaged, "damaged on command"));
+            return Err(EngineError::Corrupt { keyspace: Some(*damaged), what: "damaged on command".to_owned() });
         }
         let mut due = None;
         self.scheduled.retain_mut(|scheduled| {
@@ -154,7 +155,7 @@ impl FaultPlan {
 }
 
 fn whole_store() -> EngineError {
-    EngineError::corrupt("damaged on command")
+    EngineError::Corrupt { keyspace: None, what: "damaged on command".to_owned() }
 }
 
 impl<E: Engine> Engine for FaultyEngine<E> {

@@ -5,7 +5,8 @@
 //! - [`CachedEngine`] keeps recently read records in front of either.
 //! - [`MemoryEngine`] stores in memory, for the simulator and as a model for tests.
 //! - [`FaultyEngine`] wraps another engine and fails on demand.
-//! - [`conformance::check`] tests that an engine keeps the rules below. Start there to add an engine.
+//!
+//! `tests/doubles/src/conformance.rs` tests that an engine keeps the rules below. Start there to add an engine.
 //!
 //! An engine only receives committed entries, so nothing is ever undone. The write-ahead log is the source of truth.
 //! Changes after the last [`checkpoint`](Engine::checkpoint) may be lost in a crash and are replayed from the log.
@@ -25,7 +26,6 @@
 //! - Clocks and random numbers.
 
 mod cached_engine;
-pub mod conformance;
 mod engine_kind;
 mod engine_options;
 mod error;

@@ -1,7 +1,8 @@
-//! Runs [`engine::conformance`] on every engine.
+//! Runs [`doubles::conformance`] on every engine.
 
 use crate::support::one_busy_store;
-use engine::{CachedEngine, EngineKind, EngineOptions, FaultyEngine, MemoryEngine, RedbEngine, SledEngine};
+use doubles::FaultyEngine;
+use engine::{CachedEngine, EngineKind, EngineOptions, MemoryEngine, RedbEngine, SledEngine};
 use std::path::PathBuf;
 
 /// Less than a few pages, so that mistakes show which only happen when pages are read back from disk.
@@ -15,17 +16,17 @@ fn paths(directory: &tempfile::TempDir) -> impl FnMut() -> PathBuf {
 
 #[test]
 fn memory() {
-    engine::conformance::check(MemoryEngine::new);
+    doubles::conformance::check(MemoryEngine::new);
 }
 
 #[test]
 fn faulty_while_it_does_not_fail() {
-    engine::conformance::check(|| FaultyEngine::new(MemoryEngine::new()));
+    doubles::conformance::check(|| FaultyEngine::new(MemoryEngine::new()));
 }
 
 #[test]
 fn cached() {
-    engine::conformance::check(|| CachedEngine::new(MemoryEngine::new(), 64 << 10));
+    doubles::conformance::check(|| CachedEngine::new(MemoryEngine::new(), 64 << 10));
 }
 
 #[test]
@@ -33,7 +34,7 @@ fn sled() {
     let _alone = one_busy_store(EngineKind::Sled);
     let directory = tempfile::tempdir().unwrap();
     let mut path = paths(&directory);
-    engine::conformance::check(|| SledEngine::open(&path(), &EngineOptions::default()).unwrap());
+    doubles::conformance::check(|| SledEngine::open(&path(), &EngineOptions::default()).unwrap());
 }
 
 #[test]
@@ -41,19 +42,19 @@ fn sled_almost_without_a_cache() {
     let _alone = one_busy_store(EngineKind::Sled);
     let directory = tempfile::tempdir().unwrap();
     let mut path = paths(&directory);
-    engine::conformance::check(|| SledEngine::open(&path(), &ALMOST_NO_CACHE).unwrap());
+    doubles::conformance::check(|| SledEngine::open(&path(), &ALMOST_NO_CACHE).unwrap());
 }
 
 #[test]
 fn redb() {
     let directory = tempfile::tempdir().unwrap();
     let mut path = paths(&directory);
-    engine::conformance::check(|| RedbEngine::open(&path(), &EngineOptions::default()).unwrap());
+    doubles::conformance::check(|| RedbEngine::open(&path(), &EngineOptions::default()).unwrap());
 }
 
 #[test]
 fn redb_almost_without_a_cache() {
     let directory = tempfile::tempdir().unwrap();
     let mut path = paths(&directory);
-    engine::conformance::check(|| RedbEngine::open(&path(), &ALMOST_NO_CACHE).unwrap());
+    doubles::conformance::check(|| RedbEngine::open(&path(), &ALMOST_NO_CACHE).unwrap());
 }

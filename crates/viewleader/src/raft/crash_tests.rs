@@ -8,13 +8,13 @@ use super::storage_tests::{any_snapshot, entries, ids};
 use crate::Error;
 use crate::identity::of_stopped;
 use daemon::DataDirectory;
+use doubles::simulated_disk::{SimulatedDisk, Survival};
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log_id;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
-use wal::simulated_disk::{SimulatedDisk, Survival};
 
 /// The files of member 1. Its log is on a disk that can lose power.
 struct Disk {

@@ -6,6 +6,7 @@ use super::snapshot_store::DurableSnapshot;
 use super::state_machine::StateMachine;
 use crate::Error;
 use daemon::DataDirectory;
+use doubles::simulated_disk::{SimulatedDisk, Survival};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
 use openraft::{CommittedLeaderId, EntryPayload};
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use types::{ClusterId, PartitionCount};
 use viewcore::{Bootstrap, Command};
-use wal::simulated_disk::{SimulatedDisk, Survival};
 
 /// For tests of the log alone: a snapshot that lets it purge any entry.
 pub(super) fn any_snapshot() -> DurableSnapshot {
@@ -116,7 +116,7 @@ async fn nothing_is_acknowledged_after_a_failed_fsync() {
     let mut log = LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, any_snapshot(), on_failure).unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     wait_until_quiet(&files).await;
-    files.fail(wal::simulated_disk::DiskOperation::Sync, 0, std::io::ErrorKind::StorageFull);
+    files.fail(doubles::simulated_disk::DiskOperation::Sync, 0, std::io::ErrorKind::StorageFull);
     assert!(log.save_vote(&Vote::new(2, 1)).await.is_err());
     assert!(failure.recv().unwrap().contains("disk full"));
     assert!(log.save_vote(&Vote::new(2, 1)).await.is_err());

@@ -2,9 +2,9 @@
 //! acknowledged record must be there afterwards, in order, and nothing that was never submitted.
 
 use crate::support::{directory, open, record, records, tiny};
+use doubles::simulated_disk::{SimulatedDisk, Survival};
 use proptest::prelude::*;
 use std::sync::Arc;
-use wal::simulated_disk::{SimulatedDisk, Survival};
 use wal::{SegmentNumber, Wal, WalError, WalOptions};
 
 #[derive(Clone, Copy, Debug)]

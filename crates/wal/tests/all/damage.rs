@@ -2,10 +2,10 @@
 //! offset.
 
 use crate::support::{directory, frames, open, records, replayed, tiny};
+use doubles::simulated_disk::SimulatedDisk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use wal::WalError;
-use wal::simulated_disk::SimulatedDisk;
 
 const RECORDS: usize = 20;
 

@@ -2,9 +2,9 @@
 //! disk is reported as such.
 
 use crate::support::{open, records, replayed, tiny};
+use doubles::simulated_disk::{DiskOperation, SimulatedDisk, Survival};
 use std::io::ErrorKind;
 use std::sync::mpsc::channel;
-use wal::simulated_disk::{DiskOperation, SimulatedDisk, Survival};
 use wal::{WalError, WalOptions, Writer};
 
 /// Guards against acknowledging or retrying after a failed write or sync.

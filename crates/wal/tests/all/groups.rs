@@ -2,9 +2,9 @@
 //! is clean.
 
 use crate::support::{open, records, replayed, tiny};
+use doubles::simulated_disk::{DiskOperation, SimulatedDisk};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use wal::simulated_disk::{DiskOperation, SimulatedDisk};
 use wal::{SegmentNumber, WalError, WalOptions, Writer};
 
 /// Segments so large that there are no extra syncs from rotations.

@@ -1,9 +1,9 @@
 //! Rotation, release and recycling of segments, and records that are too large for the prepared segment.
 
 use crate::support::{directory, frames, open, record, records, replayed, tiny};
+use doubles::simulated_disk::{DiskOperation, SimulatedDisk, Survival};
 use std::path::PathBuf;
 use std::sync::Arc;
-use wal::simulated_disk::{DiskOperation, SimulatedDisk, Survival};
 use wal::{RECORD_BYTES_MAX, Records, SegmentNumber, Wal, WalError, WalOptions};
 
 /// A log that has rotated and recycled its segments several times. Returns the disk, and the first record that must be

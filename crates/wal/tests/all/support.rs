@@ -1,8 +1,8 @@
 //! Shared by the tests: tiny segments, records that contain their number, and a way to look into a log.
 
+use doubles::simulated_disk::SimulatedDisk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use wal::simulated_disk::SimulatedDisk;
 use wal::{Records, SegmentNumber, Wal, WalError, WalOptions};
 
 pub(crate) fn directory() -> &'static Path {

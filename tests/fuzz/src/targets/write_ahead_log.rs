@@ -3,9 +3,9 @@
 //! The checksums are corrected, because otherwise they would reject nearly every input.
 
 use crate::Target;
+use doubles::simulated_disk::SimulatedDisk;
 use std::path::Path;
 use std::sync::Arc;
-use wal::simulated_disk::SimulatedDisk;
 use wal::{Records, Wal, WalOptions};
 
 pub(super) const TARGET: Target = Target { name: "write_ahead_log", seeds, check };

@@ -7,11 +7,11 @@
 //! - After a failed sync, the changes stay visible but never become durable, however often the sync is repeated. Linux
 //!   does the same.
 
-use crate::files::{File, Files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use wal::{File, Files};
 
 const SECTOR_BYTES: usize = 512;
 

@@ -3,8 +3,8 @@
 //! Each check gets an empty engine. Crashes are not covered here: what survives a crash differs between engines and is
 //! tested for each of them.
 
-use crate::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, NAME_BYTES_MAX, VersionedChange};
 use bytes::Bytes;
+use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, NAME_BYTES_MAX, VersionedChange};
 use std::fmt::Debug;
 use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 
@@ -325,7 +325,7 @@ fn kinds_are_apart(engine: &impl Engine) {
 fn limits(engine: &impl Engine) {
     let refused = engine.apply(&[batch(A, 1, vec![put("k", "v", 1), put(vec![0; NAME_BYTES_MAX + 1], "", 1)])]);
     assert!(matches!(refused, Err(EngineError::TooLarge { keyspace: A, .. })), "a long name: {refused:?}");
-    let too_long = Bytes::from(vec![0; crate::VALUE_BYTES_MAX + 1]);
+    let too_long = Bytes::from(vec![0; engine::VALUE_BYTES_MAX + 1]);
     let refused = engine.apply(&[batch(A, 1, vec![put("k", too_long, 1)])]);
     assert!(matches!(refused, Err(EngineError::TooLarge { keyspace: A, .. })), "a long value: {refused:?}");
     same(&done(engine.keyspaces(), "keyspaces"), &vec![], "keyspaces after refused calls");

@@ -1,0 +1,10 @@
+//! Test doubles for the disk and the storage engine. The product's crates use them only as a dev-dependency.
+//!
+//! - [`simulated_disk`] is a disk for the write-ahead log that loses, damages and refuses writes.
+//! - [`FaultyEngine`] wraps an engine and fails on demand.
+//! - [`conformance::check`] tests that an engine keeps the rules of [`engine`]. Start there to add an engine.
+
+pub mod conformance;
+pub mod simulated_disk;
+
+pub use engine::{EngineCall, EngineFault, FaultyEngine};
