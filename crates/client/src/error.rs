@@ -73,10 +73,10 @@ pub enum Error {
         /// The newest token that the partition knows of.
         newest: FencingToken,
     },
-    /// A change of a lease or lock may have taken effect, or may still do so. It is safe to repeat.
-    #[error("outcome unknown: {message}; dhtctl locks and dhtctl lease list show the current state")]
+    /// A change of a lease or lock, or an operator's order, may have taken effect, or may still do so. It is safe to repeat.
+    #[error("outcome unknown: {message}")]
     CoordinationUnknown {
-        /// Why it is unknown.
+        /// Why it is unknown, and how to find out.
         message: String,
     },
     /// Another client holds the lock.

@@ -23,9 +23,18 @@ impl Leaders {
     /// Executes an operator's command. Repeating it is harmless. Returns the epoch of the view in which it is done.
     ///
     /// # Errors
-    /// [`Error::NotDone`] if the viewleaders refuse, with the reason. Otherwise as [`Leaders::view`], and the command
-    /// may still be executed, but not after a later one.
+    /// [`Error::NotDone`] if the viewleaders refuse, with the reason. [`Error::CoordinationUnknown`] if they refuse after
+    /// an attempt that may have taken effect. Otherwise as [`Leaders::view`], and the command may still be executed, but
+    /// not after a later one.
     pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
+        let mut may_be_done = false;
+        match self.repeat_order(operation, &mut may_be_done).await {
+            Err(Error::NotDone { message, .. }) if may_be_done => Err(refused_after_lost_answer(&message)),
+            outcome => outcome,
+        }
+    }
+
+    async fn repeat_order(&self, operation: &Operation, may_be_done: &mut bool) -> Result<Epoch, Error> {
         let (started, mut failures) = (Instant::now(), 0);
         loop {
             let (mut viewleader, ticket) = self.draw_ticket().await?;
@@ -40,7 +49,7 @@ impl Leaders {
             match outcome {
                 Ok(answer) => return answer,
                 Err(CallFailure::Denied(message)) => return Err(Error::NotDone { code: ErrorCode::Refused, message }),
-                Err(_) if failures < FAILURES_MAX => {}
+                Err(_) if failures < FAILURES_MAX => *may_be_done = true,
                 Err(CallFailure::Failed(why)) => {
                     return Err(Error::ViewleaderUnavailable { addresses: self.addresses(), why });
                 }
@@ -62,6 +71,13 @@ impl Leaders {
         })
         .await
     }
+}
+
+/// P29 (honest outcomes): the refusal proves nothing, because the earlier attempt may be the reason for it.
+pub(crate) fn refused_after_lost_answer(refusal: &str) -> Error {
+    let message =
+        format!("an attempt got no clear answer and may have taken effect; the next one was refused: {refusal}");
+    Error::CoordinationUnknown { message }
 }
 
 fn is_overtaken(reply: &v1::OperateReply) -> bool {

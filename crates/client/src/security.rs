@@ -2,8 +2,10 @@
 
 use crate::error::Error;
 use crate::leaders::Leaders;
+use crate::orders::refused_after_lost_answer;
 use std::time::Duration;
 use tls::{Identity, PrivateKey};
+use tonic::{Code, Status};
 use types::ErrorCode;
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::convert::required;
@@ -40,7 +42,7 @@ impl Leaders {
     /// Creates a token with which as many hosts as `uses` may join the cluster within `ttl`.
     ///
     /// # Errors
-    /// [`Error::NotDone`].
+    /// [`Error::NotDone`]; [`Error::CoordinationUnknown`].
     pub async fn create_join_token(&self, ttl: Duration, uses: u32) -> Result<String, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         Ok(self.secure(Order::CreateToken(v1::CreateToken { ttl_ms, uses })).await?.token)
@@ -49,7 +51,7 @@ impl Leaders {
     /// Refuses all present certificates of somebody, also on open connections.
     ///
     /// # Errors
-    /// [`Error::NotDone`].
+    /// [`Error::NotDone`]; [`Error::CoordinationUnknown`].
     pub async fn revoke(&self, identity: &Identity) -> Result<(), Error> {
         self.secure(Order::Revoke(identity.to_string())).await.map(drop)
     }
@@ -57,7 +59,7 @@ impl Leaders {
     /// Takes a step, and gets the new credentials for this client: see [`Leaders::connector`].
     ///
     /// # Errors
-    /// [`Error::NotDone`], with [`ErrorCode::Unavailable`] if the step has to wait.
+    /// [`Error::NotDone`], with [`ErrorCode::Unavailable`] if the step has to wait; [`Error::CoordinationUnknown`].
     pub async fn take_security_step(&self, step: SecurityStep) -> Result<(), Error> {
         let step = match step {
             SecurityStep::RequireEncryption => v1::SecurityStep::RequireEncryption,
@@ -67,7 +69,9 @@ impl Leaders {
         };
         let generation = self.secure(Order::Step(step.into())).await?.generation;
         match self.connector().credentials.are_installed() {
-            true => self.renew_until(generation).await,
+            true => self.renew_until(generation).await.map_err(|why| Error::CoordinationUnknown {
+                message: format!("the step was taken, but this client got no new credentials: {why}"),
+            }),
             // It is encrypted only for others.
             false => Ok(()),
         }
@@ -77,7 +81,7 @@ impl Leaders {
     /// [`Leaders::connector`].
     ///
     /// # Errors
-    /// [`Error::NotDone`], also if the cluster is encrypted already.
+    /// [`Error::NotDone`], also if the cluster is encrypted already; [`Error::CoordinationUnknown`].
     pub async fn begin_encryption(&self) -> Result<(), Error> {
         let failed = |message: String| Error::NotDone { code: ErrorCode::Internal, message };
         let key = PrivateKey::generate().map_err(|error| failed(error.to_string()))?;
@@ -93,34 +97,56 @@ impl Leaders {
     /// # Errors
     /// [`Error::NotDone`].
     pub async fn renew_credentials(&self) -> Result<(), Error> {
-        self.renew_until(0).await
+        self.renew_until(0).await.map_err(|message| Error::NotDone { code: ErrorCode::Unavailable, message })
     }
 
-    async fn renew_until(&self, generation: u64) -> Result<(), Error> {
-        let renewed = wire::credentials::renew(&self.connector(), self.sender(), &self.viewleaders(), generation).await;
-        renewed.map_err(|message| Error::NotDone { code: ErrorCode::Unavailable, message })
+    async fn renew_until(&self, generation: u64) -> Result<(), String> {
+        wire::credentials::renew(&self.connector(), self.sender(), &self.viewleaders(), generation).await
     }
 
-    /// The first viewleader that can be reached decides.
+    /// The first viewleader that answers decides.
     async fn secure(&self, order: Order) -> Result<v1::SecureReply, Error> {
-        let mut message = String::new();
+        let (mut message, mut may_be_done) = (String::new(), false);
         for address in self.viewleaders() {
             let request = v1::SecureRequest { order: Some(order.clone()) };
-            match tokio::time::timeout(ANSWER_MAX, self.ask_to_secure(&address, request)).await {
+            let was_sent_before = may_be_done;
+            match tokio::time::timeout(ANSWER_MAX, self.ask_to_secure(&address, request, &mut may_be_done)).await {
                 Ok(Ok(v1::SecureReply { error: Some(error), .. })) => {
-                    return Err(Error::NotDone { code: ErrorCode::from_number(error.code), message: error.message });
+                    return Err(match ErrorCode::from_number(error.code) {
+                        // A viewleader also says so if the leader was lost after it had received the order.
+                        ErrorCode::Unknown | ErrorCode::NoLeader | ErrorCode::ShuttingDown => {
+                            Error::CoordinationUnknown { message: error.message }
+                        }
+                        _ if was_sent_before => refused_after_lost_answer(&error.message),
+                        code => Error::NotDone { code, message: error.message },
+                    });
                 }
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(why)) => message = format!("{address}: {why}"),
                 Err(_) => message = format!("{address} does not answer"),
             }
         }
-        Err(Error::NotDone { code: ErrorCode::Unavailable, message })
+        match may_be_done {
+            true => Err(Error::CoordinationUnknown { message }),
+            false => Err(Error::NotDone { code: ErrorCode::Unavailable, message }),
+        }
     }
 
-    async fn ask_to_secure(&self, address: &str, request: v1::SecureRequest) -> Result<v1::SecureReply, String> {
+    /// Sets `may_be_done` once the order is sent, unless the server turns the call away.
+    async fn ask_to_secure(
+        &self,
+        address: &str,
+        request: v1::SecureRequest,
+        may_be_done: &mut bool,
+    ) -> Result<v1::SecureReply, String> {
         let channel = self.connector().connect(&endpoint(address)?).await.map_err(|error| root_cause(&error))?;
+        let before = std::mem::replace(may_be_done, true);
         let reply = IdentityClient::new(channel).secure(signed(self.sender(), request)).await;
+        if let Err(Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented) =
+            reply.as_ref().map_err(Status::code)
+        {
+            *may_be_done = before;
+        }
         Ok(reply.map_err(|status| status_text(&status))?.into_inner())
     }
 }

@@ -104,6 +104,7 @@ pub async fn insist<T>(mut ask: impl AsyncFnMut() -> Result<T, Error>) -> Result
             Err(
                 Error::NoViewleader { .. }
                 | Error::ViewleaderUnavailable { .. }
+                | Error::CoordinationUnknown { .. }
                 | Error::NotDone { code: ErrorCode::NoLeader | ErrorCode::Unavailable, .. },
             ) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(20)).await;

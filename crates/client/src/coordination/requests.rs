@@ -19,6 +19,9 @@ const COMMANDS_LENGTH: usize = 1024;
 /// How many answers may wait for their caller.
 const REPLIES_LENGTH: usize = 64;
 
+/// Ends the message about an unknown outcome.
+const HOW_TO_FIND_OUT: &str = "; dhtctl locks and dhtctl lease list show the current state";
+
 /// Manages leases and locks. Cheap to clone; clones share one stream.
 #[derive(Clone, Debug)]
 pub struct Coordination {
@@ -105,13 +108,15 @@ impl Coordination {
             return Err(Error::NoViewleader { addresses: self.inner.leaders.addresses(), why });
         }
         let seconds = self.inner.timeout.as_secs_f64();
-        Err(Error::CoordinationUnknown { message: format!("no answer within {seconds} s ({why})") })
+        Err(Error::CoordinationUnknown { message: format!("no answer within {seconds} s ({why}){HOW_TO_FIND_OUT}") })
     }
 
     /// Waits for the next answer to a request that changes nothing.
     pub(super) async fn read_in_time(&self, call: &mut Call) -> Result<Reply, Error> {
         self.answer_in_time(call).await.map_err(|error| match error {
-            Error::CoordinationUnknown { message } => Error::NotDone { code: ErrorCode::NoLeader, message },
+            Error::CoordinationUnknown { message } => {
+                Error::NotDone { code: ErrorCode::NoLeader, message: message.replace(HOW_TO_FIND_OUT, "") }
+            }
             other => other,
         })
     }
@@ -134,7 +139,7 @@ impl Call {
                 let (code, message) = (ErrorCode::from_number(error.code), error.message);
                 Err(match code {
                     ErrorCode::Invalid => Error::Invalid(message),
-                    ErrorCode::Unknown => Error::CoordinationUnknown { message },
+                    ErrorCode::Unknown => Error::CoordinationUnknown { message: message + HOW_TO_FIND_OUT },
                     code => Error::NotDone { code, message },
                 })
             }

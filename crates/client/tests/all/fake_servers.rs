@@ -1,6 +1,7 @@
 //! Viewleaders and storage nodes that answer as a test tells them, each on its own port.
 
 use futures::Stream;
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
@@ -87,20 +88,42 @@ pub(crate) fn viewleader(views: &watch::Sender<View>) -> FakeServer {
     run(tonic::transport::Server::builder().add_service(leaders_service(views, None)))
 }
 
+/// The answer to an operator's order: an error of the cluster, or a failure of the call itself.
+pub(crate) type OrderAnswer = Result<ErrorCode, Status>;
+
+/// A viewleader that gives these answers to orders, one after the other. Then it refuses.
+pub(crate) fn viewleader_answering(answers: Vec<OrderAnswer>) -> FakeServer {
+    let (_, views) = watch::channel(view(1, &[]));
+    let fake = FakeLeaders { views, viewleaders: None, order_answers: Arc::new(Mutex::new(answers.into())) };
+    let router = tonic::transport::Server::builder().add_service(v1::leaders_server::LeadersServer::new(fake.clone()));
+    run(router.add_service(v1::identity_server::IdentityServer::new(fake)))
+}
+
 fn leaders_service(
     views: &watch::Sender<View>,
     viewleaders: Option<Vec<String>>,
 ) -> v1::leaders_server::LeadersServer<FakeLeaders> {
-    v1::leaders_server::LeadersServer::new(FakeLeaders { views: views.subscribe(), viewleaders })
+    v1::leaders_server::LeadersServer::new(FakeLeaders {
+        views: views.subscribe(),
+        viewleaders,
+        order_answers: Arc::default(),
+    })
 }
 
+#[derive(Clone)]
 struct FakeLeaders {
     views: watch::Receiver<View>,
     /// Only on a storage node: the viewleaders that it knows.
     viewleaders: Option<Vec<String>>,
+    order_answers: Arc<Mutex<VecDeque<OrderAnswer>>>,
 }
 
 impl FakeLeaders {
+    fn answer_order(&self) -> Result<Option<v1::Error>, Status> {
+        let code = self.order_answers.lock().unwrap().pop_front().unwrap_or(Ok(ErrorCode::Refused))?;
+        Ok(Some(wire::convert::error(code, "too few nodes")))
+    }
+
     /// What a storage node answers to calls that need a viewleader.
     fn error(&self) -> Option<v1::Error> {
         let viewleaders = self.viewleaders.as_ref()?.join(", ");
@@ -155,8 +178,7 @@ impl v1::leaders_server::Leaders for FakeLeaders {
     }
 
     async fn operate(&self, _: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
-        let error = wire::convert::error(types::ErrorCode::Refused, "too few nodes");
-        Ok(Response::new(v1::OperateReply { error: Some(error), epoch: 0 }))
+        Ok(Response::new(v1::OperateReply { error: self.answer_order()?, epoch: 0 }))
     }
 
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
@@ -180,6 +202,23 @@ impl v1::leaders_server::Leaders for FakeLeaders {
             error: self.error(),
             ..Default::default()
         }))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::identity_server::Identity for FakeLeaders {
+    type FollowStream = Boxed<v1::Credentials>;
+
+    async fn enrol(&self, _: Request<v1::EnrolRequest>) -> Result<Response<v1::EnrolReply>, Status> {
+        Err(Status::unimplemented("clients do not call this"))
+    }
+
+    async fn follow(&self, _: Request<v1::FollowRequest>) -> Result<Response<Boxed<v1::Credentials>>, Status> {
+        Err(Status::unimplemented("no certificates here"))
+    }
+
+    async fn secure(&self, _: Request<v1::SecureRequest>) -> Result<Response<v1::SecureReply>, Status> {
+        Ok(Response::new(v1::SecureReply { error: self.answer_order()?, ..Default::default() }))
     }
 }
 

@@ -5,6 +5,7 @@
 mod fake_servers;
 mod finding_servers;
 mod malformed_answers;
+mod orders;
 mod outcomes;
 mod receipts;
 mod watching;

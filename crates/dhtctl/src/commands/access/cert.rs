@@ -135,7 +135,9 @@ where
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Err(Error::Unknown { .. }) if begun.elapsed() < patience => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(Error::CoordinationUnknown { .. }) if begun.elapsed() < patience => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
             outcome => return outcome.map_err(to_failure),
         }
     }
