@@ -200,6 +200,13 @@ impl Bench {
         answered.await.unwrap();
     }
 
+    /// A backup makes writes wait, or lets them continue.
+    pub(super) async fn hold_writes(&self, release: bool) {
+        let (answer, answered) = oneshot::channel();
+        self.shard.send(ShardInput::HoldWrites { hold: 1, release, answer }).await;
+        answered.await.unwrap();
+    }
+
     pub(super) async fn send(&self, requests: Vec<ClientRequest>) {
         self.outbox.requests_taken(requests.len(), 0);
         self.shard.send(ShardInput::ClientRequests { outbox: self.outbox.clone(), requests }).await;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use types::{
-    Condition, EntryId, ErrorCode, Generation, Lifetime, Mutation, MutationKind, NodeId, PartitionCount, PartitionId,
+    Condition, EntryId, ErrorCode, Fence, FencingToken, Generation, Lifetime, Mutation, MutationKind, NodeId, PartitionCount, PartitionId,
     RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 use wal::SegmentNumber;
@@ -428,5 +428,34 @@ async fn a_request_whose_deadline_passes_during_prefetching_does_nothing() {
     bench.engine.claim_slow_reads();
     let late = ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") };
     assert_eq!(code(&bench.ask(late).await), Some(ErrorCode::DeadlineExceeded));
+    assert!(matches!(bench.ask(get(0, "key")).await, Outcome::NotFound(_)));
+}
+
+/// Guards against a write that gets no answer because its node stops while it waits.
+#[tokio::test]
+async fn a_stopping_shard_answers_waiting_writes() {
+    let bench = Bench::serving().await;
+    let mut fenced = put(1, 0, "key", "value");
+    let ClientOperation::Mutate(mutation, ..) = &mut fenced.operation else { panic!("a put is a mutation") };
+    mutation.fence = Some(Fence { name: "lock".into(), token: FencingToken(7) });
+    bench.send(vec![fenced]).await;
+    bench.hold_writes(false).await;
+    bench.send(vec![put(2, 0, "key", "value")]).await;
+    bench.shard.send(ShardInput::Stop).await;
+    let outbox = bench.outbox.clone();
+    bench.task.await.unwrap();
+    let answers = poll_fn(|context| outbox.poll_answers(context)).now_or_never().flatten().unwrap_or_default();
+    let codes: Vec<_> = answers.iter().map(|answer| code(answer.result.as_ref().unwrap())).collect();
+    assert_eq!(codes, [Some(ErrorCode::ShuttingDown); 2]);
+}
+
+/// Guards against a write that begins after its client has given up.
+#[tokio::test]
+async fn a_write_whose_deadline_passes_during_a_backup_does_nothing() {
+    let bench = Bench::serving().await;
+    bench.hold_writes(false).await;
+    bench.send(vec![ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") }]).await;
+    bench.hold_writes(true).await;
+    assert_eq!(code(bench.answers().await[0].result.as_ref().unwrap()), Some(ErrorCode::DeadlineExceeded));
     assert!(matches!(bench.ask(get(0, "key")).await, Outcome::NotFound(_)));
 }

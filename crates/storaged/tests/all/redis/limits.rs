@@ -160,3 +160,40 @@ async fn a_full_disk_answers_oom() {
     }
     assert_eq!([redis.insist("GET a").await, redis.insist("DEL a").await], ["nil", "0"]);
 }
+
+/// Guards against reads that wait for an unavailable partition, and meanwhile hold what all other reads need.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unavailable_partition_delays_no_other_read() {
+    let (mut cluster, addresses) = cluster(3, 4).await;
+    let view = cluster.leaders.view();
+    let keys_on = |node| {
+        let view = view.clone();
+        let is_there = move |key: &String| view.primary(view.partition_of(key.as_bytes())).unwrap().id.0 == node;
+        (0..).map(|number: u32| number.to_string()).filter(is_there)
+    };
+    cluster.take(2).stop().await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    let served = format!("GET {}", keys_on(1).next().unwrap());
+    assert_eq!(redis.insist(&served).await, "nil");
+    let mut waiting = Vec::new();
+    for _ in 0..50 {
+        let mut other = Redis::connect(&addresses[0]).await;
+        assert_eq!(other.ask("PING").await, "PONG");
+        waiting.push(other);
+    }
+    let reads: String = keys_on(2).take(4).map(|key| format!("GET {key}\r\n")).collect();
+    for other in &mut waiting {
+        other.send(reads.as_bytes()).await;
+    }
+    // The others give up after a second and a half.
+    let reading = async {
+        for _ in 0..5 {
+            assert_eq!(redis.ask(&served).await, "nil");
+        }
+    };
+    tokio::select! {
+        biased;
+        () = reading => {}
+        reply = waiting[0].reply() => panic!("the read has waited for this: {reply}"),
+    }
+}
