@@ -17,7 +17,7 @@ mod targets;
 #[path = "../../../crates/client/src/address_cache.rs"]
 mod address_cache;
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../crates/storaged/src/codec/mod.rs"]
+#[path = "../../../crates/storaged/src/mail/codec/mod.rs"]
 mod codec;
 /// What the viewleaders' messages need of `crates/viewleader/src/identity.rs`.
 mod identity {

@@ -4,8 +4,8 @@
 //! But often enough that memory does not fill: after a number of bytes, or after some time. And at once when somebody asks
 //! for it, to trim the log or to count keys.
 
-use crate::clock::Moment;
-use crate::portion::Portion;
+use crate::basics::clock::Moment;
+use crate::mail::portion::Portion;
 
 /// Changes wait no longer than this.
 const AGE_MAX_MS: u64 = 5_000;

@@ -1,11 +1,11 @@
 //! Collects what a burst sends out: one submission to the write-ahead log, one batch per peer, one wake-up per client.
 
-use crate::codec::{replication, transactions};
-use crate::disk::shared_log::{self, SharedLog};
-use crate::node_metrics::BurstCounts;
-use crate::outbox::client::ClientOutbox;
-use crate::outbox::peer::PeerOutbox;
-use crate::shard_inbox::{Completion, PersistedRecords};
+use crate::basics::node_metrics::BurstCounts;
+use crate::mail::codec::{replication, transactions};
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::outbox::peer::PeerOutbox;
+use crate::mail::shard_inbox::{Completion, PersistedRecords};
+use crate::store::disk::shared_log::{self, SharedLog};
 use replcore::{Message, PersistIndex, PersistRecord, TransactionMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Hands committed changes to the engine, and trims the log that held them.
 
 use super::worker::Shard;
-use crate::portion::Portion;
+use crate::mail::portion::Portion;
+use crate::mail::shard_inbox::AppliedPositions;
 use crate::shard::hosted_replica::HostedReplica;
-use crate::shard_inbox::AppliedPositions;
 use replcore::Event;
 use tokio::sync::oneshot;
 use wal::SegmentNumber;

@@ -1,10 +1,10 @@
 //! The reads that wait for a follower's promise count, and which followers answer soon enough for that.
 
 use super::spare_questions::HOLD_MS;
-use crate::client_request::ClientRequest;
-use crate::clock::Moment;
-use crate::outbox::client::ClientOutbox;
-use crate::viewleaders::request_counts::Answered;
+use crate::basics::clock::Moment;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::request_counts::Answered;
 use replcore::AwaitedCount;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -9,9 +9,9 @@
 use super::count_queue::CountedRead;
 use super::spare_questions::{HOLD_MS, asked_first};
 use super::worker::Shard;
-use crate::client_request::ClientRequest;
-use crate::outbox::client::ClientOutbox;
-use crate::viewleaders::request_counts::Answered;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::request_counts::Answered;
 use replcore::{AwaitedCount, PromiseCount};
 use std::sync::Arc;
 use types::NodeId;
@@ -64,10 +64,10 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use crate::codec::replication::from_wire;
-    use crate::outbox::peer::{PeerOutbox, SenderIdentity};
+    use crate::mail::codec::replication::from_wire;
+    use crate::mail::outbox::peer::{PeerOutbox, SenderIdentity};
+    use crate::mail::shard_inbox::ShardInput;
     use crate::shard::test_bench::{Bench, ME, get};
-    use crate::shard_inbox::ShardInput;
     use futures::future::poll_fn;
     use replcore::{Body, MemoryBudget, Message, PromiseCount};
     use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Keeps data away from disks with little room. [`disk_space`](crate::disk_space) explains what goes on and why.
+//! Keeps data away from disks with little room. [`disk_space`](crate::store::disk_space) explains what goes on and why.
 
 use super::worker::Shard;
-use crate::disk_space::{Room, policy};
 use crate::shard::withheld_data::{without_chunk, without_entries};
+use crate::store::disk_space::{Room, policy};
 use replcore::Message;
 use types::{ErrorCode, NodeId, PartitionId};
 use wire::requests::ClientOperation;

@@ -1,11 +1,11 @@
 //! Carries out what replicas ask for: at once, or collected until the burst ends.
 
 use super::worker::Shard;
-use crate::codec::answers;
-use crate::engine_threads::applier::SnapshotPart;
-use crate::engine_threads::scan_reader::ScanPage;
-use crate::engine_threads::snapshot_reader::SnapshotPage;
+use crate::mail::codec::answers;
 use crate::shard::hosted_replica::FollowerReport;
+use crate::store::engine_threads::applier::SnapshotPart;
+use crate::store::engine_threads::scan_reader::ScanPage;
+use crate::store::engine_threads::snapshot_reader::SnapshotPage;
 use engine::Keyspace;
 use replcore::{Answer, Effect, Event, PersistRecord, Token};
 use types::{ErrorCode, PartitionId, Term};

@@ -7,7 +7,7 @@
 //! delete a key costs nothing but time. A key that is bound to a lease expires when the viewleaders report that the lease
 //! has ended, and not before.
 
-use crate::clock::{Clock, Moment};
+use crate::basics::clock::{Clock, Moment};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,9 +6,9 @@
 
 use super::waiting_writes::WaitingWrites;
 use super::worker::Shard;
-use crate::client_request::ClientRequest;
-use crate::codec::answers;
-use crate::outbox::client::ClientOutbox;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::codec::answers;
+use crate::mail::outbox::client::ClientOutbox;
 use replcore::RoleSummary;
 use std::sync::Arc;
 use types::ErrorCode;

@@ -1,7 +1,7 @@
 //! One partition's replica in its shard, and what the shard remembers of it between bursts.
 
-use crate::clock::Moment;
-use crate::disk::segment_index::SegmentIndex;
+use crate::basics::clock::Moment;
+use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{MemoryUse, Replica, StampClock, StampWindow};
 use types::{NodeId, Term, Time};
 

@@ -1,9 +1,9 @@
 //! Messages from peers, and between the primaries of partitions.
 
 use super::worker::Shard;
+use crate::mail::shard_inbox::Completion;
 use crate::shard::spare_questions::{Question, is_spare};
 use crate::shard::withheld_data::without_entries;
-use crate::shard_inbox::Completion;
 use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
 use types::{NodeId, PartitionId};
 

@@ -1,12 +1,12 @@
-//! Lets new writes wait while they arrive faster than the engine takes them. [`crate::write_pace`] decides when that is.
+//! Lets new writes wait while they arrive faster than the engine takes them. [`crate::store::write_pace`] decides when that is.
 //!
 //! To a replica, such a write has merely arrived later. Waiting writes count as pending for their clients, which bounds their
 //! memory.
 
 use super::waiting_writes::PacedWrite;
 use super::worker::{BURST_BYTES_MAX, Shard};
-use crate::client_request::ClientRequest;
-use crate::outbox::client::ClientOutbox;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
 use std::sync::Arc;
 use types::ErrorCode;
 

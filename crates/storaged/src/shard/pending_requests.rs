@@ -3,10 +3,10 @@
 //! A token names a place in a vector and how often that place was used. So a second answer to the same request finds
 //! nothing, even if another request has the place by now.
 
-use crate::client_request::ClientRequest;
-use crate::clock::Moment;
-use crate::outbox::client::ClientOutbox;
-use crate::viewleaders::request_counts::Answered;
+use crate::basics::clock::Moment;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::request_counts::Answered;
 use bytes::Bytes;
 use replcore::Token;
 use std::cell::Cell;

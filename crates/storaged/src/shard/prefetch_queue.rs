@@ -1,9 +1,9 @@
 //! Requests that wait while other threads bring their records into memory. `prefetching.rs` explains why.
 
-use crate::client_request::ClientRequest;
-use crate::clock::Moment;
-use crate::engine_threads::prefetcher::{Prefetch, Prefetcher};
-use crate::outbox::client::ClientOutbox;
+use crate::basics::clock::Moment;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

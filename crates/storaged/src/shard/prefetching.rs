@@ -7,9 +7,9 @@
 //! Safety doesn't depend on any of this. The replica reads the records again, and to it the request has merely arrived later.
 
 use super::worker::Shard;
-use crate::client_request::ClientRequest;
-use crate::engine_threads::prefetcher::Prefetch;
-use crate::outbox::client::ClientOutbox;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::store::engine_threads::prefetcher::Prefetch;
 use engine::Keyspace;
 use std::sync::Arc;
 use types::{ErrorCode, RecordKey};

@@ -1,12 +1,12 @@
 //! Clients' requests on their way to the replicas.
 
 use super::worker::Shard;
-use crate::client_request::ClientRequest;
-use crate::codec::answers;
-use crate::outbox::client::ClientOutbox;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::codec::answers;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::request_counts::Answered;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequest, ReadKeys};
-use crate::viewleaders::request_counts::Answered;
 use replcore::{Event, Proposal, TransactionProposal};
 use std::cell::Cell;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //!
 //! Safety doesn't depend on any of this: to a replica, it looks like a network that delays and loses messages.
 
-use crate::clock::Moment;
+use crate::basics::clock::Moment;
 use std::collections::VecDeque;
 use types::{NodeId, PartitionId, Term};
 

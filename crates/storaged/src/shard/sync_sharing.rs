@@ -6,7 +6,7 @@
 //! Entries wait only while such syncs are frequent and the shard has several requests. Safety doesn't depend on any of this:
 //! to a replica, it looks like a slower disk. P9 (commit by majority): an entry counts only on disks that have it.
 
-use crate::clock::Moment;
+use crate::basics::clock::Moment;
 
 /// Entries wait only if the shard has needed a sync this recently, and at most this long. The timer may add a millisecond.
 const WAIT_MAX_MS: u64 = 2;

@@ -1,12 +1,12 @@
 //! What a shard does with requests, its log and its engine.
 
 use super::test_bench::{Bench, FAR, ME, get};
-use crate::client_request::ClientRequest;
-use crate::clock::Moment;
-use crate::disk_space::Room;
-use crate::outbox::watcher::{Filter, Subscription, WatcherOutbox};
-use crate::portion::Portion;
-use crate::shard_inbox::{AppliedPositions, ShardInput};
+use crate::basics::clock::Moment;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::watcher::{Filter, Subscription, WatcherOutbox};
+use crate::mail::portion::Portion;
+use crate::mail::shard_inbox::{AppliedPositions, ShardInput};
+use crate::store::disk_space::Room;
 use bytes::Bytes;
 use daemon::Environment;
 use engine::{Engine, EngineCall as Call, EngineFault, Keyspace};
@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use types::{
-    Condition, EntryId, ErrorCode, Fence, FencingToken, Generation, Lifetime, Mutation, MutationKind, NodeId, PartitionCount, PartitionId,
-    RequestId, Seq, Stamp, Transaction, TransactionOperation,
+    Condition, EntryId, ErrorCode, Fence, FencingToken, Generation, Lifetime, Mutation, MutationKind, NodeId,
+    PartitionCount, PartitionId, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 use wal::SegmentNumber;
 use wire::requests::ClientOperation;

@@ -3,9 +3,9 @@
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
 use super::worker::{Shard, TICK_MS};
-use crate::clock::Moment;
+use crate::basics::clock::Moment;
+use crate::mail::reports::DOUBTS_MAX;
 use crate::shard::hosted_replica::FollowerReport;
-use crate::viewleaders::reports::DOUBTS_MAX;
 use replcore::{DoubtStage, Event, InDoubt};
 use types::PartitionId;
 

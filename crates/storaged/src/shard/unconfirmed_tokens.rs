@@ -13,9 +13,9 @@
 //! viewleader can be reached.
 
 use super::worker::Shard;
-use crate::client_request::ClientRequest;
-use crate::codec::answers;
-use crate::outbox::client::ClientOutbox;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::codec::answers;
+use crate::mail::outbox::client::ClientOutbox;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::UnconfirmedWrite;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Tells replicas what a new view says of their partition, and creates replicas that it names.
 
 use super::worker::Shard;
-use crate::disk::segment_index::SegmentIndex;
-use crate::identity::AcceptedIdentity;
+use crate::basics::identity::AcceptedIdentity;
 use crate::shard::hosted_replica::HostedReplica;
+use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{Event, Replica};
 use std::collections::BTreeSet;
 use std::sync::Arc;

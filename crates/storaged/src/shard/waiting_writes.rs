@@ -1,8 +1,8 @@
 //! Writes that wait: for a backup (`held_writes.rs` explains why), or for the engine (`paced_writes.rs`).
 
-use crate::client_request::ClientRequest;
-use crate::clock::Moment;
-use crate::outbox::client::ClientOutbox;
+use crate::basics::clock::Moment;
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::ClientOutbox;
 use std::sync::Arc;
 
 /// Clients' writes that wait for a backup.

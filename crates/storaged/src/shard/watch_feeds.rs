@@ -7,8 +7,8 @@
 //! Invariants: each part begins where the one before it ended; a part holds the changes of whole entries; a subscription
 //! ends with a reason.
 
-use crate::clock::Clock;
-use crate::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox, to_wire};
+use crate::basics::clock::Clock;
+use crate::mail::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox, to_wire};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges, FeedError, Replica};
 use rustc_hash::FxHashMap;

@@ -1,8 +1,8 @@
 //! What a shard does for watchers.
 
 use super::worker::Shard;
-use crate::outbox::watcher::{Subscription, WatcherOutbox};
-use crate::shard_inbox::Completion;
+use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
+use crate::mail::shard_inbox::Completion;
 use std::sync::Arc;
 use types::ErrorCode;
 

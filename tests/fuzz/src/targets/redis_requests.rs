@@ -4,12 +4,12 @@ use crate::Target;
 use bytes::{Bytes, BytesMut};
 use redis::Value;
 
-#[path = "../../../../crates/storaged/src/redis/glob.rs"]
+#[path = "../../../../crates/storaged/src/front/redis/glob.rs"]
 mod glob;
-#[path = "../../../../crates/storaged/src/redis/plain_command.rs"]
+#[path = "../../../../crates/storaged/src/front/redis/plain_command.rs"]
 mod plain_command;
 #[expect(dead_code, reason = "only the decoder is used here")]
-#[path = "../../../../crates/storaged/src/redis/request_parser.rs"]
+#[path = "../../../../crates/storaged/src/front/redis/request_parser.rs"]
 mod request_parser;
 
 use plain_command::PlainCommand;

@@ -1,0 +1,48 @@
+//! The node's side of its session with the viewleaders.
+//!
+//! - [`addresses`] chooses the viewleader to try next.
+//! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
+//! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
+//! - [`clock_exchange`] compares the clocks.
+//! - [`silence`] measures for how long the viewleader has said nothing.
+//! - [`user_table`] and [`node_certificate`] keep the users and the certificate that the viewleader sends.
+//! - [`storage_report`] counts the data on this node for the heartbeats.
+//! - [`view_installer`] brings views to the disk, then to the shards.
+
+pub(crate) mod addresses;
+pub(crate) mod clock_exchange;
+pub(crate) mod inquiry;
+pub(crate) mod node_certificate;
+pub(crate) mod session;
+mod silence;
+pub(crate) mod storage_report;
+pub(crate) mod user_table;
+pub(crate) mod view_installer;
+
+use replcore::Event;
+use std::sync::Arc;
+use types::{ClusterId, EndedGrants, Epoch, LeaseId, NodeId, PartitionId, View};
+
+/// What the viewleaders tell this node.
+#[derive(Debug)]
+pub(crate) enum ViewleaderEvent {
+    /// This start of the node is accepted. Comes at the beginning of each session.
+    Accepted {
+        cluster: ClusterId,
+        node: NodeId,
+        /// The epoch at which this start was first accepted.
+        accepted_at: Epoch,
+    },
+    /// A view, which is not on disk yet.
+    View(Arc<View>),
+    /// The answer to a replica's report.
+    ForReplica(PartitionId, Box<Event>),
+    /// Keys that are bound to these leases expire now.
+    LeasesEnded(Vec<LeaseId>),
+    /// Partitions may forget the fencing tokens of these grants.
+    GrantsEnded(EndedGrants),
+    /// The viewleaders have issued more fencing tokens: see [`crate::mail::reports::Reports::is_issued`].
+    TokensIssued,
+    /// The cluster does not want this node: it must end.
+    Refused(String),
+}

@@ -1,0 +1,160 @@
+//! The `Kv` service: one stream per client, and single calls for other people's clients.
+
+use crate::front::grpc::watch;
+use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::shard_inbox::ShardInput;
+use crate::routing::admission::Admission;
+use crate::routing::{router, sizes};
+use daemon::connections::ConnectionHandle;
+use daemon::gate::Visitor;
+use futures::Stream;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::{Request, Response, Status, Streaming};
+use wire::v1;
+use wire::v1::kv_server::Kv;
+
+/// A client that leaves its answers unread for this long, or up to twice as long, is cut off.
+const UNREAD_MAX: Duration = Duration::from_secs(15);
+
+pub(crate) struct KvService {
+    admission: Arc<Admission>,
+}
+
+impl KvService {
+    pub(crate) fn new(admission: Arc<Admission>) -> KvService {
+        KvService { admission }
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    type StreamStream = Answers;
+    type WatchStream = watch::WatchStream;
+
+    async fn stream(&self, request: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Answers>, Status> {
+        let visitor = Visitor::of(&request)?;
+        let outbox = Arc::new(ClientOutbox::default());
+        let answers = Answers { outbox: outbox.clone(), admission: self.admission.clone() };
+        let connection = request.extensions().get::<ConnectionHandle>().cloned();
+        let reading = read(request.into_inner(), visitor, outbox.clone(), self.admission.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = reading => {}
+                () = outbox.stalled(UNREAD_MAX) => {
+                    tracing::warn!("a client does not read its answers; its connection is closed");
+                    outbox.client_gone();
+                    connection.iter().for_each(ConnectionHandle::close);
+                }
+            }
+        });
+        Ok(Response::new(answers))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<v1::WatchRequest>>,
+    ) -> Result<Response<watch::WatchStream>, Status> {
+        let visitor = Visitor::of(&request)?;
+        Ok(Response::new(watch::begin(&self.admission, visitor, request.into_inner()).await?))
+    }
+
+    async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
+        let visitor = Visitor::of(&request)?;
+        let (answer, memory) = router::call(&self.admission, &visitor, request.into_inner()).await;
+        let mut response = Response::new(answer);
+        response.extensions_mut().insert(Arc::new(memory));
+        Ok(response)
+    }
+
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Result<Response<v1::SizesReply>, Status> {
+        let node = self.admission.node();
+        let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
+        let sizes = match request.into_inner().spares_busy_node {
+            true => sizes::served_unless_busy(node).await,
+            false => sizes::served(node).await,
+        };
+        Ok(Response::new(v1::SizesReply { sizes: sizes.into_values().collect() }))
+    }
+
+    async fn hold_writes(
+        &self,
+        request: Request<v1::HoldWritesRequest>,
+    ) -> Result<Response<v1::HoldWritesReply>, Status> {
+        let node = self.admission.node();
+        let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
+        let visitor = Visitor::of(&request)?;
+        let v1::HoldWritesRequest { hold, release } = request.into_inner();
+        let ask = |answer| ShardInput::HoldWrites { hold, release, answer };
+        let shards = node.shards.ask_all(ask).await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+        let held_since = shards.iter().all(|shard| shard.held_since);
+        // A client asks again every few milliseconds while its hold lasts.
+        if !release && !held_since {
+            visitor.log_command("hold writes", Ok(()));
+        }
+        let partitions = shards.into_iter().flat_map(|shard| shard.partitions).collect();
+        Ok(Response::new(v1::HoldWritesReply { held_since, partitions }))
+    }
+}
+
+/// Takes a client's batches until it sends no more, and repeats reads that found no room for their answers.
+async fn read(
+    mut requests: Streaming<v1::RequestBatch>,
+    mut visitor: Visitor,
+    outbox: Arc<ClientOutbox>,
+    admission: Arc<Admission>,
+) {
+    let mut is_open = true;
+    loop {
+        let next = async {
+            outbox.has_room().await;
+            requests.message().await
+        };
+        tokio::select! {
+            biased;
+            repeated = outbox.requests_to_repeat() => match repeated {
+                Some(repeated) => router::repeat(&admission, &outbox, repeated).await,
+                None => return,
+            },
+            batch = next, if is_open => match batch {
+                Ok(Some(batch)) => router::dispatch(&admission, &outbox, &mut visitor, batch).await,
+                ended => {
+                    if let Err(status) = ended {
+                        tracing::debug!(%status, "a client's stream broke");
+                    }
+                    is_open = false;
+                    outbox.finish();
+                }
+            },
+        }
+    }
+}
+
+/// A client's answers, as batches.
+pub(crate) struct Answers {
+    outbox: Arc<ClientOutbox>,
+    admission: Arc<Admission>,
+}
+
+impl Stream for Answers {
+    type Item = Result<v1::ResponseBatch, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let responses = match self.outbox.poll_answers(context) {
+            Poll::Ready(Some(responses)) => responses,
+            _ if self.outbox.is_receipt_awaited() => Vec::new(),
+            Poll::Ready(None) => return Poll::Ready(None),
+            Poll::Pending => return Poll::Pending,
+        };
+        let epoch = self.admission.node().map_or(0, |node| node.view.borrow().epoch.0);
+        Poll::Ready(Some(Ok(v1::ResponseBatch { epoch, responses, receipt: self.outbox.take_receipt() })))
+    }
+}
+
+impl Drop for Answers {
+    fn drop(&mut self) {
+        self.outbox.client_gone();
+    }
+}

@@ -1,0 +1,80 @@
+//! The HTTP gateway: keys as JSON, for scripts and people with curl. Requests take the same path as those over gRPC.
+//!
+//! | request | what it does |
+//! | --- | --- |
+//! | `PUT /kvs/keys/{key}` | writes a key; [`input::PutBody`], [`conditions`] |
+//! | `GET /kvs/keys/{key}` | reads it |
+//! | `DELETE /kvs/keys/{key}` | deletes it; [`input::DeleteBody`], [`conditions`] |
+//! | `GET /kvs/keys?prefix=&limit=&cursor=` | lists keys; [`key_listing`] |
+//! | `POST /kvs/transactions` | changes several keys together; [`transactions`] |
+//! | `GET /kvs/watch?prefix=` | streams changes; [`watch`] |
+//! | `GET /kvs/key-count` | counts the keys of the partitions that this node holds |
+//! | `GET /kvs/shards`, `/kvs/shards/{id}` | lists partitions, describes one |
+//! | `PUT /kvs/view-change` | chooses the members of the cluster; [`view_change`] |
+//! | `GET /openapi.json` | describes all of this for programs |
+//!
+//! In a cluster with users, requests need a token ([`visitors`]). Their permissions are checked where those of gRPC are.
+//!
+//! "Shard" means a partition here. Scripts rely on the answers' words and field names: they stay as they are. Input that
+//! would be ignored is refused, because it may have been meant to protect something, like a fence.
+//!
+//! docs/http.md is the page for users. A test compares `openapi.json` with what nodes answer: `cargo test -p e2e http_api`.
+
+mod answer;
+mod conditions;
+mod gateway;
+mod input;
+mod key_listing;
+mod keys;
+mod memory;
+mod shards;
+mod transactions;
+mod view_change;
+mod visitors;
+mod watch;
+
+use crate::routing::admission::Admission;
+use axum::Router;
+use axum::http::header;
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::routing::{get, post, put};
+use client::Connector;
+use daemon::gate::Gate;
+use gateway::Gateway;
+use std::sync::Arc;
+use tokio::sync::watch::Receiver;
+use types::limits::VALUE_BYTES_MAX;
+
+/// JSON may write one byte as six.
+const BODY_BYTES_MAX: usize = 6 * VALUE_BYTES_MAX + 1024;
+
+/// `viewleaders` holds the addresses that the node knows.
+///
+/// # Errors
+/// [`crate::Error::System`] without a random source.
+pub(crate) fn router(
+    admission: Arc<Admission>,
+    gate: Gate,
+    viewleaders: Receiver<Vec<String>>,
+    connector: Connector,
+) -> Result<Router, crate::Error> {
+    let gateway = Arc::new(Gateway::new(admission, viewleaders, connector)?);
+    let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));
+    Ok(Router::new()
+        .route("/kvs/keys/{key}", get(keys::read).put(keys::write).delete(keys::delete))
+        .route("/kvs/key-count", get(shards::key_count))
+        .route("/kvs/shards", get(shards::list))
+        .route("/kvs/shards/{id}", get(shards::describe))
+        .route("/kvs/transactions", post(transactions::execute))
+        .route("/kvs/view-change", put(view_change::change))
+        .route("/openapi.json", get(move || async move { description }))
+        .layer(from_fn(gateway::refuse_query))
+        .route("/kvs/keys", get(key_listing::list))
+        .route("/kvs/watch", get(watch::watch))
+        .layer(from_fn(gateway::refuse_body_of_get))
+        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(from_fn(memory::bound))
+        .layer(from_fn(answer::explain_refusals))
+        .layer(from_fn_with_state(gate, visitors::identify))
+        .with_state(gateway))
+}

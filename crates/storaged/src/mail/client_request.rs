@@ -1,0 +1,17 @@
+//! A client's request on its way to a shard, and perhaps back.
+
+use crate::basics::clock::Moment;
+use types::{PartitionId, Term};
+use wire::requests::ClientOperation;
+
+/// A client's request, checked, for a partition of this shard.
+#[derive(Debug)]
+pub(crate) struct ClientRequest {
+    /// Chosen by the client; the answer carries it too.
+    pub(crate) number: u64,
+    pub(crate) partition: PartitionId,
+    pub(crate) operation: ClientOperation,
+    pub(crate) deadline: Moment,
+    /// See [`replcore::vouched_term`].
+    pub(crate) vouched_term: Option<Term>,
+}

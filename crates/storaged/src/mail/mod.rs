@@ -1,0 +1,17 @@
+//! What the parts of the node send each other, and the queues in which it waits.
+//!
+//! - [`shard_inbox`]: everything that reaches a shard, such as a [`client_request`].
+//! - [`outbox`]: what shards send to clients, watchers and peers. [`codec`] gives it its form on the wire.
+//! - [`reports`], [`request_counts`]: what the viewleaders should know.
+//! - [`promise_counter`], [`voucher`]: what shards tell the streams, so that those can confirm reads.
+
+pub(crate) mod client_request;
+pub(crate) mod codec;
+pub(crate) mod log_position;
+pub(crate) mod outbox;
+pub(crate) mod portion;
+pub(crate) mod promise_counter;
+pub(crate) mod reports;
+pub(crate) mod request_counts;
+pub(crate) mod shard_inbox;
+pub(crate) mod voucher;

@@ -1,0 +1,453 @@
+//! The answers that wait for one client's stream, and how many requests it has pending.
+//!
+//! Shards add answers as they get them. The stream takes everything that waits as one batch, when the transport has room.
+//! The node stops reading from a client with [`PENDING_MAX`] requests or [`PENDING_BYTES_MAX`] pending: a client that sends
+//! without reading answers takes a bounded amount of memory.
+//!
+//! A small request can have a large answer, whose size is known only when the value is read. So there are two more rules for
+//! reads:
+//! - A shard reads no value for a client with [`ANSWER_BYTES_MAX`] waiting. It gives the request back, and the stream's task
+//!   repeats it when the client has read.
+//! - Where an answer can't be given back, because another thread or node makes it, the router reserves room for the largest
+//!   possible answer before.
+
+use crate::mail::client_request::ClientRequest;
+use crate::mail::codec::answers;
+use crate::mail::outbox::shared_memory::{Held, REQUESTS, STREAMS};
+use futures::task::AtomicWaker;
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::Notify;
+use wire::v1;
+
+pub(crate) const PENDING_MAX: usize = 16_384;
+/// With many such clients it is less.
+const PENDING_BYTES_MAX: usize = 16 << 20;
+/// A client with this many bytes of answers waiting gets no more until it reads. With many such clients it is less.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Requests that are repeated at a time.
+const REPEATED_MAX: usize = 256;
+/// How often a client that waits for memory of others looks again.
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// A batch of answers ends once it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+const ANSWER_OVERHEAD_BYTES: usize = 48;
+
+#[derive(Debug, Default)]
+pub(crate) struct ClientOutbox {
+    state: Mutex<State>,
+    writer: AtomicWaker,
+    room: Notify,
+    /// Requests may be repeated, or the stream is over.
+    repeat: Notify,
+    /// For single calls, whose caller counts the memory.
+    has_own_memory: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    answers: Vec<v1::Response>,
+    answer_bytes: usize,
+    /// It leaves with the next answers, or without any if the client waits for it.
+    receipt: Option<v1::Receipt>,
+    is_receipt_awaited: bool,
+    /// Of the batch that the transport is sending.
+    sending_bytes: usize,
+    /// Room for answers that others make, by request: how many answers, and bytes for each.
+    reserved: HashMap<u64, Vec<usize>>,
+    reserved_bytes: usize,
+    memory: Held,
+    /// Reads whose answers found no room.
+    given_back: Vec<ClientRequest>,
+    /// Batches that have left.
+    batches: u64,
+    /// Requests whose answers have not left.
+    pending: usize,
+    /// Their bytes, about: each answer that leaves subtracts the average size.
+    pending_bytes: usize,
+    pending_memory: Option<Held>,
+    /// The client sends no more requests.
+    finishing: bool,
+    /// The client takes no more answers.
+    gone: bool,
+}
+
+impl State {
+    /// Whether the client must read before it may send more.
+    fn is_full(&self) -> bool {
+        !self.given_back.is_empty() || !self.has_room_for_answers(0) || self.has_too_many_requests()
+    }
+
+    fn has_too_many_requests(&self) -> bool {
+        self.pending >= PENDING_MAX
+            || self.pending_bytes > 0 && self.pending_bytes >= PENDING_BYTES_MAX.min(REQUESTS.share())
+    }
+
+    fn set_pending(&mut self, count: usize, bytes: usize) {
+        (self.pending, self.pending_bytes) = (count, bytes);
+        self.pending_memory.get_or_insert_with(|| REQUESTS.take(0)).set(bytes);
+    }
+
+    fn count_memory(&mut self) {
+        self.memory.set(self.held_bytes());
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.answer_bytes + self.sending_bytes + self.reserved_bytes
+    }
+
+    fn has_room_for_answers(&self, more: usize) -> bool {
+        self.held_bytes() + more < ANSWER_BYTES_MAX.min(STREAMS.share())
+    }
+
+    fn is_over(&self) -> bool {
+        self.gone || (self.finishing && self.pending == 0)
+    }
+
+    fn release(&mut self, number: u64) {
+        if self.reserved.is_empty() {
+            return;
+        }
+        if let Some(reserved) = self.reserved.get_mut(&number) {
+            self.reserved_bytes -= reserved.pop().unwrap_or_default();
+            if reserved.is_empty() {
+                self.reserved.remove(&number);
+            }
+        }
+    }
+
+    fn answers_left(&mut self, count: usize) {
+        let left = self.pending.saturating_sub(count);
+        let left_bytes = if left == 0 { 0 } else { self.pending_bytes / self.pending * left };
+        self.set_pending(left, left_bytes);
+    }
+}
+
+impl ClientOutbox {
+    /// For single calls. Their caller has reserved memory for the answers, so there is always room, and no read is given back.
+    pub(crate) fn for_calls() -> ClientOutbox {
+        ClientOutbox { has_own_memory: true, ..ClientOutbox::default() }
+    }
+
+    /// For single calls: exchanges the answers that have arrived for an empty list. The next answer wakes the task.
+    pub(crate) fn take_answers(&self, context: &Context<'_>, empty: &mut Vec<v1::Response>) {
+        // Registered before the check, so that no answer is missed.
+        self.writer.register(context.waker());
+        std::mem::swap(&mut self.lock().answers, empty);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Nothing that runs under the lock leaves the state half-changed.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The client has sent `count` requests with `bytes` in all. Each gets exactly one answer.
+    pub(crate) fn requests_taken(&self, count: usize, bytes: usize) {
+        let mut state = self.lock();
+        let (count, bytes) = (state.pending + count, state.pending_bytes + bytes);
+        state.set_pending(count, bytes);
+    }
+
+    /// Adds an answer. If this returns true, the caller must [`ClientOutbox::wake`] the stream after its last answer.
+    #[must_use]
+    pub(crate) fn answer(&self, response: v1::Response) -> bool {
+        let mut state = self.lock();
+        if !self.has_own_memory {
+            state.release(response.number);
+            if state.gone {
+                state.answers_left(1);
+                return false;
+            }
+            state.answer_bytes += answer_bytes(&response);
+            state.count_memory();
+        }
+        state.answers.push(response);
+        state.answers.len() == 1
+    }
+
+    /// Replaces the receipt for an earlier batch. If the client waits for it, somebody must [`ClientOutbox::wake`] the stream.
+    pub(crate) fn set_receipt(&self, receipt: v1::Receipt, is_awaited: bool) {
+        let mut state = self.lock();
+        state.receipt = Some(receipt);
+        state.is_receipt_awaited |= is_awaited;
+    }
+
+    pub(crate) fn is_receipt_awaited(&self) -> bool {
+        !self.has_own_memory && self.lock().is_receipt_awaited
+    }
+
+    pub(crate) fn take_receipt(&self) -> Option<v1::Receipt> {
+        let mut state = self.lock();
+        state.is_receipt_awaited = false;
+        state.receipt.take()
+    }
+
+    /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
+    pub(crate) fn has_room_for_answers(&self, more: usize) -> bool {
+        self.has_own_memory || self.lock().has_room_for_answers(more)
+    }
+
+    /// Bytes of answers that have not left.
+    #[cfg(test)]
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.lock().held_bytes()
+    }
+
+    /// A shard has read nothing for this request, because there was no room for the answer.
+    pub(crate) fn give_back(&self, request: ClientRequest) {
+        let mut state = self.lock();
+        if state.gone {
+            state.answers_left(1);
+            return;
+        }
+        state.given_back.push(request);
+        drop(state);
+        self.repeat.notify_one();
+    }
+
+    /// The requests to repeat, once there is room for answers. `None` when the stream is over.
+    pub(crate) async fn requests_to_repeat(&self) -> Option<Vec<ClientRequest>> {
+        loop {
+            let waits = {
+                let mut state = self.lock();
+                if state.is_over() {
+                    return None;
+                }
+                if !state.given_back.is_empty() && state.has_room_for_answers(0) {
+                    let count = state.given_back.len().min(REPEATED_MAX);
+                    return Some(state.given_back.drain(..count).collect());
+                }
+                !state.given_back.is_empty()
+            };
+            look_again(&self.repeat, waits).await;
+        }
+    }
+
+    /// Reserves room for an answer of up to `bytes`. Returns false if there is none now.
+    pub(crate) fn try_reserve(&self, number: u64, bytes: usize) -> bool {
+        let mut state = self.lock();
+        // A client that holds nothing may always have one answer.
+        if state.held_bytes() > 0 && !state.has_room_for_answers(bytes) && !state.gone {
+            return false;
+        }
+        state.reserved.entry(number).or_default().push(bytes);
+        state.reserved_bytes += bytes;
+        state.count_memory();
+        true
+    }
+
+    /// Like [`ClientOutbox::try_reserve`], but waits for room.
+    pub(crate) async fn reserve(&self, number: u64, bytes: usize) {
+        while !self.try_reserve(number, bytes) {
+            look_again(&self.room, true).await;
+        }
+    }
+
+    /// Resolves when answers have waited for `patience` and none has left.
+    pub(crate) async fn stalled(&self, patience: Duration) {
+        let mut before = None;
+        loop {
+            tokio::time::sleep(patience).await;
+            let state = self.lock();
+            let waits = !state.gone && state.answer_bytes + state.sending_bytes > 0;
+            let now = waits.then_some(state.batches);
+            if now.is_some() && now == before {
+                return;
+            }
+            before = now;
+        }
+    }
+
+    /// Adds an answer and wakes the stream.
+    pub(crate) fn answer_now(&self, response: v1::Response) {
+        if self.answer(response) {
+            self.wake();
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        self.writer.wake();
+    }
+
+    /// The client sends no more requests: the stream ends once all pending ones are answered.
+    pub(crate) fn finish(&self) {
+        self.lock().finishing = true;
+        self.wake();
+        self.repeat.notify_one();
+    }
+
+    /// The client takes no more answers.
+    pub(crate) fn client_gone(&self) {
+        let mut state = self.lock();
+        state.gone = true;
+        let waiting = std::mem::take(&mut state.answers).len() + std::mem::take(&mut state.given_back).len();
+        state.answers_left(waiting);
+        (state.answer_bytes, state.sending_bytes) = (0, 0);
+        state.count_memory();
+        drop(state);
+        self.room.notify_one();
+        self.repeat.notify_one();
+    }
+
+    /// Waits until the client may send more requests.
+    pub(crate) async fn has_room(&self) {
+        loop {
+            {
+                let state = self.lock();
+                if !state.is_full() || state.gone {
+                    return;
+                }
+            }
+            look_again(&self.room, true).await;
+        }
+    }
+
+    /// The answers that wait, or `None` when the stream is over.
+    pub(crate) fn poll_answers(&self, context: &mut Context<'_>) -> Poll<Option<Vec<v1::Response>>> {
+        // Registered before the check, so that no answer is missed.
+        self.writer.register(context.waker());
+        let mut state = self.lock();
+        // The transport asks for the next batch when the one before it has left.
+        state.sending_bytes = 0;
+        if state.answers.is_empty() {
+            state.count_memory();
+            if state.is_over() || !state.given_back.is_empty() {
+                self.repeat.notify_one();
+            }
+            return if state.is_over() { Poll::Ready(None) } else { Poll::Pending };
+        }
+        let was_full = state.is_full();
+        let mut bytes = 0;
+        let fitting = state.answers.iter().take_while(|answer| {
+            let before = bytes;
+            bytes += answer_bytes(answer);
+            before < BATCH_BYTES
+        });
+        let count = fitting.count();
+        let batch = if count == state.answers.len() {
+            // The next batch is likely of the same size.
+            std::mem::replace(&mut state.answers, Vec::with_capacity(count.min(256)))
+        } else {
+            state.answers.drain(..count).collect()
+        };
+        state.sending_bytes = batch.iter().map(answer_bytes).sum();
+        state.answer_bytes -= state.sending_bytes;
+        state.count_memory();
+        state.batches += 1;
+        state.answers_left(count);
+        if was_full && !state.is_full() {
+            self.room.notify_one();
+        }
+        if !state.given_back.is_empty() {
+            self.repeat.notify_one();
+        }
+        Poll::Ready(Some(batch))
+    }
+}
+
+/// Waits for the next change. Somebody who waits for memory also looks again by himself: other clients may have freed some.
+async fn look_again(changed: &Notify, waits_for_memory: bool) {
+    if waits_for_memory {
+        let _either = tokio::time::timeout(LOOK_AGAIN, changed.notified()).await;
+    } else {
+        changed.notified().await;
+    }
+}
+
+pub(crate) fn answer_bytes(answer: &v1::Response) -> usize {
+    let variable = match &answer.result {
+        Some(v1::response::Result::Found(found)) => found.value.len(),
+        Some(v1::response::Result::Page(page)) => {
+            page.items.iter().map(|item| ANSWER_OVERHEAD_BYTES + item.key.len() + item.value.len()).sum()
+        }
+        Some(v1::response::Result::Error(error)) => error.message.len(),
+        Some(result) => answers::answer_bytes(result),
+        None => 0,
+    };
+    ANSWER_OVERHEAD_BYTES + variable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use futures::future::poll_fn;
+    use std::sync::Arc;
+
+    fn found(number: u64, bytes: usize) -> v1::Response {
+        let found = v1::Found { value: Bytes::from(vec![0; bytes]), version: 1 };
+        v1::Response { number, result: Some(v1::response::Result::Found(found)), ..Default::default() }
+    }
+
+    /// Guards against a batch larger than a message may be, and against answers that are lost between two batches.
+    #[tokio::test]
+    async fn large_answers_leave_in_several_batches() {
+        let connection = ClientOutbox::default();
+        connection.requests_taken(5, 0);
+        for number in 0..5 {
+            connection.answer_now(found(number, 700 << 10));
+        }
+        connection.finish();
+        let mut numbers = Vec::new();
+        while let Some(batch) = poll_fn(|context| connection.poll_answers(context)).await {
+            assert!(batch.len() <= 2);
+            numbers.extend(batch.into_iter().map(|answer| answer.number));
+        }
+        assert_eq!(numbers, [0, 1, 2, 3, 4]);
+    }
+
+    /// Guards against a client that fills the node's memory with answers that it never reads.
+    #[tokio::test]
+    async fn a_client_that_does_not_read_is_not_read_from() {
+        let connection = Arc::new(ClientOutbox::default());
+        connection.requests_taken(PENDING_MAX, 0);
+        let waiting = tokio::spawn({
+            let connection = connection.clone();
+            async move { connection.has_room().await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        connection.answer_now(found(1, 1));
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished(), "an answer that has not left takes room");
+        assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
+        waiting.await.unwrap();
+    }
+
+    /// Guards against a few large requests that take more memory than many small ones may.
+    #[tokio::test]
+    async fn large_requests_count_by_their_bytes() {
+        let connection = ClientOutbox::default();
+        connection.requests_taken(2, PENDING_BYTES_MAX);
+        assert!(connection.lock().is_full());
+        connection.answer_now(found(1, 1));
+        assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
+        connection.has_room().await;
+    }
+
+    /// Guards against answers that are kept for a client that has gone, and against a reader that waits for it forever.
+    #[tokio::test]
+    async fn a_client_that_has_gone_takes_no_memory() {
+        let connection = ClientOutbox::default();
+        connection.requests_taken(PENDING_MAX + 1, 0);
+        connection.client_gone();
+        assert!(!connection.answer(found(1, 1)));
+        connection.has_room().await;
+        assert_eq!(poll_fn(|context| connection.poll_answers(context)).await, None);
+    }
+    /// Guards against memory that a client holds forever by never reading, and against cutting off one that has nothing to
+    /// read.
+    #[tokio::test]
+    async fn a_client_that_never_reads_is_noticed() {
+        let (silent, idle) = (ClientOutbox::default(), ClientOutbox::default());
+        silent.requests_taken(1, 0);
+        silent.answer_now(found(1, 1));
+        tokio::select! {
+            biased;
+            () = idle.stalled(Duration::from_millis(1)) => panic!("nothing waits for this client"),
+            () = silent.stalled(Duration::from_millis(2)) => {}
+        }
+    }
+}

@@ -1,0 +1,538 @@
+//! The messages that wait for one peer. Every shard adds some, and the present stream sends all that wait as one batch.
+//!
+//! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat what is not answered. A new [`DeliveryPeriod`] tells them to do so at once.
+
+use crate::mail::codec::replication::wire_bytes;
+use crate::mail::log_position::LogPosition;
+use crate::mail::outbox::shared_memory::{Held, PEERS};
+use bytes::Bytes;
+use daemon::KnownMarks;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use types::{Incarnation, NodeId};
+use wire::v1;
+
+/// One peer gets this part of the memory that is free.
+const SHARE: usize = 2;
+/// A batch ends once it has this many bytes.
+const BATCH_BYTES: usize = 2 << 20;
+
+/// Within one period no message is lost. Messages of earlier periods may be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DeliveryPeriod(u64);
+
+/// Numbers the streams of an outbox.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct StreamNumber(u64);
+
+/// This node, as every batch names it, P6 (addressed messages).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SenderIdentity {
+    pub(crate) cluster: Bytes,
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    /// P32 (stale copies): how far its log is synced, and what the other nodes have said about theirs.
+    pub(crate) synced: LogPosition,
+    pub(crate) marks: KnownMarks,
+}
+
+#[derive(Debug)]
+pub(crate) struct PeerOutbox {
+    peer: NodeId,
+    sender: SenderIdentity,
+    state: Mutex<State>,
+    drained: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    streams: u64,
+    periods: u64,
+    up: bool,
+    /// The peer's start at the other end of the present stream. 0: not known yet.
+    incarnation: Incarnation,
+    /// The next batch is the greeting.
+    greet: bool,
+    /// The next batch asks the peer to answer, or answers it.
+    ping: bool,
+    pong: bool,
+    /// P30 (agreed time): what the next batch asks and answers.
+    clock_question: u64,
+    clock_answer: Option<v1::ClockAnswer>,
+    /// When the oldest ping was made that has no answer yet.
+    pinged: Option<Instant>,
+    /// Messages were sent since the last ping.
+    was_used: bool,
+    /// When the peer last sent something.
+    heard: Option<Instant>,
+    /// When the link last worked in both directions. `None` if the peer has never answered a ping: earlier versions don't.
+    answered: Option<Instant>,
+    messages: Vec<v1::PeerMessage>,
+    bytes: usize,
+    memory: Option<Held>,
+    /// Something was dropped since the outbox was last empty.
+    overflowed: bool,
+    /// Wakes the present stream, which waits for messages.
+    writer: Option<Waker>,
+}
+
+impl State {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.memory.get_or_insert_with(|| PEERS.take(0)).set(bytes);
+    }
+}
+
+impl PeerOutbox {
+    pub(crate) fn new(peer: NodeId, sender: SenderIdentity) -> PeerOutbox {
+        PeerOutbox { peer, sender, state: Mutex::default(), drained: Notify::new() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Nothing that runs under the lock leaves the state half-changed.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn peer(&self) -> NodeId {
+        self.peer
+    }
+
+    /// Takes all `messages`, or drops them if they can't leave.
+    pub(crate) fn send(&self, messages: &mut Vec<v1::PeerMessage>) {
+        let writer = {
+            let mut state = self.lock();
+            if !state.up {
+                messages.clear();
+                return;
+            }
+            let bytes: usize = messages.iter().map(wire_bytes).sum();
+            let bytes = state.bytes + bytes;
+            if state.bytes > 0 && bytes > PEERS.free() / SHARE {
+                messages.clear();
+                state.overflowed = true;
+                return;
+            }
+            state.set_bytes(bytes);
+            state.messages.append(messages);
+            state.was_used = true;
+            state.writer.take()
+        };
+        wake(writer);
+    }
+
+    /// A new stream begins. It greets, and sends nothing else before [`PeerOutbox::open`].
+    pub(crate) fn attach(&self) -> StreamNumber {
+        let mut state = self.lock();
+        state.streams += 1;
+        state.up = false;
+        state.incarnation = Incarnation(0);
+        state.greet = true;
+        (state.ping, state.pong, state.clock_answer) = (false, false, None);
+        state.messages.clear();
+        state.set_bytes(0);
+        state.overflowed = false;
+        let number = StreamNumber(state.streams);
+        // The stream before this one notices that it is over.
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+        number
+    }
+
+    /// The stream is up, with this start of the peer at the other end. False if a newer stream has replaced it.
+    pub(crate) fn open(&self, stream: StreamNumber, incarnation: Incarnation) -> bool {
+        let mut state = self.lock();
+        if state.streams != stream.0 {
+            return false;
+        }
+        state.up = true;
+        state.periods += 1;
+        (state.heard, state.pinged) = (Some(Instant::now()), None);
+        state.incarnation = incarnation;
+        // A question for the time may be waiting.
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+        true
+    }
+
+    /// The stream is over. False if a newer stream had replaced it.
+    pub(crate) fn detach(&self, stream: StreamNumber) -> bool {
+        let mut state = self.lock();
+        if state.streams != stream.0 {
+            return false;
+        }
+        state.streams += 1;
+        state.up = false;
+        state.messages = Vec::new();
+        state.set_bytes(0);
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+        true
+    }
+
+    /// Ends the present stream.
+    pub(crate) fn close(&self) {
+        let stream = StreamNumber(self.lock().streams);
+        self.detach(stream);
+    }
+
+    /// The peer has sent this batch. A ping is answered at once.
+    pub(crate) fn heard(&self, batch: &v1::PeerBatch) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        state.heard = Some(now);
+        if state.answered.is_some() || batch.pong {
+            // P19 (failover): a peer that sends, but hears nothing, is of no more use than a dead one.
+            let heard_ago = Duration::from_millis(batch.heard_ago_ms.into());
+            state.answered = state.answered.max(now.checked_sub(heard_ago));
+        }
+        if batch.pong {
+            state.pinged = None;
+        }
+        if batch.ping {
+            state.pong = true;
+            let writer = state.writer.take();
+            drop(state);
+            wake(writer);
+        }
+    }
+
+    /// Asks the peer to answer at once.
+    pub(crate) fn ping(&self) {
+        let writer = {
+            let mut state = self.lock();
+            if !state.up {
+                return;
+            }
+            (state.ping, state.was_used) = (true, false);
+            state.pinged.get_or_insert_with(Instant::now);
+            state.writer.take()
+        };
+        wake(writer);
+    }
+
+    /// P30 (agreed time): asks the peer for its time.
+    pub(crate) fn ask_clock(&self, question: u64) {
+        let mut state = self.lock();
+        state.clock_question = question;
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+    }
+
+    pub(crate) fn tell_clock(&self, answer: v1::ClockAnswer) {
+        let mut state = self.lock();
+        state.clock_answer = Some(answer);
+        let writer = state.writer.take();
+        drop(state);
+        wake(writer);
+    }
+
+    /// Pings once if the peer has sent nothing for a while: for `in_use` if messages were sent to it, otherwise for `idle`.
+    pub(crate) fn ping_if_quiet(&self, in_use: Duration, idle: Duration) {
+        let state = self.lock();
+        let quiet_max = if state.was_used { in_use } else { idle };
+        if state.pinged.is_none() && state.heard.is_some_and(|heard| heard.elapsed() > quiet_max) {
+            drop(state);
+            self.ping();
+        }
+    }
+
+    /// For how long a ping on the present stream has had no answer.
+    pub(crate) fn awaits_pong_for(&self) -> Option<Duration> {
+        let state = self.lock();
+        state.pinged.filter(|_| state.up).map(|pinged| pinged.elapsed())
+    }
+
+    /// The time since the link last worked in both directions. `None` if the peer has never answered a ping.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        self.lock().answered.map(|answered| answered.elapsed())
+    }
+
+    /// `None` while no stream is up.
+    pub(crate) fn delivery_period(&self) -> Option<DeliveryPeriod> {
+        let state = self.lock();
+        state.up.then_some(DeliveryPeriod(state.periods))
+    }
+
+    /// Waits until an outbox that had dropped messages is empty again, which begins a new delivery period.
+    pub(crate) async fn drained(&self) {
+        self.drained.notified().await;
+    }
+
+    /// What `stream` sends next, or `None` when the stream is over.
+    pub(crate) fn poll_batch(&self, stream: StreamNumber, context: &mut Context<'_>) -> Poll<Option<v1::PeerBatch>> {
+        let mut state = self.lock();
+        if state.streams != stream.0 {
+            return Poll::Ready(None);
+        }
+        if std::mem::take(&mut state.greet) {
+            let confirmed = self.sender.marks.of(self.peer).map(Into::into);
+            return Poll::Ready(Some(v1::PeerBatch {
+                confirmed,
+                ..self.batch(&mut state, Incarnation(0), Vec::new())
+            }));
+        }
+        let compares_clocks = state.up && (state.clock_question != 0 || state.clock_answer.is_some());
+        if state.messages.is_empty() && !state.ping && !state.pong && !compares_clocks {
+            state.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        let mut bytes = 0;
+        let fitting = state.messages.iter().take_while(|message| {
+            let before = bytes;
+            bytes += wire_bytes(message);
+            before < BATCH_BYTES
+        });
+        let count = fitting.count();
+        let messages = if count == state.messages.len() {
+            state.set_bytes(0);
+            if std::mem::take(&mut state.overflowed) {
+                state.periods += 1;
+                self.drained.notify_one();
+            }
+            // The next batch is likely of the same size.
+            std::mem::replace(&mut state.messages, Vec::with_capacity(count.min(256)))
+        } else {
+            let messages: Vec<_> = state.messages.drain(..count).collect();
+            let left = state.bytes - messages.iter().map(wire_bytes).sum::<usize>();
+            state.set_bytes(left);
+            messages
+        };
+        let incarnation = state.incarnation;
+        Poll::Ready(Some(self.batch(&mut state, incarnation, messages)))
+    }
+
+    /// Shows the peer that this node is alive. `None` if the stream is not up.
+    pub(crate) fn empty_batch(&self, stream: StreamNumber) -> Option<v1::PeerBatch> {
+        let mut state = self.lock();
+        let (is_up, incarnation) = (state.up && state.streams == stream.0, state.incarnation);
+        is_up.then(|| self.batch(&mut state, incarnation, Vec::new()))
+    }
+
+    fn batch(&self, state: &mut State, to_incarnation: Incarnation, messages: Vec<v1::PeerMessage>) -> v1::PeerBatch {
+        v1::PeerBatch {
+            cluster: self.sender.cluster.clone(),
+            from_node: self.sender.node.0,
+            from_incarnation: self.sender.incarnation.0,
+            to_node: self.peer.0,
+            to_incarnation: to_incarnation.0,
+            messages,
+            ping: std::mem::take(&mut state.ping),
+            pong: std::mem::take(&mut state.pong),
+            synced: self.sender.synced.get(),
+            confirmed: None,
+            clock_question: std::mem::take(&mut state.clock_question),
+            clock_answer: state.clock_answer.take(),
+            heard_ago_ms: state.heard.map_or(0, |heard| heard.elapsed().as_millis().try_into().unwrap_or(u32::MAX)),
+        }
+    }
+
+    /// P6 (addressed messages): checks that a batch is from the peer's start `from` and for this start of this node. A
+    /// greeting does not know the receiver's start yet.
+    ///
+    /// # Errors
+    /// One line that says what does not match.
+    pub(crate) fn check(&self, batch: &v1::PeerBatch, from: Option<Incarnation>) -> Result<(), String> {
+        let SenderIdentity { cluster, node, incarnation, .. } = &self.sender;
+        if batch.cluster != cluster {
+            return Err("it is for another cluster".to_owned());
+        }
+        if batch.from_node != self.peer.0 || batch.to_node != node.0 {
+            return Err(format!("it is from n{} for n{}", batch.from_node, batch.to_node));
+        }
+        let greets = batch.to_incarnation == 0 && batch.messages.is_empty();
+        if batch.to_incarnation != incarnation.0 && !greets {
+            return Err(format!("it is for start {} of this node, this is {}", batch.to_incarnation, incarnation.0));
+        }
+        if let Some(from) = from
+            && batch.from_incarnation != from.0
+        {
+            return Err(format!("it is from start {} of {}, not {}", batch.from_incarnation, self.peer, from.0));
+        }
+        Ok(())
+    }
+}
+
+/// The outboxes of all other nodes in the view.
+#[derive(Debug, Default)]
+pub(crate) struct PeerOutboxes(RwLock<BTreeMap<NodeId, Arc<PeerOutbox>>>);
+
+impl PeerOutboxes {
+    pub(crate) fn all(&self) -> Vec<Arc<PeerOutbox>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    pub(crate) fn get(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+    }
+
+    pub(crate) fn insert(&self, outbox: Arc<PeerOutbox>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(outbox.peer(), outbox);
+    }
+
+    pub(crate) fn remove(&self, peer: NodeId) -> Option<Arc<PeerOutbox>> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
+    }
+}
+
+fn wake(writer: Option<Waker>) {
+    if let Some(writer) = writer {
+        writer.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::future::poll_fn;
+    use wire::v1::peer_message::Body;
+
+    fn outbox() -> PeerOutbox {
+        PeerOutbox::new(
+            NodeId(2),
+            SenderIdentity {
+                cluster: Bytes::from_static(&[7; 16]),
+                node: NodeId(1),
+                incarnation: Incarnation(4),
+                ..Default::default()
+            },
+        )
+    }
+
+    fn message(partition: u32, payload_bytes: usize) -> v1::PeerMessage {
+        let entries = vec![v1::LogEntry { term: 1, payload: Bytes::from(vec![0; payload_bytes]) }];
+        let body = Body::Prepare(v1::Prepare { entries, ..Default::default() });
+        v1::PeerMessage { partition, term: 1, body: Some(body) }
+    }
+
+    async fn next(outbox: &PeerOutbox, stream: StreamNumber) -> Option<v1::PeerBatch> {
+        poll_fn(|context| outbox.poll_batch(stream, context)).await
+    }
+
+    /// Guards P6 (addressed messages) against messages that leave before both ends know each other's start.
+    #[tokio::test]
+    async fn a_stream_greets_before_anything_else() {
+        let outbox = outbox();
+        outbox.send(&mut vec![message(1, 1)]);
+        let stream = outbox.attach();
+        outbox.send(&mut vec![message(2, 1)]);
+        let greeting = next(&outbox, stream).await.unwrap();
+        assert_eq!((greeting.to_incarnation, greeting.messages.len()), (0, 0));
+        assert!(outbox.open(stream, Incarnation(9)));
+        outbox.send(&mut vec![message(3, 1)]);
+        outbox.send(&mut vec![message(4, 1)]);
+        let batch = next(&outbox, stream).await.unwrap();
+        assert_eq!((batch.from_incarnation, batch.to_incarnation), (4, 9));
+        assert_eq!(batch.messages.iter().map(|m| m.partition).collect::<Vec<_>>(), [3, 4]);
+    }
+
+    /// Guards against an old stream that takes messages meant for its successor, or ends it.
+    #[tokio::test]
+    async fn a_new_stream_replaces_the_old_one() {
+        let outbox = outbox();
+        let old = outbox.attach();
+        outbox.open(old, Incarnation(1));
+        let first_period = outbox.delivery_period();
+        let new = outbox.attach();
+        assert!(!outbox.open(old, Incarnation(1)));
+        assert!(outbox.open(new, Incarnation(2)));
+        assert_ne!(outbox.delivery_period(), first_period);
+        assert_eq!(next(&outbox, old).await, None);
+        assert!(!outbox.detach(old));
+        assert!(outbox.delivery_period().is_some());
+        assert!(outbox.detach(new));
+        assert_eq!(outbox.delivery_period(), None);
+    }
+
+    /// Guards P19 (failover) against pings that wait for other messages, and against counting the silence of a version that
+    /// answers none.
+    #[tokio::test]
+    async fn a_ping_is_answered_at_once() {
+        let (one, other) = (outbox(), outbox());
+        let (asks, answers) = (one.attach(), other.attach());
+        for (outbox, stream) in [(&one, asks), (&other, answers)] {
+            next(outbox, stream).await.unwrap();
+            outbox.open(stream, Incarnation(1));
+        }
+        one.ping();
+        let ping = next(&one, asks).await.unwrap();
+        assert!(ping.ping && !ping.pong && ping.messages.is_empty());
+        other.heard(&ping);
+        let pong = next(&other, answers).await.unwrap();
+        assert!(pong.pong && !pong.ping);
+        assert_eq!((one.silence(), other.silence()), (None, None));
+        one.heard(&pong);
+        assert!(one.silence().is_some());
+    }
+
+    /// Guards P19 (failover) against a node that counts as healthy because it keeps sending, although it receives nothing.
+    #[tokio::test]
+    async fn a_peer_that_hears_nothing_is_silent() {
+        let (witness, deaf) = (outbox(), outbox());
+        let stream = deaf.attach();
+        deaf.open(stream, Incarnation(1));
+        let (long, pong) = (Duration::from_secs(5), v1::PeerBatch { pong: true, ..Default::default() });
+        let long_ago = Instant::now().checked_sub(long);
+        (witness.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
+        witness.heard(&deaf.empty_batch(stream).unwrap());
+        assert!(witness.silence() >= Some(long / 2));
+        deaf.heard(&pong);
+        witness.heard(&deaf.empty_batch(stream).unwrap());
+        assert!(witness.silence() < Some(long / 2));
+    }
+
+    /// Guards against an outbox that grows without limit, and against replicas that are never told to repeat messages.
+    #[tokio::test]
+    async fn an_outbox_that_dropped_messages_begins_a_new_period() {
+        let outbox = outbox();
+        let stream = outbox.attach();
+        outbox.open(stream, Incarnation(1));
+        next(&outbox, stream).await.unwrap();
+        let period = outbox.delivery_period();
+        // Two of them fit.
+        let bytes = PEERS.free() / 7;
+        for _ in 0..4 {
+            outbox.send(&mut vec![message(1, bytes)]);
+        }
+        assert_eq!(next(&outbox, stream).await.unwrap().messages.len(), 1);
+        assert_eq!(outbox.delivery_period(), period, "something is still waiting");
+        assert_eq!(next(&outbox, stream).await.unwrap().messages.len(), 1);
+        outbox.drained().await;
+        assert_ne!(outbox.delivery_period(), period);
+    }
+
+    /// Guards P6 (addressed messages) against a batch for another cluster, node or start that reaches a replica.
+    #[test]
+    fn a_batch_for_someone_else_is_refused() {
+        let outbox = outbox();
+        let good = v1::PeerBatch {
+            cluster: Bytes::from_static(&[7; 16]),
+            from_node: 2,
+            from_incarnation: 5,
+            to_node: 1,
+            to_incarnation: 4,
+            messages: vec![message(1, 1)],
+            ..Default::default()
+        };
+        let from = Some(Incarnation(5));
+        assert_eq!(outbox.check(&good, from), Ok(()));
+        let spoilt: [fn(&mut v1::PeerBatch); 6] = [
+            |b| b.cluster = Bytes::from_static(&[8; 16]),
+            |b| b.from_node = 3,
+            |b| b.from_incarnation = 4,
+            |b| b.to_node = 3,
+            |b| b.to_incarnation = 3,
+            |b| b.to_incarnation = 0,
+        ];
+        for spoil in spoilt {
+            let mut batch = good.clone();
+            spoil(&mut batch);
+            assert!(outbox.check(&batch, from).is_err(), "{batch:?}");
+        }
+    }
+}

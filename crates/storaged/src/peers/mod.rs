@@ -1,0 +1,17 @@
+//! The streams between storage nodes: one per pair, opened by the node with the lower id.
+//!
+//! [`stream`] runs one stream, over gRPC or [`plain`] connections. [`supervisor`] keeps a stream to every peer up, and tells
+//! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer, and
+//! [`detours`] goes around cuts. What the streams send
+//! waits in [`crate::mail::outbox::peer`].
+//!
+//! Invariants:
+//! - P6 (addressed messages): every batch names the cluster, both nodes, and which start of them is meant. What does not
+//!   match is dropped.
+//! - The messages of one stream reach each shard in the order in which they were sent.
+
+pub(crate) mod detours;
+pub(crate) mod plain;
+pub(crate) mod silent_peers;
+pub(crate) mod stream;
+pub(crate) mod supervisor;

@@ -1,0 +1,91 @@
+//! Watches a few other nodes, and tells the viewleader which of them don't answer. P19 (failover).
+//!
+//! A machine that loses power closes no connection. The viewleader misses its heartbeats, but can't know whether only the
+//! way between the two is interrupted. The node's witnesses ([`types::witnesses`]) can tell.
+//!
+//! A node also counts as silent if it keeps sending, but says that nothing reaches it.
+//!
+//! All other peers are pinged only when their streams fall quiet. If any ping stays unanswered, [`crate::peers::detours`] looks for
+//! another way to the peer.
+
+use crate::peers::supervisor::PeerStreams;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::MissedTickBehavior;
+use types::NodeId;
+use types::witnesses::watched_by;
+
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+/// A node that has been silent for this long is asked to answer.
+const PING_AFTER: Duration = Duration::from_millis(75);
+/// A node that has been silent for this long doesn't answer. Two answers fit into it.
+const SILENT_AFTER: Duration = Duration::from_millis(200);
+/// An idle peer sends something once a second. After this time, it is asked even if its stream was not in use.
+const IDLE_PING_AFTER: Duration = Duration::from_millis(1_200);
+/// A ping that is not answered within this time starts the search for a detour.
+const PONG_MAX: Duration = Duration::from_millis(70);
+/// If this task runs so late, answers may be waiting that this node hasn't read.
+const LATE: Duration = Duration::from_millis(75);
+
+impl PeerStreams {
+    /// Runs until the node ends.
+    pub(crate) async fn watch_peers(self: Arc<Self>) {
+        let mut view = self.view.clone();
+        view.mark_changed();
+        let mut watched: Vec<Watched> = Vec::new();
+        let (mut looked, mut late) = (Instant::now(), Instant::now());
+        let mut clock_question = 0;
+        let mut looks = tokio::time::interval(LOOK_EVERY);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            looks.tick().await;
+            // An error means that the node is ending.
+            if view.has_changed().unwrap_or(false) {
+                let view = view.borrow_and_update();
+                let alive = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
+                let nodes = watched_by(self.identity.node, &alive);
+                watched = nodes.map(|node| Watched { node, pinged: None }).collect();
+            }
+            if looked.elapsed() > LATE {
+                late = Instant::now();
+            }
+            looked = Instant::now();
+            let silent = watched.iter_mut().filter_map(|peer| self.look_after(peer, late).then_some(peer.node));
+            self.reports.set_silent_peers(silent.collect::<BTreeSet<NodeId>>());
+            self.suspect_late_peers();
+            // P30 (agreed time).
+            if self.calendar.ask_again(&mut clock_question) != 0 {
+                self.outboxes.all().iter().for_each(|outbox| outbox.ask_clock(clock_question));
+            }
+        }
+    }
+
+    fn suspect_late_peers(&self) {
+        for outbox in self.outboxes.all() {
+            outbox.ping_if_quiet(PING_AFTER, IDLE_PING_AFTER);
+            if outbox.awaits_pong_for().is_some_and(|waited| waited > PONG_MAX)
+                && let Some(address) = self.address(outbox.peer())
+            {
+                self.routes.suspect(&address);
+            }
+        }
+    }
+
+    /// Whether the peer doesn't answer. Only the time since `late` counts.
+    fn look_after(&self, peer: &mut Watched, late: Instant) -> bool {
+        let Some(outbox) = self.outboxes.get(peer.node) else { return false };
+        let silence = outbox.silence();
+        let is_quiet = silence.is_none_or(|silence| silence > PING_AFTER);
+        if is_quiet && peer.pinged.is_none_or(|pinged| pinged.elapsed() > PING_AFTER) {
+            outbox.ping();
+            peer.pinged = Some(Instant::now());
+        }
+        silence.is_some_and(|silence| silence.min(late.elapsed()) > SILENT_AFTER)
+    }
+}
+
+struct Watched {
+    node: NodeId,
+    pinged: Option<Instant>,
+}

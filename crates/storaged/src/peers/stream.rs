@@ -1,0 +1,170 @@
+//! One stream with one peer. Both sides greet, then they exchange batches until the stream ends.
+
+use crate::mail::codec::{replication, transactions};
+use crate::mail::outbox::peer::{PeerOutbox, StreamNumber};
+use crate::mail::promise_counter::PromiseCounter;
+use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::peers::plain::PlainInbound;
+use futures::Stream;
+use metrics::counter;
+use replcore::{Body, Message};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::Streaming;
+use types::{Incarnation, PartitionId};
+use wire::connection::status_text;
+use wire::v1;
+
+/// How long the other side may take to greet.
+const GREETING_MAX: Duration = Duration::from_secs(2);
+
+/// What the peer sends.
+pub(crate) enum Inbound {
+    Grpc(Streaming<v1::PeerBatch>),
+    Plain(PlainInbound),
+}
+
+impl Inbound {
+    /// The next batch, or `None` at the end.
+    async fn message(&mut self) -> Result<Option<v1::PeerBatch>, String> {
+        match self {
+            Inbound::Grpc(stream) => stream.message().await.map_err(|status| status_text(&status)),
+            Inbound::Plain(connection) => connection.message().await,
+        }
+    }
+}
+
+/// What the stream sends with gRPC: everything that waits in the outbox.
+pub(crate) struct Outbound {
+    outbox: Arc<PeerOutbox>,
+    number: StreamNumber,
+}
+
+impl Outbound {
+    /// Replaces the stream that the outbox had.
+    pub(crate) fn attach(outbox: Arc<PeerOutbox>) -> Outbound {
+        let number = outbox.attach();
+        Outbound { outbox, number }
+    }
+
+    pub(crate) fn number(&self) -> StreamNumber {
+        self.number
+    }
+}
+
+impl Stream for Outbound {
+    type Item = v1::PeerBatch;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::PeerBatch>> {
+        self.outbox.poll_batch(self.number, context)
+    }
+}
+
+/// [`Outbound`], as a gRPC service returns it.
+pub(crate) struct OutboundAnswer(pub(crate) Outbound);
+
+impl Stream for OutboundAnswer {
+    type Item = Result<v1::PeerBatch, tonic::Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.0).poll_next(context).map(|batch| batch.map(Ok))
+    }
+}
+
+/// Waits for the peer's greeting, which says which start of the peer this is.
+///
+/// # Errors
+/// One line that says why there is none.
+pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, String> {
+    match tokio::time::timeout(GREETING_MAX, inbound.message()).await {
+        Err(_) => Err("no greeting in time".to_owned()),
+        Ok(Err(why)) => Err(why),
+        Ok(Ok(None)) => Err("it ended before its greeting".to_owned()),
+        Ok(Ok(Some(batch))) => Ok(batch),
+    }
+}
+
+/// Runs a stream until it ends, and returns why it did. `from` is the peer's start, as it greeted. `take_news` sees
+/// each batch before the shards do.
+pub(crate) async fn run(
+    outbox: &PeerOutbox,
+    number: StreamNumber,
+    from: Incarnation,
+    mut inbound: Inbound,
+    shards: &Shards,
+    promises: &PromiseCounter,
+    take_news: impl Fn(&v1::PeerBatch),
+) -> String {
+    if !outbox.open(number, from) {
+        return "another stream took its place".to_owned();
+    }
+    if let Inbound::Plain(connection) = &mut inbound {
+        connection.has_greeted();
+    }
+    let peer = outbox.peer();
+    shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
+    let batches = counter!("storaged_peer_batches_total");
+    loop {
+        let batch = tokio::select! {
+            batch = inbound.message() => batch,
+            () = outbox.drained() => {
+                shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
+                continue;
+            }
+        };
+        match batch {
+            Ok(Some(batch)) => {
+                batches.increment(1);
+                // P6 (addressed messages).
+                if let Err(why) = outbox.check(&batch, Some(from)) {
+                    return format!("a batch does not match: {why}");
+                }
+                outbox.heard(&batch);
+                take_news(&batch);
+                deliver(outbox, batch, shards, promises).await;
+            }
+            Ok(None) => return "the peer ended it".to_owned(),
+            Err(why) => return why,
+        }
+    }
+}
+
+async fn deliver(outbox: &PeerOutbox, batch: v1::PeerBatch, shards: &Shards, promises: &PromiseCounter) {
+    let from = outbox.peer();
+    let mut by_shard: Vec<Vec<_>> = Vec::new();
+    by_shard.resize_with(shards.count(), Vec::new);
+    let mut transactions_by_shard: Vec<Vec<_>> = Vec::new();
+    transactions_by_shard.resize_with(shards.count(), Vec::new);
+    for message in batch.messages {
+        let partition = PartitionId(message.partition);
+        if let Some(v1::peer_message::Body::BetweenPartitions(message)) = message.body {
+            match transactions::from_wire(message) {
+                Ok(message) => transactions_by_shard[shards.index_of(partition)].push((partition, message)),
+                Err(malformed) => tracing::warn!(%from, %malformed, "dropped a malformed message"),
+            }
+            continue;
+        }
+        match replication::from_wire(message) {
+            // P17 (confirmed reads): answered here, because no replica has to do anything.
+            Ok((partition, Message { term, body: Body::CountPromises { round } })) => {
+                let body = Body::PromisesCounted { round, promises: promises.get() };
+                outbox.send(&mut vec![replication::to_wire(partition, Message { term, body })]);
+            }
+            Ok((partition, message)) => by_shard[shards.index_of(partition)].push((partition, message)),
+            // The sender repeats it, as if it had been lost.
+            Err(malformed) => tracing::warn!(%from, %malformed, "dropped a malformed message"),
+        }
+    }
+    for (index, messages) in by_shard.into_iter().enumerate() {
+        if !messages.is_empty() {
+            shards.at(index).send(ShardInput::PeerMessages { from, messages }).await;
+        }
+    }
+    for (index, messages) in transactions_by_shard.into_iter().enumerate() {
+        if !messages.is_empty() {
+            shards.at(index).send(ShardInput::TransactionMessages(messages)).await;
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! Keeps a stream to every peer up, and reports peers that are gone.
+//!
+//! The node with the lower id dials, the other waits. A node that loses a stream finds out why: a refused connection is
+//! evidence for the viewleader that the peer's process has ended. A slow peer is no evidence.
+
+use crate::basics::identity::AcceptedIdentity;
+use crate::mail::outbox::peer::PeerOutboxes;
+use crate::mail::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
+use crate::mail::promise_counter::PromiseCounter;
+use crate::mail::reports::Reports;
+use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::peers::plain::{self, PlainInbound};
+use crate::peers::stream::{self, Inbound, Outbound};
+use crate::store::disk::own_history::OwnHistory;
+use daemon::{Calendar, KnownMarks};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tls::Identity;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use types::limits::MESSAGE_BYTES_MAX;
+use types::{Incarnation, LogMark, NodeId, View};
+use wire::routes::Routes;
+use wire::v1::peer_client::PeerClient;
+use wire::{Connector, connection, v1};
+
+/// The pause between two attempts to dial doubles from the first value to the second.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// How long a probe may take that finds out whether something listens at a peer's address.
+const PROBE_MAX: Duration = Duration::from_millis(300);
+/// The sockets of a killed process close one after the other, so its address is tried several times.
+const PROBES: u32 = 3;
+const PROBE_EVERY: Duration = Duration::from_millis(15);
+
+pub(crate) struct PeerStreams {
+    pub(crate) identity: AcceptedIdentity,
+    pub(crate) outboxes: Arc<PeerOutboxes>,
+    pub(crate) shards: Shards,
+    pub(crate) promises: Arc<PromiseCounter>,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) connector: Connector,
+    pub(crate) routes: Routes,
+    pub(crate) calendar: Calendar,
+    pub(crate) history: Arc<OwnHistory>,
+    pub(crate) marks: KnownMarks,
+}
+
+impl PeerStreams {
+    /// Gives every other node of the view an outbox, and a task that dials where this node has to. Ends with the node.
+    pub(crate) async fn follow_view(self: Arc<Self>) {
+        let mut dialling: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+        let mut changes = self.view.clone();
+        let mut known: Vec<NodeId> = Vec::new();
+        // Few views add or remove a node.
+        while let Ok(view) = changes.wait_for(|view| !view.nodes.keys().eq(&known)).await.map(|view| view.clone()) {
+            known = view.nodes.keys().copied().collect();
+            for node in view.nodes.keys().filter(|node| **node != self.identity.node) {
+                if self.outboxes.get(*node).is_some() {
+                    continue;
+                }
+                let outbox = Arc::new(PeerOutbox::new(*node, self.sender()));
+                self.outboxes.insert(outbox.clone());
+                if self.identity.node < *node {
+                    let peers = self.clone();
+                    dialling.insert(*node, tokio::spawn(async move { peers.keep_dialling(&outbox).await }));
+                }
+                self.tell_shards(*node).await;
+            }
+            for outbox in self.outboxes.all() {
+                if !view.nodes.contains_key(&outbox.peer()) {
+                    self.outboxes.remove(outbox.peer());
+                    if let Some(task) = dialling.remove(&outbox.peer()) {
+                        task.abort();
+                    }
+                    outbox.close();
+                    self.tell_shards(outbox.peer()).await;
+                }
+            }
+        }
+        for task in dialling.into_values() {
+            task.abort();
+        }
+        for outbox in self.outboxes.all() {
+            outbox.close();
+        }
+    }
+
+    fn sender(&self) -> SenderIdentity {
+        SenderIdentity {
+            cluster: self.identity.cluster_bytes(),
+            node: self.identity.node,
+            incarnation: self.identity.incarnation,
+            synced: self.history.position.clone(),
+            marks: self.marks.clone(),
+        }
+    }
+
+    pub(crate) async fn tell_shards(&self, peer: NodeId) {
+        self.shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
+    }
+
+    pub(super) fn address(&self, peer: NodeId) -> Option<String> {
+        self.view.borrow().nodes.get(&peer).map(|node| node.address.clone())
+    }
+
+    /// The newest start of the peer that this node has heard of.
+    fn newest_incarnation(&self, peer: NodeId) -> Incarnation {
+        self.view.borrow().nodes.get(&peer).map_or(Incarnation(0), |node| node.incarnation)
+    }
+
+    async fn keep_dialling(&self, outbox: &Arc<PeerOutbox>) {
+        let peer = outbox.peer();
+        let mut backoff = BACKOFF_MIN;
+        let mut reported = false;
+        loop {
+            let Some(address) = self.address(peer) else { return };
+            match self.dial(outbox, &address).await {
+                Ok(ended) => {
+                    tracing::info!(%peer, address, why = ended, "the stream to a peer ended");
+                    self.tell_shards(peer).await;
+                    (backoff, reported) = (BACKOFF_MIN, false);
+                }
+                Err(NotDialled { refused, why }) => {
+                    if refused {
+                        self.reports.suspect(peer);
+                    }
+                    if !reported {
+                        tracing::info!(%peer, address, why, "cannot reach a peer; trying again");
+                        reported = true;
+                    }
+                }
+            }
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Connects, greets and runs the stream. Returns why it ended, once it was up.
+    async fn dial(&self, outbox: &Arc<PeerOutbox>, address: &str) -> Result<String, NotDialled> {
+        let connector = self.connector.expecting(Identity::Node(outbox.peer()));
+        let connected = plain::connect(address, &connector).await;
+        let connected = connected.map_err(|error| NotDialled {
+            refused: error.kind() == io::ErrorKind::ConnectionRefused,
+            why: connection::root_cause(&error),
+        })?;
+        let Some(connected) = connected else { return self.dial_grpc(outbox, address, &connector).await };
+        let number = outbox.attach();
+        let (reading, writing) = tokio::io::split(connected);
+        let mut inbound = Inbound::Plain(PlainInbound::new(reading));
+        let mut sending = std::pin::pin!(plain::send(writing, outbox, number));
+        let greeted = tokio::select! {
+            greeted = self.greet(outbox, &mut inbound) => greeted,
+            why = &mut sending => Err(why),
+        };
+        let ended = match greeted {
+            Ok(from) => Ok(tokio::select! {
+                why = self.exchange(outbox, number, from, inbound, address) => why,
+                why = &mut sending => why,
+            }),
+            Err(why) => Err(NotDialled::other(why)),
+        };
+        outbox.detach(number);
+        ended
+    }
+
+    /// As [`PeerStreams::dial`], to a node of an earlier version.
+    async fn dial_grpc(
+        &self,
+        outbox: &Arc<PeerOutbox>,
+        address: &str,
+        connector: &Connector,
+    ) -> Result<String, NotDialled> {
+        let endpoint = connection::endpoint(address).map_err(NotDialled::other)?;
+        let channel = connector.connect(&endpoint).await.map_err(|error| NotDialled {
+            refused: connection::is_refused(&error),
+            why: connection::root_cause(&error),
+        })?;
+        let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let outbound = Outbound::attach(outbox.clone());
+        let number = outbound.number();
+        let begun = async {
+            let answer = client.exchange(outbound).await.map_err(|status| connection::status_text(&status))?;
+            let mut inbound = Inbound::Grpc(answer.into_inner());
+            Ok::<_, String>((self.greet(outbox, &mut inbound).await?, inbound))
+        };
+        let ended = match begun.await {
+            Ok((from, inbound)) => Ok(self.exchange(outbox, number, from, inbound, address).await),
+            Err(why) => Err(NotDialled::other(why)),
+        };
+        outbox.detach(number);
+        ended
+    }
+
+    /// Waits for the peer's greeting, and checks it. Returns which start of the peer this is.
+    ///
+    /// # Errors
+    /// One line that says why there is no greeting, or what does not match.
+    async fn greet(&self, outbox: &PeerOutbox, inbound: &mut Inbound) -> Result<Incarnation, String> {
+        let greeting = stream::greeting(inbound).await?;
+        self.take_greeting(outbox, &greeting)
+    }
+
+    /// Checks a peer's greeting, and returns which start of the peer this is.
+    ///
+    /// # Errors
+    /// One line that says what does not match.
+    pub(crate) fn take_greeting(&self, outbox: &PeerOutbox, greeting: &v1::PeerBatch) -> Result<Incarnation, String> {
+        outbox.check(greeting, None)?;
+        let from = Incarnation(greeting.from_incarnation);
+        self.check_start(outbox.peer(), from)?;
+        let address = self.address(outbox.peer()).unwrap_or_default();
+        // P32 (stale copies).
+        if !self.history.check(greeting.confirmed.map(Into::into), &address) {
+            return Err("it proves that this node runs on a stale copy".to_owned());
+        }
+        if greeting.synced == 0 {
+            self.calendar.abstains(&address);
+        }
+        Ok(from)
+    }
+
+    /// Runs a stream after the greetings, until it ends. Returns why it did.
+    pub(crate) async fn run(
+        &self,
+        outbox: &PeerOutbox,
+        number: StreamNumber,
+        from: Incarnation,
+        inbound: Inbound,
+    ) -> String {
+        outbox.ask_clock(self.calendar.ask());
+        let take_news = |batch: &v1::PeerBatch| {
+            // Not from the greeting: a copy must hear the old mark before its own can replace it.
+            self.marks.note(outbox.peer(), LogMark { start: from, position: batch.synced });
+            if let Some(answer) = self.calendar.answer(batch.clock_question, &[]) {
+                outbox.tell_clock(answer);
+            }
+            if let Some(answer) = &batch.clock_answer
+                && let Some(address) = self.address(outbox.peer())
+            {
+                self.calendar.hear(&address, answer);
+            }
+        };
+        stream::run(outbox, number, from, inbound, &self.shards, &self.promises, take_news).await
+    }
+
+    /// Runs the stream after the greetings. Returns why it ended.
+    async fn exchange(
+        &self,
+        outbox: &PeerOutbox,
+        number: StreamNumber,
+        from: Incarnation,
+        inbound: Inbound,
+        address: &str,
+    ) -> String {
+        self.reports.trust(outbox.peer());
+        tracing::info!(peer = %outbox.peer(), address, "the stream to a peer is up");
+        self.run(outbox, number, from, inbound).await
+    }
+
+    /// P20 (node registration): the view names a newer start of the peer, so this process should be gone.
+    ///
+    /// # Errors
+    /// One line that says which starts these are.
+    fn check_start(&self, peer: NodeId, start: Incarnation) -> Result<(), String> {
+        let newest = self.newest_incarnation(peer);
+        if start < newest {
+            return Err(format!("it is start {} of {peer}, the view has {}", start.0, newest.0));
+        }
+        Ok(())
+    }
+
+    /// This node does not dial the peer, and has lost the stream from it: finds out whether the peer refuses connections.
+    pub(crate) async fn probe(&self, outbox: &PeerOutbox) {
+        let peer = outbox.peer();
+        for _ in 0..PROBES {
+            tokio::time::sleep(PROBE_EVERY).await;
+            let Some(address) = self.address(peer) else { return };
+            if outbox.delivery_period().is_some() {
+                return;
+            }
+            let outcome = tokio::time::timeout(PROBE_MAX, TcpStream::connect(&address)).await;
+            if let Ok(Err(error)) = outcome
+                && error.kind() == io::ErrorKind::ConnectionRefused
+            {
+                self.reports.suspect(peer);
+                return;
+            }
+        }
+    }
+}
+
+struct NotDialled {
+    refused: bool,
+    why: String,
+}
+
+impl NotDialled {
+    fn other(why: String) -> NotDialled {
+        NotDialled { refused: false, why }
+    }
+}

@@ -1,0 +1,245 @@
+//! Starts a storage node, and ends it.
+//!
+//! The order matters:
+//! 1. All ports are open before anything on disk changes.
+//! 2. The node reads its log and state before it registers. P32 (stale copies): it also asks the other servers first.
+//! 3. P20 (node registration): it answers no request before the viewleaders have accepted it.
+//! 4. P5 (views move forward): the view that it gets is on disk before a replica sees it.
+
+use crate::basics::config::Config;
+use crate::basics::error::Error;
+use crate::basics::failure::NodeFailure;
+use crate::basics::identity::{AcceptedIdentity, Identity};
+use crate::basics::node_metrics;
+use crate::control::ViewleaderEvent;
+use crate::control::addresses::ViewleaderAddresses;
+use crate::control::clock_exchange::ClockExchange;
+use crate::control::inquiry::Inquiry;
+use crate::control::node_certificate::{NodeCertificate, replace_when_expired};
+use crate::control::session::{NodeDescription, Session};
+use crate::control::storage_report::StorageReport;
+use crate::control::user_table::UserTable;
+use crate::front::grpc::leaders::KnownView;
+use crate::front::redis::RedisPort;
+use crate::mail::reports::Reports;
+use crate::peers::detours::{Detours, KnownServers};
+use crate::process::runtime::NodeRuntime;
+use crate::process::servers::{Ports, Servers};
+use crate::routing::admission::Admission;
+use crate::store::disk::NodeDisk;
+use crate::store::disk_space::DiskSpace;
+use crate::store::disk_space::monitor::DiskMonitor;
+use crate::store::engine_threads::store_progress::StoreProgress;
+use daemon::gate::{AuditLog, Gate};
+use daemon::security::keep_host_valid;
+use daemon::shutdown::Shutdown;
+use daemon::{DataDirectory, Examiner};
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use types::{ClusterId, PartitionCount, View};
+use wire::routes::Routes;
+
+/// Events that may wait between the session and the view installer.
+const EVENTS_LENGTH: usize = 64;
+
+/// Runs a storage node until `shutdown` resolves or the node fails.
+///
+/// # Errors
+/// [`Error`], one line for the person who started it.
+pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
+    let failure = Arc::new(NodeFailure::default());
+    let stop = CancellationToken::new();
+    let life = live(&config, failure.clone(), stop.clone());
+    tokio::pin!(life);
+    loop {
+        tokio::select! {
+            // The failure that ends the node comes before others that it causes.
+            biased;
+            // P2 (durable before answered): at once. Dropping `life` ends everything else.
+            error = failure.reported() => return Err(error),
+            outcome = &mut life => return outcome,
+            () = &mut shutdown, if !stop.is_cancelled() => stop.cancel(),
+        }
+    }
+}
+
+/// The node's life, until `stop`.
+async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToken) -> Result<(), Error> {
+    config.validate()?;
+    let directory = DataDirectory::open(&config.data_dir)?;
+    let (data_dir, insecure, viewleaders) = (&config.data_dir, config.insecure, &config.leaders);
+    let listen: Vec<&str> =
+        [&config.listen, &config.http].into_iter().chain(&config.redis).map(String::as_str).collect();
+    let server = daemon::security::Server { data_dir, listen: &listen, insecure, viewleaders };
+    tokio::select! {
+        () = stop.cancelled() => return Ok(()),
+        begun = daemon::security::begin(&config.environment, server) => begun?,
+    }
+    let is_encrypted = config.environment.credentials.are_installed();
+    let _renewal = is_encrypted.then(|| {
+        AbortOnDropHandle::new(tokio::spawn(keep_host_valid(config.environment.clone(), config.leaders.clone())))
+    });
+    let _expiry = AbortOnDropHandle::new(tokio::spawn(replace_when_expired(config.environment.clone())));
+    let open_to_all = insecure || is_encrypted;
+    let (grpc, grpc_address) = daemon::listen::bind(&config.listen, "--listen", open_to_all).await?;
+    let (http, http_address) = daemon::listen::bind(&config.http, "--http", open_to_all).await?;
+    let redis = match &config.redis {
+        Some(address) => {
+            let (listener, address) = daemon::listen::bind(address, "--redis", open_to_all).await?;
+            tracing::info!(%address, "Redis clients can connect");
+            Some(RedisPort { listener, may_delete_all: config.redis_flushall })
+        }
+        None => None,
+    };
+    let (disk, directory) = NodeDisk::open(config, directory, failure.clone()).await?;
+
+    let users = UserTable::open(directory.clone(), failure.clone())?;
+    let gate = Gate::new(users.subscribe(), wire::calls::needs, AuditLog::in_directory(directory.path()));
+    let known = disk.replayed.view.newest().cloned().filter(|_| disk.identity.has_joined());
+    let view = watch::Sender::new(known.clone().unwrap_or_else(no_view));
+    let viewleaders = ViewleaderAddresses::new(config.leaders.clone());
+    let progress = StoreProgress::default();
+    let disk_space = Arc::new(watch::Sender::new(DiskSpace::default()));
+    let disk_monitor = DiskMonitor::begin(config, disk_space.clone()).await?;
+    let admission = Arc::new(Admission::closed());
+    let known_view = KnownView {
+        view: view.subscribe(),
+        viewleaders: viewleaders.subscribe(),
+        environment: config.environment.clone(),
+        marks: disk.marks.clone(),
+    };
+    let version = env!("CARGO_PKG_VERSION");
+    let routes = Routes::default();
+    let examiner = Examiner::new("storaged", version, &config.data_dir, config.environment.clone());
+    let examiner = examiner.with_routes(routes.clone());
+    let ports = Ports { grpc, http, host_names: config.host_names(), redis };
+    let mut servers =
+        Servers::start(&admission, known_view, gate, (progress.stalled(), examiner), ports, stop.clone())?;
+
+    let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
+    let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
+    let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
+    let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));
+    let description = NodeDescription {
+        started_by: daemon::started_by(&config.data_dir, &address),
+        address,
+        http_address: config.advertised_http(http_address),
+        zone: config.zone.clone(),
+        weight: config.weight,
+        preferred_primary: config.preferred_primary,
+        highest_promised: disk.replayed.highest_promised(),
+    };
+    tracing::info!(
+        address = description.address,
+        http = description.http_address,
+        data_dir = %config.data_dir.display(),
+        incarnation = disk.identity.incarnation.0,
+        "waiting for a viewleader to accept this node"
+    );
+    let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
+    let reports = Arc::new(Reports::default());
+    let storage_report = Arc::new(StorageReport::default());
+    let session = Session {
+        description,
+        viewleaders,
+        certificate: NodeCertificate::new(config.environment.connector(), directory.clone())?,
+        routes: routes.clone(),
+        identity: disk.identity,
+        inquiry: Inquiry::new(disk.history.clone()),
+        clocks: ClockExchange::new(config.environment.calendar()),
+        view: known,
+        users,
+        reports: reports.clone(),
+        storage_report: storage_report.clone(),
+        disk_space,
+        store_stalled: progress.stalled(),
+        events,
+        last_silence: None,
+    };
+    let session = AbortOnDropHandle::new(tokio::spawn(session.run()));
+
+    let accepted = tokio::select! {
+        biased;
+        () = stop.cancelled() => None,
+        accepted = accepted(disk.identity, &mut heard) => Some(accepted),
+        error = servers.failed() => Some(Err(error)),
+    };
+    let (identity, first_view) = match accepted {
+        Some(Ok(accepted)) => accepted,
+        not_accepted => {
+            drop(session);
+            disk.close().await?;
+            return not_accepted.map_or(Ok(()), |outcome| outcome.map(|_| ()));
+        }
+    };
+    // The HTTP server has installed the metrics recorder by now.
+    node_metrics::describe();
+    let joined = disk.join(&directory, &identity, first_view).await?;
+    view.send_replace(joined.view.clone());
+    let members = view.subscribe();
+    let is_member = move |node| members.borrow().nodes.contains_key(&node);
+    let keeping_marks = joined.marks.clone().keep(directory.clone(), is_member, stop.clone());
+    let keeping_marks = AbortOnDropHandle::new(tokio::spawn(keeping_marks));
+    let mut runtime = NodeRuntime::begin(
+        config,
+        joined,
+        view,
+        &admission,
+        routes,
+        reports,
+        storage_report,
+        progress,
+        disk_monitor,
+        failure,
+        heard,
+    )
+    .await?;
+    servers.accepted().await;
+    tracing::info!(
+        node = %identity.node, cluster = %identity.cluster, accepted_at = %identity.accepted_at, "serving"
+    );
+
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        error = servers.failed() => return Err(error),
+        error = runtime.failed() => return Err(error),
+    }
+    admission.begin_to_stop();
+    runtime.finish_requests().await;
+    drop(session);
+    servers.finish().await;
+    keeping_marks.await.map_err(|error| Error::Bug(format!("saving the marks failed: {error}")))?;
+    runtime.close().await
+}
+
+/// Stands for "no view yet": it belongs to no cluster.
+fn no_view() -> Arc<View> {
+    let partition_count = PartitionCount::new(1).expect("1 is a power of two");
+    Arc::new(View::new(ClusterId::NONE, partition_count, 1))
+}
+
+/// Waits until this start is accepted and the view is known.
+///
+/// # Errors
+/// [`Error::Refused`].
+async fn accepted(
+    identity: Identity,
+    heard: &mut mpsc::Receiver<ViewleaderEvent>,
+) -> Result<(AcceptedIdentity, Arc<View>), Error> {
+    let mut accepted = None;
+    loop {
+        match (heard.recv().await, accepted) {
+            (Some(ViewleaderEvent::Accepted { cluster, node, accepted_at }), _) => {
+                let incarnation = identity.incarnation;
+                accepted = Some(AcceptedIdentity { cluster, node, incarnation, accepted_at });
+            }
+            (Some(ViewleaderEvent::View(view)), Some(accepted)) => return Ok((accepted, view)),
+            (Some(ViewleaderEvent::Refused(why)), _) => return Err(Error::Refused(why)),
+            (Some(_), _) => {}
+            (None, _) => return Err(Error::Bug("the session with the viewleaders ended by itself".to_owned())),
+        }
+    }
+}

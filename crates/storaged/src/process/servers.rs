@@ -1,0 +1,189 @@
+//! What listens: gRPC for clients and peers, HTTP for people and scripts, and a port for Redis clients. All answer before the node is accepted, and say
+//! that it is not.
+
+use crate::basics::error::Error;
+use crate::front::grpc::held_answers::HeldAnswers;
+use crate::front::grpc::kv::KvService;
+use crate::front::grpc::leaders::KnownView;
+use crate::front::grpc::peer::{self, PeerService};
+use crate::front::grpc::scratch::ScratchMemory;
+use crate::front::grpc::verification::VerificationService;
+use crate::front::http;
+use crate::front::redis::{self, RedisPort};
+use crate::peers::detours::KnownServers;
+use crate::routing::admission::Admission;
+use crate::routing::cluster_client::ClusterClient;
+use daemon::Examiner;
+use daemon::admin::{Admin, Check, Readiness};
+use daemon::browser_guard::HostNames;
+use daemon::connections;
+use daemon::gate::{Gate, Guarded};
+use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
+use daemon::relay::RelayService;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic_health::server::HealthReporter;
+use types::limits::MESSAGE_BYTES_MAX;
+use wire::v1::kv_server::KvServer;
+use wire::v1::leaders_server::LeadersServer;
+use wire::v1::peer_server::PeerServer;
+use wire::v1::scratch_server::ScratchServer;
+use wire::v1::verification_server::VerificationServer;
+use wire::{Connector, connection};
+
+/// New connections that may wait for the gRPC server.
+const CONNECTIONS_LENGTH: usize = 16;
+/// How long open connections may delay the end.
+const FINISH_MAX: Duration = Duration::from_millis(300);
+
+pub(crate) struct Servers {
+    tasks: JoinSet<Result<(), Error>>,
+    health: HealthReporter,
+}
+
+/// Where clients connect.
+pub(crate) struct Ports {
+    pub(crate) grpc: TcpListener,
+    pub(crate) http: TcpListener,
+    /// Under which names browsers may reach the HTTP port.
+    pub(crate) host_names: HostNames,
+    pub(crate) redis: Option<RedisPort>,
+}
+
+impl Servers {
+    /// Serves on all listeners until `stop`.
+    ///
+    /// # Errors
+    /// [`Error::System`] without a random source.
+    pub(crate) fn start(
+        admission: &Arc<Admission>,
+        known_view: KnownView,
+        gate: Gate,
+        (store_stalled, examiner): (watch::Receiver<bool>, Examiner),
+        ports: Ports,
+        stop: CancellationToken,
+    ) -> Result<Servers, Error> {
+        let Ports { grpc: grpc_listener, http: http_listener, host_names, redis } = ports;
+        let (health, health_service) = tonic_health::server::health_reporter();
+        let reflection = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(wire::DESCRIPTORS)
+            .build_v1()
+            .map_err(|error| Error::Bug(format!("the descriptors cannot be served: {error}")))?;
+        let kv = KvServer::new(KvService::new(admission.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let kv = Guarded(gate.clone(), BoundedRequests(HeldAnswers(kv)));
+        let peer_server = PeerServer::new(PeerService::new(admission.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let scratch = ScratchServer::new(ScratchMemory::default());
+        let verification = VerificationServer::new(VerificationService(admission.clone()));
+        let credentials = known_view.environment.credentials.clone();
+        let connector = Connector::new(None, credentials.clone());
+        let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector.clone());
+        let gateway = http::router(admission.clone(), gate.clone(), known_view.viewleaders.clone(), connector)?;
+        let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
+        let relay = RelayService::server(known_view.environment.connector(), move || servers.addresses());
+        let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let stop_grpc = stop.clone().cancelled_owned();
+        let mut tasks = JoinSet::new();
+        let address = grpc_listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
+        let (for_grpc, grpc_connections) = mpsc::channel(CONNECTIONS_LENGTH);
+        let audit = gate.audit();
+        let accepted = connections::accept(grpc_listener, connections::GRPC, credentials.clone(), audit.clone());
+        let serving_peers = peer::serve(accepted, for_grpc, admission.clone(), gate.clone(), stop.clone());
+        tasks.spawn(async move {
+            serving_peers.await;
+            Ok(())
+        });
+        if let Some(port) = redis {
+            let serving =
+                redis::serve(port, admission.clone(), cluster, gate.clone(), credentials.clone(), stop.clone())?;
+            tasks.spawn(async move {
+                serving.await;
+                Ok(())
+            });
+        }
+        tasks.spawn(async move {
+            connection::server()
+                .add_service(BoundedRequests(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
+                .add_service(BoundedRequests(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX)))
+                .add_service(kv)
+                .add_service(Guarded(gate.clone(), BoundedRequests(peer_server)))
+                .add_service(Guarded(gate.clone(), BoundedRequests(leaders)))
+                .add_service(Guarded(gate.clone(), BoundedRequests(examiner.service())))
+                .add_service(Guarded(gate.clone(), BoundedRequests(relay)))
+                .add_service(Guarded(gate.clone(), BoundedRequests(verification)))
+                .add_service(Guarded(gate, BoundedRequests(scratch)))
+                .serve_with_incoming_shutdown(ReceiverStream::new(grpc_connections), stop_grpc)
+                .await
+                .map_err(|error| Error::Serve { address, reason: connection::root_cause(&error) })
+        });
+        let readiness = readiness(admission.clone(), store_stalled);
+        let version = env!("CARGO_PKG_VERSION");
+        let admin = Admin {
+            program: "storaged",
+            version,
+            readiness,
+            host_names,
+            credentials,
+            audit,
+            refresh: Arc::new(|| Box::pin(async {})),
+        };
+        tasks.spawn(
+            async move { Ok(daemon::admin::serve(http_listener, admin, gateway, stop.cancelled_owned()).await?) },
+        );
+        Ok(Servers { tasks, health })
+    }
+
+    /// The node answers from now on.
+    pub(crate) async fn accepted(&self) {
+        self.health.set_serving::<KvServer<KvService>>().await;
+        self.health.set_serving::<PeerServer<PeerService>>().await;
+    }
+
+    /// Resolves when a server has ended that should not have.
+    pub(crate) async fn failed(&mut self) -> Error {
+        match self.tasks.join_next().await {
+            Some(Ok(Err(error))) => error,
+            Some(Err(error)) => Error::Bug(format!("a server failed: {error}")),
+            _ => Error::Bug("a server ended by itself".to_owned()),
+        }
+    }
+
+    /// After `stop`: waits a moment for open connections, then cuts them off.
+    pub(crate) async fn finish(mut self) {
+        let finishing = async {
+            while let Some(ended) = self.tasks.join_next().await {
+                if let Ok(Err(error)) = ended {
+                    tracing::warn!(%error, "a server failed while stopping");
+                }
+            }
+        };
+        // Streams of peers and clients end only with their processes.
+        let _cut_off = tokio::time::timeout(FINISH_MAX, finishing).await;
+    }
+}
+
+fn readiness(admission: Arc<Admission>, store_stalled: watch::Receiver<bool>) -> Readiness {
+    Arc::new(move || {
+        let (accepted, has_map) = match admission.node() {
+            None => (Some("no viewleader has accepted this start of the node yet".to_owned()), None),
+            Some(node) if node.view.borrow().has_map() => (None, None),
+            Some(_) => (None, Some("too few storage nodes have registered for a partition map".to_owned())),
+        };
+        let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
+        let stalled = store_stalled.borrow().then(|| "a call to the state store hangs".to_owned());
+        vec![
+            Check { name: "accepted", failing: accepted },
+            Check { name: "partition-map", failing: has_map },
+            Check { name: "state-store", failing: stalled },
+            Check { name: "not-stopping", failing: stopping },
+        ]
+    })
+}

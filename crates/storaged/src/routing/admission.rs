@@ -1,0 +1,65 @@
+//! What the services know of the node.
+//!
+//! P20 (node registration): they refuse all requests until the viewleaders have accepted this start of the node.
+
+use crate::basics::clock::Clock;
+use crate::basics::identity::AcceptedIdentity;
+use crate::mail::reports::Reports;
+use crate::mail::shard_inbox::Shards;
+use crate::mail::voucher::Voucher;
+use crate::peers::supervisor::PeerStreams;
+use crate::store::scrub::Scrub;
+use client::NodeStreams;
+use engine::Engine;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+use types::View;
+
+/// An accepted node, as its services use it.
+pub(crate) struct AcceptedNode {
+    pub(crate) identity: AcceptedIdentity,
+    pub(crate) shards: Shards,
+    /// The newest view on disk.
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) voucher: Arc<Voucher>,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) peers: Arc<PeerStreams>,
+    /// For requests that another node must answer.
+    pub(crate) streams: NodeStreams,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) scrub: Arc<Scrub>,
+    pub(crate) clock: Clock,
+}
+
+pub(crate) struct Admission {
+    node: OnceLock<Arc<AcceptedNode>>,
+    stopping: AtomicBool,
+}
+
+impl Admission {
+    pub(crate) fn closed() -> Admission {
+        Admission { node: OnceLock::new(), stopping: AtomicBool::new(false) }
+    }
+
+    /// The node is accepted: from now on its services answer.
+    pub(crate) fn open(&self, node: Arc<AcceptedNode>) {
+        if self.node.set(node).is_err() {
+            tracing::error!("the node was accepted twice; the first acceptance counts");
+        }
+    }
+
+    /// The node, once it is accepted.
+    pub(crate) fn node(&self) -> Option<&Arc<AcceptedNode>> {
+        self.node.get()
+    }
+
+    /// From now on new requests are refused.
+    pub(crate) fn begin_to_stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+}

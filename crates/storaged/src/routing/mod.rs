@@ -1,0 +1,11 @@
+//! Behind the door: brings each request to its partition's primary.
+//!
+//! - [`admission`]: whether the node takes requests at all.
+//! - [`router`]: checks permissions, and chooses between a shard of this node and [`forwarding`].
+//! - [`sizes`]: counts keys.
+
+pub(crate) mod admission;
+pub(crate) mod cluster_client;
+pub(crate) mod forwarding;
+pub(crate) mod router;
+pub(crate) mod sizes;

@@ -1,0 +1,165 @@
+//! Reads pages of the state for clients' scans.
+//!
+//! A thread of its own, because the snapshot reader is throttled. The requests that shards have open bound the pages that
+//! wait here.
+//!
+//! A page is read at one instant: `applied` is the same before and after the read. The applier gives a partition new
+//! changes every few seconds at most, so a page rarely has to be read again.
+
+use super::{ReplyTo, reply, report_damage, spawn};
+use crate::basics::error::Error;
+use crate::basics::failure::NodeFailure;
+use crate::mail::shard_inbox::Completion;
+use bytes::Bytes;
+use engine::{Engine, EngineError, Keyspace};
+use replcore::{Event, Token};
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use types::{PageQuery, Record, RecordKey, Seq};
+
+/// One page to read.
+#[derive(Debug)]
+pub(crate) struct ScanPage {
+    pub(crate) keyspace: Keyspace,
+    /// The client's request.
+    pub(crate) token: Token,
+    pub(crate) query: PageQuery,
+}
+
+#[derive(Debug)]
+struct ReadPage {
+    applied: Seq,
+    records: Vec<(Bytes, Record)>,
+    /// There are no more records that match the query.
+    ended: bool,
+}
+
+/// Sends pages to the thread, which ends when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct ScanReader {
+    pages: mpsc::Sender<(ScanPage, ReplyTo)>,
+}
+
+impl ScanReader {
+    /// # Errors
+    /// [`Error::System`] if the thread can't be started.
+    pub(crate) fn spawn(
+        engine: Arc<dyn Engine>,
+        failure: Arc<NodeFailure>,
+    ) -> Result<(ScanReader, JoinHandle<()>), Error> {
+        let (pages, queue) = mpsc::channel();
+        let thread = spawn("scan-reader", failure, move || work(engine.as_ref(), &queue))?;
+        Ok((ScanReader { pages }, thread))
+    }
+
+    pub(crate) fn read(&self, page: ScanPage, reply_to: ReplyTo) {
+        // The thread ends early only after a failure that ends the node.
+        let _ended = self.pages.send((page, reply_to));
+    }
+}
+
+fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Result<(), EngineError> {
+    while let Ok((ScanPage { keyspace, token, query }, reply_to)) = queue.recv() {
+        match read(engine, keyspace, &query) {
+            Ok(ReadPage { applied, records, ended }) => {
+                metrics::counter!("storaged_scanned_records_total").increment(records.len() as u64);
+                let event = Event::Scanned { token, applied, records, ended };
+                reply(&reply_to, Completion::ForReplica(keyspace.partition, Box::new(event)));
+            }
+            Err(EngineError::Corrupt { keyspace: Some(damaged), what }) => report_damage(&reply_to, damaged, &what),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Reads the page again if changes were applied meanwhile.
+fn read(engine: &dyn Engine, keyspace: Keyspace, query: &PageQuery) -> Result<ReadPage, EngineError> {
+    loop {
+        let applied = engine.applied(keyspace)?;
+        let (records, ended) = read_once(engine, keyspace, query)?;
+        if engine.applied(keyspace)? == applied {
+            return Ok(ReadPage { applied: applied.seq, records, ended });
+        }
+    }
+}
+
+fn read_once(
+    engine: &dyn Engine,
+    keyspace: Keyspace,
+    query: &PageQuery,
+) -> Result<(Vec<(Bytes, Record)>, bool), EngineError> {
+    let PageQuery { kind, prefix, after, records_max, bytes_max, .. } = query;
+    let mut records = Vec::new();
+    let after = if after < prefix {
+        // The prefix itself is the first name with this prefix, and `scan` starts behind it.
+        let key = RecordKey { kind: *kind, name: prefix.clone() };
+        records.extend(engine.get(keyspace, &key)?.map(|record| (key.name, record)));
+        prefix
+    } else {
+        after
+    };
+    let after = (!after.is_empty()).then_some(&after[..]);
+    let page = engine.scan(keyspace, *kind, after, *records_max, *bytes_max)?;
+    let bytes: usize = page.iter().map(|(name, record)| name.len() + record.value.len()).sum();
+    let mut ended = page.len() < *records_max && bytes < *bytes_max;
+    for (name, record) in page {
+        if !name.starts_with(prefix) {
+            ended = true;
+            break;
+        }
+        records.push((name, record));
+    }
+    Ok((records, ended))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use engine::{ApplyBatch, MemoryEngine, VersionedChange};
+    use types::{EntryId, Generation, PartitionId, RecordKind, Term};
+
+    const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
+
+    fn query(prefix: &'static str, after: &'static str, records_max: usize) -> PageQuery {
+        PageQuery {
+            kind: RecordKind::User,
+            prefix: Bytes::from_static(prefix.as_bytes()),
+            after: Bytes::from_static(after.as_bytes()),
+            records_max,
+            bytes_max: 1000,
+            names_only: false,
+            with_lifetimes: false,
+        }
+    }
+
+    fn engine_with(names: &[&'static str]) -> MemoryEngine {
+        let engine = MemoryEngine::new();
+        let changes = names.iter().map(|name| VersionedChange {
+            key: RecordKey::user(Bytes::from_static(name.as_bytes())),
+            value: Some(Bytes::from_static(b"v")),
+            seq: Seq(1),
+        });
+        let through = EntryId { term: Term(1), seq: Seq(1) };
+        engine.apply(&[ApplyBatch { keyspace: KEYSPACE, through, changes: changes.collect() }]).unwrap();
+        engine
+    }
+
+    /// Guards against a scan that misses the name equal to the prefix, reads beyond the prefix, or never ends.
+    #[test]
+    fn a_scan_reads_all_names_with_the_prefix_and_no_others() {
+        let engine = engine_with(&["a", "aa", "ab", "b", "ba\u{7f}", "bb", "c"]);
+        let names = |query: PageQuery| {
+            let scanned = read(&engine, KEYSPACE, &query).unwrap();
+            let names: Vec<_> = scanned.records.into_iter().map(|(name, _)| name).collect();
+            (names, scanned.ended)
+        };
+        assert_eq!(names(query("a", "", 9)), (vec!["a".into(), "aa".into(), "ab".into()], true));
+        assert_eq!(names(query("a", "a", 9)), (vec!["aa".into(), "ab".into()], true));
+        assert_eq!(names(query("b", "a", 9)), (vec!["b".into(), "ba\u{7f}".into(), "bb".into()], true));
+        assert_eq!(names(query("c", "", 9)), (vec!["c".into()], true));
+        assert_eq!(names(query("", "", 2)), (vec!["a".into(), "aa".into()], false));
+        assert_eq!(names(query("", "c", 2)), (vec![], true));
+        assert_eq!(names(query("d", "", 2)), (vec![], true));
+    }
+}

@@ -1,0 +1,130 @@
+//! What the node's replicas keep in memory, summed over all shards.
+//!
+//! [`MemoryBudget`] decides what they may keep. Shards report what they use after each burst, and the log trimmer works when
+//! the log has grown too much.
+
+use crate::mail::portion::Portion;
+use crate::store::write_pace::WritePace;
+use replcore::{MemoryBudget, MemoryUse};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How often to trim the log again while it takes room that writes need.
+const TRIM_AGAIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct MemoryAccount {
+    pub(crate) budget: MemoryBudget,
+    requests: AtomicUsize,
+    log: AtomicUsize,
+    history: AtomicUsize,
+    /// The log trimmer is told once when the log takes this much.
+    trims_at: AtomicUsize,
+    log_is_long: Notify,
+    pace: Mutex<WritePace>,
+}
+
+impl MemoryAccount {
+    pub(crate) fn new(budget: MemoryBudget) -> MemoryAccount {
+        MemoryAccount {
+            budget,
+            requests: AtomicUsize::new(0),
+            log: AtomicUsize::new(0),
+            history: AtomicUsize::new(0),
+            trims_at: AtomicUsize::new(budget.trims_at(0)),
+            log_is_long: Notify::new(),
+            pace: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn used(&self) -> MemoryUse {
+        MemoryUse {
+            requests: self.requests.load(Ordering::Relaxed),
+            log: self.log.load(Ordering::Relaxed),
+            history: self.history.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The replicas of a shard use `after` now instead of `before`.
+    pub(crate) fn change(&self, before: MemoryUse, after: MemoryUse) {
+        // These wrap, so one addition is enough in both directions.
+        self.requests.fetch_add(after.requests.wrapping_sub(before.requests), Ordering::Relaxed);
+        self.history.fetch_add(after.history.wrapping_sub(before.history), Ordering::Relaxed);
+        self.log.fetch_add(after.log.wrapping_sub(before.log), Ordering::Relaxed);
+        let trims_at = self.trims_at.load(Ordering::Relaxed);
+        let is_long = self.log.load(Ordering::Relaxed) >= trims_at;
+        if is_long && self.trims_at.compare_exchange(trims_at, usize::MAX, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        {
+            self.log_is_long.notify_one();
+        }
+    }
+
+    /// Waits until the log should be trimmed for its memory. Safe to cancel.
+    pub(crate) async fn log_is_long(&self) {
+        if self.budget.needs_trim(self.used()) {
+            // The last time, something could not be trimmed: the state lacked it, or no majority had it.
+            let _either = tokio::time::timeout(TRIM_AGAIN, self.log_is_long.notified()).await;
+        } else {
+            self.log_is_long.notified().await;
+        }
+    }
+
+    fn pace(&self) -> MutexGuard<'_, WritePace> {
+        // Nothing that runs under the lock leaves it half-changed.
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn free(&self) -> usize {
+        self.budget.replicas().saturating_sub(self.used().needed())
+    }
+
+    /// Whether new writes should wait for a moment, so that the memory lasts until the present trim ends.
+    pub(crate) fn fills_too_fast(&self) -> bool {
+        self.pace().is_too_fast(Instant::now(), self.free())
+    }
+
+    pub(crate) fn trim_begins(&self, portion: Portion) {
+        self.pace().trim_begins(Instant::now(), portion.share_of(self.used().log), self.free());
+    }
+
+    /// The log was trimmed.
+    pub(crate) fn log_trimmed(&self, portion: Portion) {
+        self.pace().trim_ends(Instant::now());
+        let trims_at = match portion {
+            Portion::All => self.budget.trims_at(self.used().log),
+            Portion::Turn(_) => self.budget.takes_turn_at(self.used().log),
+        };
+        self.trims_at.store(trims_at, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    /// Guards against a log that fills the memory because nobody trims it, and against one that is trimmed all the time.
+    #[tokio::test(start_paused = true)]
+    async fn the_trimmer_is_told_once_and_again_only_while_writes_need_room() {
+        let account = MemoryAccount::new(MemoryBudget { bytes: 200 << 20 });
+        let log = |mib: usize| MemoryUse { log: mib << 20, ..MemoryUse::default() };
+        account.change(log(0), log(19));
+        assert!(account.log_is_long().now_or_never().is_none());
+        account.change(log(19), log(21));
+        assert!(account.log_is_long().now_or_never().is_some());
+        account.change(log(21), log(22));
+        assert!(account.log_is_long().now_or_never().is_none(), "it is at work already");
+        account.change(log(22), log(5));
+        account.log_trimmed(Portion::All);
+        account.change(log(5), log(24));
+        assert!(account.log_is_long().now_or_never().is_none());
+        account.change(log(24), log(95));
+        account.log_is_long().await;
+        account.log_trimmed(Portion::All);
+        assert!(account.log_is_long().now_or_never().is_none(), "not at once");
+        account.log_is_long().await;
+        assert_eq!(account.used(), log(95));
+    }
+}

@@ -1,0 +1,88 @@
+//! The scrub finds damage in data that no request reads, and repairs it (P3, damage). Users know it as *verification*.
+//!
+//! A *pass* reads the store and then the write-ahead log from the disk, at a bounded rate. It begins when the last one is
+//! older than `--verify-every`, or when `dhtctl verify` asks. A restart doesn't lose its progress.
+//!
+//! - [`worker`] decides what to do next, and keeps the pace.
+//! - [`pass`] reads.
+//! - [`repair`] gets rid of the damage.
+//! - [`record`] is what all of them remember.
+//!
+//! Left out: the small files beside the log and the store, and comparing replicas with each other.
+
+mod pass;
+pub(crate) mod record;
+mod repair;
+pub(crate) mod worker;
+
+use crate::basics::config::Config;
+use crate::store::disk::shared_log::WalSharedLog;
+use daemon::Environment;
+use engine::Engine;
+use record::ScrubRecord;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+const RECORD_FILE: &str = "verification";
+
+/// What the worker, the service and the heartbeats share.
+pub(crate) struct Scrub {
+    record: Mutex<ScrubRecord>,
+    /// Held while the record is written, so that an older one never replaces a newer one.
+    saving: Mutex<()>,
+    requested: Notify,
+    data_dir: PathBuf,
+    environment: Environment,
+    engine: Arc<dyn Engine>,
+    log: Arc<WalSharedLog>,
+}
+
+impl Scrub {
+    /// Continues from the record in the data directory. Without a readable one, the node counts as never verified.
+    pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
+        let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
+        Scrub {
+            record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
+            saving: Mutex::new(()),
+            requested: Notify::new(),
+            data_dir: config.data_dir.clone(),
+            environment: config.environment.clone(),
+            engine,
+            log,
+        }
+    }
+
+    pub(crate) fn record(&self) -> MutexGuard<'_, ScrubRecord> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a pass at once, instead of the one that may be running. Returns its number.
+    pub(crate) fn request(&self, bytes_per_second: Option<u64>) -> u64 {
+        let number = self.record().begin_pass(bytes_per_second);
+        self.requested.notify_one();
+        number
+    }
+
+    /// About how much a pass reads.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.engine.statistics().disk_bytes + self.log.writer().counters().retained_bytes
+    }
+
+    /// The node is stopping, and nothing writes to the store any more. Blocks while a damaged store is rebuilt.
+    pub(crate) fn close(&self) {
+        repair::rebuild_store(self);
+        if self.record().running.is_some() {
+            self.save();
+        }
+    }
+
+    /// Blocks. A failure only means that work is repeated.
+    fn save(&self) {
+        let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let content = self.record().encode();
+        if let Err(error) = daemon::data_directory::write_atomically(&self.data_dir.join(RECORD_FILE), &content) {
+            tracing::warn!(%error, "cannot save the progress of the verification");
+        }
+    }
+}
