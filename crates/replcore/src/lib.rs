@@ -95,7 +95,7 @@ pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
-pub use node_rounds::{AwaitedCount, CountAnswer, NodeRounds};
+pub use node_rounds::{CountAnswer, NodeRounds};
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};

@@ -15,17 +15,13 @@
 //!
 //! Replicas don't know any of this. Their driver passes their messages through [`NodeRounds`], and counts with
 //! [`Replica::confirms_from`](crate::Replica::confirms_from).
-//!
-//! A driver can also keep a read from its replica until the count has come. If the count is unchanged, the follower
-//! [vouches](crate::vouched_term) for the term, and the replica needs no round: see [`NodeRounds::await_count`].
 
 use crate::message::{Body, Message, PromiseCount};
 use crate::stable_hash::hash_table;
-use crate::vouching::vouched_term;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
-use types::{Configuration, NodeId, PartitionId, Term};
+use types::{NodeId, PartitionId, Term};
 
 /// How many questions may wait for a peer's count. Beyond that the oldest are forgotten, and their replicas repeat them.
 const QUESTIONS_MAX: usize = 1 << 16;
@@ -40,8 +36,6 @@ struct PeerRounds {
     confirmed: FxHashMap<PartitionId, (Term, PromiseCount)>,
     /// Questions since the last round.
     new: Vec<Question>,
-    /// A read waits for the next round.
-    is_awaited: bool,
     /// Rounds without an answer, the oldest first.
     open: VecDeque<(u64, Vec<Question>)>,
     /// The number of questions in these rounds.
@@ -51,9 +45,9 @@ struct PeerRounds {
 
 impl Hash for PeerRounds {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let PeerRounds { confirmed, new, is_awaited, open, questions, last_round } = self;
+        let PeerRounds { confirmed, new, open, questions, last_round } = self;
         hash_table(confirmed, hasher);
-        (new, is_awaited, open, questions, last_round).hash(hasher);
+        (new, open, questions, last_round).hash(hasher);
     }
 }
 
@@ -74,45 +68,7 @@ pub struct CountAnswer {
     pub unconfirmed: Vec<(PartitionId, Message)>,
 }
 
-/// The answer that a read waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct AwaitedCount {
-    follower: NodeId,
-    /// The first round that begins after the read has arrived.
-    round: u64,
-    /// The follower has confirmed this term at this count.
-    confirmed: (Term, PromiseCount),
-}
-
-impl AwaitedCount {
-    /// The term for which the follower vouches with this count. It must be from a round that [`NodeRounds::answers`] the read.
-    pub fn vouched_term(&self, count: PromiseCount) -> Option<Term> {
-        let (term, confirmed_at) = self.confirmed;
-        (count == confirmed_at).then_some(term)
-    }
-}
-
 impl NodeRounds {
-    /// A read has arrived. Asks the follower for its count in the next round, if that can replace the replica's own round.
-    pub fn await_count(
-        &mut self,
-        follower: NodeId,
-        partition: PartitionId,
-        configuration: &Configuration,
-    ) -> Option<AwaitedCount> {
-        let term = vouched_term(follower, configuration)?;
-        let peer = self.0.get_mut(&follower)?;
-        let confirmed = *peer.confirmed.get(&partition).filter(|(confirmed, _)| *confirmed == term)?;
-        peer.is_awaited = true;
-        Some(AwaitedCount { follower, round: peer.last_round + 1, confirmed })
-    }
-
-    /// Whether a peer's count for this round is the one that a read waits for.
-    pub fn answers(&self, awaited: &AwaitedCount, from: NodeId, round: u64) -> bool {
-        let was_asked = self.0.get(&from).is_some_and(|peer| round <= peer.last_round);
-        was_asked && from == awaited.follower && round >= awaited.round
-    }
-
     /// A replica sends a message. Returns what has to leave now. `None`: the next round asks for it.
     pub fn on_send(
         &mut self,
@@ -149,13 +105,10 @@ impl NodeRounds {
     /// Begins a round with every peer for which there are new questions, and returns what to ask. To be called when the
     /// replicas have been flushed.
     pub fn begin(&mut self) -> impl Iterator<Item = (NodeId, Message)> + '_ {
-        self.0.iter_mut().filter(|(_, peer)| peer.is_awaited || !peer.new.is_empty()).map(|(node, peer)| {
-            peer.is_awaited = false;
+        self.0.iter_mut().filter(|(_, peer)| !peer.new.is_empty()).map(|(node, peer)| {
             peer.last_round += 1;
             peer.questions += peer.new.len();
-            if !peer.new.is_empty() {
-                peer.open.push_back((peer.last_round, std::mem::take(&mut peer.new)));
-            }
+            peer.open.push_back((peer.last_round, std::mem::take(&mut peer.new)));
             while peer.questions > QUESTIONS_MAX
                 && let Some((_, forgotten)) = peer.open.pop_front()
             {
@@ -240,29 +193,6 @@ mod tests {
         assert_eq!((partitions(&answer.confirmed), partitions(&answer.unconfirmed)), (vec![8], vec![7]));
         assert_eq!(ask(&mut rounds, 5, &[8], 4), (1, 0), "a new term has to be confirmed first");
         assert_eq!(ask(&mut rounds, 4, &[7], 4), (1, 0), "its promise may have changed");
-    }
-
-    /// Guards P17 against a waiting read that relies on an earlier or a changed count, on another node, or on a minority.
-    #[test]
-    fn a_follower_vouches_only_with_a_later_and_unchanged_count() {
-        let mut rounds = NodeRounds::default();
-        let wait = |rounds: &mut NodeRounds, term, replicas| {
-            let configuration = Configuration {
-                term: Term(term),
-                replicas: (1..=replicas).map(NodeId).collect(),
-                ..Default::default()
-            };
-            rounds.await_count(PEER, PartitionId(7), &configuration)
-        };
-        assert_eq!(wait(&mut rounds, 4, 3), None, "nothing is known yet");
-        confirmed(&mut rounds, 4, 7, 31);
-        assert_eq!([wait(&mut rounds, 5, 3), wait(&mut rounds, 4, 5)], [None, None]);
-        assert_eq!(ask(&mut rounds, 4, &[7], 1), (0, 1));
-        let awaited = wait(&mut rounds, 4, 3).unwrap();
-        assert_eq!([rounds.begin().count(), rounds.begin().count()], [1, 0]);
-        assert_eq!([1, 2, 3].map(|round| rounds.answers(&awaited, PEER, round)), [false, true, false]);
-        assert!(!rounds.answers(&awaited, NodeId(3), 2));
-        assert_eq!([31, 32].map(|count| awaited.vouched_term(PromiseCount(count))), [Some(Term(4)), None]);
     }
 
     /// Guards P17 against a count that was taken before the reads arrived.

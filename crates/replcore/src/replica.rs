@@ -25,7 +25,6 @@ use crate::snapshot_receiver::SnapshotReceiver;
 use crate::state::{State, StateDamaged};
 use crate::takeover::Takeover;
 use crate::wal_record::{MalformedRecord, Membership, ReplicaMeta};
-use bytes::Bytes;
 use std::collections::BTreeSet;
 use types::{
     Entry, EntryId, Epoch, ErrorCode, Fence, Generation, NodeId, PartitionId, RecordKey, RequestId, Seq, Stamp, Term,
@@ -321,23 +320,6 @@ impl Replica {
             Role::TakingOver(takeover) => takeover.on_peer_up(&mut self.local, peer),
             Role::Primary(primary) => primary.on_peer_up(&mut self.local, peer),
         }
-    }
-
-    /// The answer that [`Event::VouchedRead`] would give at once. Such a read changes nothing, so a driver can save the step.
-    /// `None`: it has to send the event.
-    pub fn read_vouched(&self, key: &Bytes, term: Term, state: &dyn State) -> Option<Answer> {
-        let Role::Primary(primary) = &self.role else { return None };
-        primary.read_vouched(&self.local, state, key, term)?.ok()
-    }
-
-    /// Whether reads still wait for an answer to the [`Body::Confirm`] with this term and nonce.
-    pub fn awaits_confirmation(&self, term: Term, nonce: u64) -> bool {
-        matches!(&self.role, Role::Primary(primary) if primary.term() == term && primary.awaits_round(nonce))
-    }
-
-    /// Whether this is a serving primary whose reachable followers are a majority by themselves.
-    pub fn commits_without_own_disk(&self) -> bool {
-        matches!(&self.role, Role::Primary(primary) if primary.commits_without_own_disk(&self.local))
     }
 
     /// Whether [`Event::Flush`] would do anything.

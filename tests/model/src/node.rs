@@ -3,8 +3,8 @@
 use crate::fingerprint::hash_of;
 use bytes::Bytes;
 use replcore::{
-    AwaitedCount, MalformedRecord, NodeRounds, PersistIndex, PersistRecord, PromiseCount, Recovery, Replica, Settings,
-    State, StateDamaged, Token,
+    MalformedRecord, NodeRounds, PersistIndex, PersistRecord, PromiseCount, Recovery, Replica, Settings, State,
+    StateDamaged,
 };
 use std::sync::Arc;
 use types::{EntryId, Epoch, Generation, Incarnation, NodeId, PartitionId, Record, RecordKey, RecordKind, Term, View};
@@ -19,8 +19,6 @@ pub struct Node {
     /// P17 (confirmed reads): what this process asks others, and what it answers them.
     pub(crate) rounds: NodeRounds,
     pub(crate) promises: PromiseCount,
-    /// Reads that wait for a follower's count.
-    pub(crate) counted_reads: Vec<(Token, AwaitedCount)>,
     /// The records that are on disk.
     pub durable: Recovery,
     /// The records that are written but not synced.
@@ -55,7 +53,6 @@ impl Node {
             replica: None,
             rounds: NodeRounds::default(),
             promises: PromiseCount::default(),
-            counted_reads: Vec::new(),
             durable: Recovery::default(),
             pending: Vec::new(),
             view: None,
@@ -71,7 +68,6 @@ impl Node {
         // The default limits are never reached here. So the protocol alone decides what can happen.
         let recovered = self.durable.clone().finish(EntryId::ZERO, Vec::new())?;
         self.rounds = NodeRounds::default();
-        self.counted_reads.clear();
         self.promises = PromiseCount::at_start(self.incarnation);
         self.replica = Some(Replica::new(self.id, self.partition, accepted_at, Settings::default(), recovered)?);
         Ok(())
@@ -111,7 +107,7 @@ impl Node {
             (view.epoch, incarnations)
         });
         let pending: Vec<&PersistRecord> = self.pending.iter().map(|(_, record)| record).collect();
-        let rounds = (&self.rounds, self.promises, &self.counted_reads);
+        let rounds = (&self.rounds, self.promises);
         self.hash =
             hash_of(&(self.incarnation, &self.replica, rounds, &self.durable, pending, view, self.promised_to_others));
     }

@@ -142,8 +142,6 @@ pub(crate) enum NodeInput {
     View(Arc<View>),
     Viewleaders(FromViewleaders),
     Request(Request),
-    /// A read waits no longer for a follower's count.
-    CountOverdue(Token),
     Expire {
         partition: PartitionId,
         token: Token,

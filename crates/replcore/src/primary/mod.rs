@@ -124,11 +124,6 @@ impl Primary {
         replicas / 2 + 1
     }
 
-    pub(crate) fn commits_without_own_disk(&self, local: &LocalReplica) -> bool {
-        let reachable = self.followers.iter().filter(|follower| follower.votes && local.is_up(follower.node));
-        self.is_serving && reachable.count() as u32 >= self.majority()
-    }
-
     /// An event that concerns only a primary.
     pub(crate) fn on_event(
         &mut self,

@@ -120,11 +120,6 @@ impl ReadQueue {
         self.rounds.back().map(|(round, _)| *round)
     }
 
-    /// Whether an answer to this round would confirm any read.
-    pub(super) fn awaits(&self, round: u64) -> bool {
-        self.rounds.front().is_some_and(|(oldest, _)| *oldest <= round)
-    }
-
     /// The reads that can be answered now: those of confirmed rounds, and after a commit also those that have waited
     /// for one. `None` if nothing has changed.
     pub(super) fn take_ready(&mut self, is_confirmed: impl Fn(u64) -> bool, committed: Seq) -> Option<ReadyReads> {

@@ -55,7 +55,7 @@ impl Primary {
     }
 
     /// The answer to a read for which a follower vouches. `None` if the read has to take the usual way.
-    pub(crate) fn read_vouched(
+    fn read_vouched(
         &self,
         local: &LocalReplica,
         state: &dyn State,
@@ -82,10 +82,6 @@ impl Primary {
                 local.outbox.send(follower.node, self.term, Body::Confirm { nonce: round });
             }
         }
-    }
-
-    pub(crate) fn awaits_round(&self, round: u64) -> bool {
-        self.reads.awaits(round)
     }
 
     /// A replica has not promised a later term than this one.

@@ -91,16 +91,15 @@ impl BurstOutput {
         !self.log_records.is_empty()
     }
 
-    /// Sends everything out. With a `log`, the records are submitted, and the shard gets one [`Completion::Persisted`]. Without
-    /// one, they stay for the next burst.
+    /// Sends everything out. If there are records, the shard gets one [`Completion::Persisted`] for them.
     pub(crate) fn send_out(
         &mut self,
-        log: Option<&dyn SharedLog>,
+        log: &dyn SharedLog,
         completions: &UnboundedSender<Completion>,
     ) -> BurstCounts {
         let mut counts = BurstCounts { log_records: 0, peer_messages: 0 };
         // The log first: its sync takes longest.
-        if let Some(log) = log {
+        if self.has_records() {
             counts.log_records = self.log_records.len();
             // The next burst is likely of the same size.
             let next = Records::with_capacity(self.log_records.bytes());

@@ -7,7 +7,7 @@ use crate::store::engine_threads::applier::SnapshotPart;
 use crate::store::engine_threads::scan_reader::ScanPage;
 use crate::store::engine_threads::snapshot_reader::SnapshotPage;
 use engine::Keyspace;
-use replcore::{Answer, Effect, Event, PersistRecord, Token};
+use replcore::{Answer, Effect, Event, Token};
 use types::{ErrorCode, PartitionId, Term};
 
 impl Shard {
@@ -15,12 +15,7 @@ impl Shard {
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             match effect {
-                Effect::Persist { index, record } => {
-                    if !self.may_wait_for_sync(slot, &record) {
-                        self.sync_sharing.need_sync();
-                    }
-                    self.output.persist(partition, index, &record);
-                }
+                Effect::Persist { index, record } => self.output.persist(partition, index, &record),
                 Effect::Send { to, message } => self.send(to, partition, message),
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
                 Effect::Reply { token, answer } => self.reply(slot, partition, token, answer),
@@ -65,12 +60,6 @@ impl Shard {
             }
         }
         self.effects = effects;
-    }
-
-    /// Whether the record has a primary's new entries, which its followers can commit without it.
-    fn may_wait_for_sync(&mut self, slot: usize, record: &PersistRecord) -> bool {
-        matches!(record, PersistRecord::Append { .. })
-            && self.hosted(slot).is_some_and(|hosted| hosted.replica.commits_without_own_disk())
     }
 
     fn reply(&mut self, slot: usize, partition: PartitionId, token: Token, mut answer: Answer) {
@@ -139,8 +128,7 @@ impl Shard {
         for (lease, begins) in self.timers.take_lease_changes() {
             self.context.reports.relies_on_lease(self.context.index, lease, begins);
         }
-        let writes = self.output.has_records() && self.sync_sharing.writes_now(self.pending.len(), self.now);
-        let counts = self.output.send_out(writes.then_some(self.context.log.as_ref()), &self.completions);
+        let counts = self.output.send_out(self.context.log.as_ref(), &self.completions);
         if !self.answered.is_empty() {
             self.slow_requests.look_at(&self.answered);
             self.context.reports.requests.count(&mut self.answered);

@@ -2,7 +2,6 @@
 
 use super::worker::Shard;
 use crate::mail::shard_inbox::Completion;
-use crate::shard::spare_questions::{Question, is_spare};
 use crate::shard::withheld_data::without_entries;
 use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
 use types::{NodeId, PartitionId};
@@ -47,44 +46,19 @@ impl Shard {
 
     /// A replica sends a message to a peer.
     pub(super) fn send(&mut self, to: NodeId, partition: PartitionId, message: Message) {
-        let is_up = |peer| self.peers.get(&peer).is_some_and(Option::is_some);
-        if let Message { term, body: Body::Confirm { nonce } } = message
-            && let Some(configuration) = self.context.view.configuration(partition)
-            && is_spare(to, self.context.identity.node, &configuration.replicas, is_up)
-            && self.spare_questions.hold(Question { to, partition, term, nonce }, self.now)
-        {
-            return;
-        }
-        self.send_now(to, partition, message);
-    }
-
-    fn send_now(&mut self, to: NodeId, partition: PartitionId, message: Message) {
         let message = self.rounds.on_send(to, partition, message, self.context.promises.get());
         if let Some(message) = message.and_then(|message| self.to_send(partition, to, message)) {
             self.output.send(to, partition, message);
         }
     }
 
-    /// P17 (confirmed reads): asks each peer once for all reads of this burst, and for earlier ones that are overdue.
+    /// P17 (confirmed reads): asks each peer once for all reads of this burst.
     pub(super) fn ask_for_confirmations(&mut self) {
-        while let Some(Question { to, partition, term, nonce }) = self.overdue_question() {
-            self.send_now(to, partition, Message { term, body: Body::Confirm { nonce } });
-        }
         // The answer comes back to this shard.
         let own_partition = self.partition_at(0);
         for (peer, question) in self.rounds.begin() {
-            if let Body::CountPromises { round } = question.body {
-                self.counted_reads.round_begins(peer, round, self.now);
-            }
             self.output.send(peer, own_partition, question);
         }
-    }
-
-    fn overdue_question(&mut self) -> Option<Question> {
-        self.spare_questions.take_overdue(self.now, |question| {
-            let hosted = self.replicas.get(question.partition.0 as usize / self.context.count).and_then(Option::as_ref);
-            hosted.is_some_and(|hosted| hosted.replica.awaits_confirmation(question.term, question.nonce))
-        })
     }
 
     /// P17 (confirmed reads): a peer's count confirms the reads of many partitions.
@@ -96,7 +70,6 @@ impl Shard {
         for (partition, message) in unconfirmed {
             self.output.send(from, partition, message);
         }
-        self.continue_counted_reads(from, round, promises);
     }
 
     pub(super) fn on_transaction_messages(&mut self, messages: Vec<(PartitionId, TransactionMessage)>) {

@@ -13,8 +13,7 @@
 //! [`worker`] holds the shard's state and its loop. What it does for clients is in `requests`, for peers in `messages`, for
 //! replicas in `effects`, for the engine and the log in `checkpoints`, for full disks in `disk_room`, for the node's memory in
 //! `memory`, and by the clock in `ticks`. `unconfirmed_tokens` holds writes back until the viewleaders confirm their fencing tokens,
-//! `paced_writes` while the engine is behind, and `prefetching` until their records are in memory. With `sync_sharing`, records
-//! for the log can wait for a later burst. Most reads wait for their confirmation in `counted_reads`.
+//! `paced_writes` while the engine is behind, and `prefetching` until their records are in memory.
 //!
 //! Invariants:
 //! - Only the shard's own task touches its replicas.
@@ -25,8 +24,6 @@
 mod apply_backlog;
 mod burst_output;
 mod checkpoints;
-mod count_queue;
-mod counted_reads;
 mod disk_room;
 mod effects;
 mod expiry_timers;
@@ -41,8 +38,6 @@ mod prefetch_queue;
 mod prefetching;
 mod requests;
 mod slow_requests;
-mod spare_questions;
-mod sync_sharing;
 #[cfg(test)]
 mod test_bench;
 #[cfg(test)]

@@ -5,7 +5,6 @@ use crate::mail::client_request::ClientRequest;
 use crate::mail::codec::answers;
 use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::request_counts::Answered;
-use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequest, ReadKeys};
 use replcore::{Event, Proposal, TransactionProposal};
 use std::cell::Cell;
@@ -15,14 +14,6 @@ use wire::requests::ClientOperation;
 
 impl Shard {
     pub(super) fn on_request(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
-        if !self.answer_at_once(outbox, &request, None)
-            && let Some(request) = self.await_count(outbox, request)
-        {
-            self.pass_to_replica(outbox, request);
-        }
-    }
-
-    pub(super) fn pass_to_replica(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
         let Some(request) = self.hold_back(outbox, request) else { return };
         if !self.is_token_confirmed(&request) {
             return self.await_token(outbox.clone(), request);
@@ -62,42 +53,6 @@ impl Shard {
             }
         };
         self.step(slot, event);
-    }
-
-    /// P17 (confirmed reads): most reads for which a follower vouches need no step of their replica, and never become pending.
-    /// `arrived` is for a read that has waited.
-    pub(super) fn answer_at_once(
-        &mut self,
-        outbox: &Arc<ClientOutbox>,
-        request: &ClientRequest,
-        arrived: Option<Answered>,
-    ) -> bool {
-        let ClientRequest { number, partition, operation, vouched_term, .. } = request;
-        let (ClientOperation::Get(key), Some(term), None) = (operation, vouched_term, self.stops_at) else {
-            return false;
-        };
-        let slot = self.slot_of(*partition);
-        let Some(Some(hosted)) = self.replicas.get(slot) else { return false };
-        if !outbox.has_room_for_answers(0) {
-            return false;
-        }
-        let arrived = arrived.unwrap_or_else(|| Answered::begin(operation, *partition));
-        let state = PartitionState::new(
-            self.context.engine.as_ref(),
-            *partition,
-            &self.pending,
-            self.timers.of(slot, &self.context.clock),
-        );
-        let answer = hosted.replica.read_vouched(key, *term, &state);
-        if let Some(error) = state.into_failure() {
-            self.fail(error.into());
-            return true;
-        }
-        let Some(answer) = answer else { return false };
-        let response = answers::response(*number, self.context.identity.node, *partition, answer, &self.context.view);
-        self.answered.push(arrived);
-        self.output.answer(outbox.clone(), response);
-        true
     }
 
     /// Answers a request that no replica has seen.

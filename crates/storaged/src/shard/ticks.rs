@@ -115,9 +115,7 @@ impl Shard {
 
     /// When the first key expires, or something that is held back is overdue.
     pub(super) fn next_due(&self) -> Option<Moment> {
-        let reads =
-            [self.counted_reads.next_due(), self.spare_questions.next_due(), self.prefetches.next_due(self.now)];
-        [self.next_expiry(), self.sync_sharing.next_due()].into_iter().chain(reads).flatten().min()
+        [self.next_expiry(), self.prefetches.next_due(self.now)].into_iter().flatten().min()
     }
 
     /// P30 (agreed time): only a time that has certainly come ends a TTL.

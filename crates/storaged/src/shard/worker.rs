@@ -12,15 +12,12 @@ use crate::mail::shard_inbox::{AppliedPositions, Completion, PersistedRecords, S
 use crate::mail::voucher::Voucher;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
-use crate::shard::count_queue::CountQueue;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::partition_state::PartitionState;
 use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
 use crate::shard::prefetch_queue::PrefetchQueue;
 use crate::shard::slow_requests::SlowRequests;
-use crate::shard::spare_questions::SpareQuestions;
-use crate::shard::sync_sharing::SyncSharing;
 use crate::shard::waiting_writes::{PacedWrite, WaitingWrites};
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::store::disk::segment_index::SegmentIndex;
@@ -116,9 +113,6 @@ pub(crate) struct Shard {
     /// Peers as the replicas know them; `None`: down.
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
-    pub(super) counted_reads: CountQueue,
-    pub(super) spare_questions: SpareQuestions,
-    pub(super) sync_sharing: SyncSharing,
     pub(super) disk_space: DiskSpace,
 
     /// What this shard's replicas keep in memory, now and as last reported.
@@ -175,9 +169,6 @@ impl Shard {
             completed,
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
-            counted_reads: CountQueue::default(),
-            spare_questions: SpareQuestions::default(),
-            sync_sharing: SyncSharing::default(),
             disk_space,
             memory: MemoryUse::default(),
             reported_memory: MemoryUse::default(),
@@ -260,7 +251,6 @@ impl Shard {
             if self.now >= self.last_tick.after_ms(TICK_MS) && self.wants_ticks() {
                 self.on_tick();
             }
-            self.end_overdue_counted_reads();
             self.continue_paced_writes();
             self.continue_prefetches();
             self.propose_expired();
@@ -291,7 +281,6 @@ impl Shard {
             self.pending.is_empty()
                 && self.prefetches.is_idle()
                 && self.paced.is_empty()
-                && self.counted_reads.next_due().is_none()
         };
         self.stops_at.is_some_and(|latest| is_idle() || self.now >= latest)
     }

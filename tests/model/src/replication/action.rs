@@ -38,8 +38,6 @@ pub enum Action {
     Retry(NodeId, u8),
     /// A client's read arrives.
     Read(NodeId),
-    /// A client's read arrives at the first node, and waits for the count of the second.
-    AwaitCount(NodeId, NodeId),
     /// A client's read arrives at a follower, which forwards it to this primary and vouches for this term.
     Forward(NodeId, Term),
     /// The oldest forwarded read arrives.
@@ -106,11 +104,7 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
                 let begun = state.history.begun;
                 actions.extend((0..begun).map(|write| Action::Retry(id, write)));
             }
-            if budget.reads > 0 && budget.counting {
-                actions.extend(
-                    state.nodes.iter().filter(|peer| peer.id != id).map(|peer| Action::AwaitCount(id, peer.id)),
-                );
-            } else if budget.reads > 0 && !budget.vouching {
+            if budget.reads > 0 && !budget.vouching {
                 actions.push(Action::Read(id));
             }
         }
@@ -185,7 +179,6 @@ pub(crate) fn take(state: &mut WorldState, action: Action) {
             let token = begin_read(state);
             step(state, id, [Event::Read { token, key: KEY }]);
         }
-        Action::AwaitCount(id, follower) => await_count(state, id, follower),
         Action::Forward(primary, term) => {
             let token = begin_read(state);
             state.forwarded.push((primary, token, term));
@@ -254,17 +247,6 @@ fn begin_read(state: &mut WorldState) -> Token {
     token
 }
 
-/// P17 (confirmed reads). Nothing happens if the count can't replace a round.
-fn await_count(state: &mut WorldState, id: NodeId, follower: NodeId) {
-    let node = state.node_mut(id);
-    let configuration = node.view.as_ref().and_then(|view| view.configuration(PARTITION));
-    if let Some(awaited) = configuration.and_then(|it| node.rounds.await_count(follower, PARTITION, it)) {
-        let token = begin_read(state);
-        state.node_mut(id).counted_reads.push((token, awaited));
-    }
-    step(state, id, []);
-}
-
 fn sync(state: &mut WorldState, id: NodeId) {
     let node = state.node_mut(id);
     let everything = node.pending.len();
@@ -287,12 +269,8 @@ fn deliver(state: &mut WorldState, envelope: &Envelope) {
         }
         Body::PromisesCounted { round, promises } => {
             let CountAnswer { confirmed, unconfirmed } = node.rounds.on_counted(from, round, promises);
-            let answered = node.counted_reads.extract_if(.., |(_, awaited)| node.rounds.answers(awaited, from, round));
-            // A read whose follower does not vouch takes the usual way, which other worlds check.
-            let vouched = answered.filter_map(|(token, awaited)| Some((token, awaited.vouched_term(promises)?)));
-            let reads: Vec<_> = vouched.map(|(token, term)| Event::VouchedRead { token, key: KEY, term }).collect();
             unconfirmed.into_iter().for_each(|(_, message)| send(state, id, from, message));
-            confirmed.into_iter().map(|(_, message)| Event::Message { from, message }).chain(reads).collect()
+            confirmed.into_iter().map(|(_, message)| Event::Message { from, message }).collect()
         }
         _ => {
             node.rounds.on_receive(from, PARTITION, &message);

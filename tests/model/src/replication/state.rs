@@ -43,7 +43,6 @@ pub struct Budget {
     pub retries: u8,
     pub reads: u8,
     pub vouching: bool,
-    pub counting: bool,
     pub crashes: u8,
     pub takeovers: u8,
     pub duplicates: u8,

@@ -17,7 +17,7 @@ pub struct ReplicationWorld {
     pub reads: u8,
     /// Reads arrive at followers, which vouch for them. Messages wait for their views, as in a real node.
     pub vouching: bool,
-    /// A read may wait for a follower's count instead of its replica's round.
+    /// The followers have confirmed a read before, so the primary asks for their counts.
     pub counting: bool,
     /// Processes that die and lose some or all of what was not synced.
     pub crashes: u8,
@@ -91,7 +91,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
     },
     ReplicationWorld {
         name: "counted-read",
-        description: "a write, a read that waits for a follower's count, a failover; ordered messages",
+        description: "a write, a read that a follower's count confirms, a failover; ordered messages",
         writes: 1,
         reads: 1,
         counting: true,

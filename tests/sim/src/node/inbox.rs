@@ -52,9 +52,6 @@ impl Node {
                         for (partition, message) in unconfirmed {
                             self.post(ctx, from, partition, message);
                         }
-                        for (partition, read) in self.take_counted_reads(from, round, promises) {
-                            one(self, ctx, partition, read);
-                        }
                         return;
                     }
                     _ => process.rounds.on_receive(from, partition, &message),
@@ -89,11 +86,6 @@ impl Node {
             }
             NodeInput::StateRead { partition, to, snapshot, records } => {
                 one(self, ctx, partition, Event::StateRead { to, snapshot, records });
-            }
-            NodeInput::CountOverdue(token) => {
-                if let Some((partition, read)) = self.take_counted_read(token, None) {
-                    one(self, ctx, partition, read);
-                }
             }
             NodeInput::Expire { partition, token } => {
                 if self.process.as_ref().is_some_and(|process| process.requests.contains_key(&token)) {
@@ -240,9 +232,7 @@ impl Node {
         let expire = ProcessEvent::Input(NodeInput::Expire { partition, token });
         ctx.process(request.timeout, self.machine, process.start, expire);
         process.requests.insert(token, request);
-        if !self.await_count(ctx, token) {
-            self.step(ctx, partition, event);
-        }
+        self.step(ctx, partition, event);
     }
 
     pub(super) fn answer(&mut self, ctx: &mut Context, request: &Request, answer: Answer) {

@@ -5,7 +5,6 @@
 //! disk and the network continue.
 
 mod clocks;
-mod counted_reads;
 mod effects;
 mod inbox;
 mod viewleader_session;
@@ -16,7 +15,7 @@ use crate::event_queue::{BEGINNING_MS, MS, Micros};
 use crate::events::{Envelope, NodeInput, ProcessEvent, Request, Subscription};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{AwaitedCount, NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
+use replcore::{NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use types::clocks::Clocks;
@@ -60,8 +59,6 @@ struct RunningProcess {
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
     rounds: NodeRounds,
     promises: PromiseCount,
-    /// Reads that wait for a follower's count, with their keys.
-    counted_reads: BTreeMap<Token, (AwaitedCount, Bytes)>,
     /// By partition and watcher.
     watchers: BTreeMap<(PartitionId, usize), Subscription>,
     /// The lifetime of each key that has one.
@@ -156,7 +153,6 @@ impl Node {
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),
             promises: PromiseCount::at_start(Incarnation(start)),
-            counted_reads: BTreeMap::new(),
             watchers: BTreeMap::new(),
             timers: BTreeMap::new(),
             clocks: Clocks::default(),
