@@ -8,7 +8,7 @@
 //! Invariant: when a connection ends, requests that are still in the outbox were never sent. All other pending requests
 //! may or may not have arrived.
 
-use crate::batch_pacer::{BatchPacer, OpenBatches, WAIT_MAX};
+use crate::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
 use crate::receipts::{Needed, Prefer, Receipts};
@@ -52,9 +52,6 @@ pub(crate) struct StreamContext {
     /// The task that looks after deadlines sleeps until `wake_deadlines`, because no request is pending.
     pub(crate) deadlines_idle: AtomicBool,
     pub(crate) wake_deadlines: Notify,
-    pub(crate) open_batches: OpenBatches,
-    /// Counts the requests of all streams.
-    pub(crate) requests: AtomicU64,
 }
 
 impl StreamContext {
@@ -67,7 +64,6 @@ impl StreamContext {
     }
 
     fn request_added(&self) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
         if self.deadlines_idle.load(Ordering::SeqCst) && self.deadlines_idle.swap(false, Ordering::SeqCst) {
             self.wake_deadlines.notify_one();
         }
@@ -295,11 +291,10 @@ impl Shared {
         if !batch.responses.iter().any(is_of_another_cluster) {
             self.context.heard_of(batch.epoch);
         }
-        let mut open_batch = None;
         let sender = {
             let (now, mut state) = (Instant::now(), self.lock());
             for response in batch.responses {
-                open_batch = open_batch.or_else(|| state.pacer.answered(&response, now));
+                state.pacer.answered(&response, now);
                 // A request that was given up is no longer pending.
                 answered.extend(state.pending.take(response.number).map(|request| (request, response)));
             }
@@ -311,8 +306,6 @@ impl Shared {
         for (request, response) in answered.drain(..) {
             request.reply.send(Ok(response));
         }
-        // Last, so that the callers' next requests join those that were held back.
-        drop(open_batch);
         if let Some(sender) = sender {
             sender.wake();
         }
@@ -329,7 +322,6 @@ async fn run_connection(shared: &Arc<Shared>, connection: u64) -> Result<std::co
         connection,
         timer: Box::pin(tokio::time::sleep(WAIT_MAX)),
         is_waiting: false,
-        next_turn: None,
     };
     let sender = shared.context.sender.get().cloned().unwrap_or_default();
     let mut responses =
@@ -351,14 +343,13 @@ struct Outbound {
     /// Limits how long requests are held back. Moving a timer is cheaper than making a new one.
     timer: Pin<Box<Sleep>>,
     is_waiting: bool,
-    next_turn: Option<BoxFuture<'static, ()>>,
 }
 
 impl Stream for Outbound {
     type Item = v1::RequestBatch;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::RequestBatch>> {
-        let Outbound { shared, connection, timer, is_waiting, next_turn } = self.get_mut();
+        let Outbound { shared, connection, timer, is_waiting } = self.get_mut();
         let mut state = shared.lock();
         if state.connection != *connection || !state.is_connected {
             return Poll::Ready(None);
@@ -368,7 +359,7 @@ impl Stream for Outbound {
             return Poll::Pending;
         }
         let in_flight = state.pending.len().saturating_sub(state.outbox.len());
-        if state.pacer.holds_back(&state.outbox, in_flight, &shared.context.open_batches, context.waker()) {
+        if state.pacer.holds_back(&state.outbox, in_flight) {
             if !std::mem::replace(is_waiting, true) {
                 timer.as_mut().reset(Instant::now() + WAIT_MAX);
             }
@@ -377,13 +368,6 @@ impl Stream for Outbound {
                 return Poll::Pending;
             }
             state.pacer.waited_in_vain();
-        }
-        let waiting = state.outbox.len();
-        if state.pacer.lets_grow(waiting, shared.context.requests.load(Ordering::Relaxed)) {
-            // The runtime wakes this task again after it has looked for new input.
-            if next_turn.insert(Box::pin(tokio::task::yield_now())).as_mut().poll(context).is_pending() {
-                return Poll::Pending;
-            }
         }
         *is_waiting = false;
         let mut bytes = 0;
@@ -400,7 +384,7 @@ impl Stream for Outbound {
             state.outbox.drain(..count).collect()
         };
         let now = Instant::now();
-        state.pacer.sent(&requests, now, &shared.context.open_batches);
+        state.pacer.sent(&requests, now);
         let cluster = shared.context.cluster.get().cloned().unwrap_or_default();
         let mut batch = v1::RequestBatch { cluster, requests, ..Default::default() };
         state.receipts.number(&mut batch, now);

@@ -89,8 +89,6 @@ impl NodeStreams {
             newer_epoch: Notify::new(),
             deadlines_idle: AtomicBool::new(false),
             wake_deadlines: Notify::new(),
-            open_batches: Default::default(),
-            requests: AtomicU64::new(0),
         });
         let streams = Arc::new(Mutex::new(Streams::new()));
         let deadlines = tokio::spawn(check_deadlines(context.clone(), streams.clone()));
