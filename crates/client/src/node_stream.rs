@@ -11,7 +11,8 @@
 use crate::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
 use crate::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
-use crate::receipts::{Needed, Prefer, Receipts};
+use types::receipt::NeededReceipt;
+use crate::receipts::{Prefer, Receipts};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::{BoxFuture, poll_fn};
@@ -107,7 +108,7 @@ impl State {
 #[derive(Debug)]
 pub struct PendingReceipt {
     shared: Arc<Shared>,
-    needed: Needed,
+    needed: NeededReceipt,
 }
 
 impl PendingReceipt {

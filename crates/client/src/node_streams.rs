@@ -3,7 +3,8 @@
 use crate::error::{Unanswered, UnansweredCause};
 use crate::node_stream::{NodeStream, PendingReceipt, StreamContext};
 use crate::pending::{PendingRequest, Reply, ReplyTo};
-use crate::receipts::{Prefer, confirming_follower};
+use crate::receipts::Prefer;
+use types::receipt::confirming_follower;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

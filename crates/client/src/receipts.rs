@@ -1,24 +1,15 @@
-//! P17 (confirmed reads), by the client: a follower's receipt replaces the primary's question to that follower.
+//! Fetches receipts, with which a client confirms its own reads. [`types::receipt`] has the rule.
 //!
-//! ```text
-//! client to n1: get k, if your term is 4       n1: the value
-//! client to n2: batch 70, with other requests  n2: after batch 70, my partition map had digest 9
-//! ```
+//! A busy client sends batches to all nodes anyway, so its reads take half as many messages. A lone read saves none, but takes one
+//! round trip instead of two.
 //!
-//! The client's map has digest 9, too. So n2 had promised no later term when the read began, and with three replicas, n1 and
-//! n2 are a majority. A busy client sends batches to both nodes anyway, so its reads take half as many messages. A lone
-//! read saves none, but takes one round trip instead of two.
-//!
-//! Safety needs three things: the batch leaves after the read has begun, the receipt comes from the follower itself, and it
-//! names the client's map. Comparing epochs would not do, because restored viewleaders can use an epoch again.
-//!
-//! Everything else here only decides when the shortcut pays. Without a fitting receipt, the client drops the value and reads
-//! in the usual way.
+//! This module only decides when that pays. Without a fitting receipt, the client drops the value and reads in the usual way.
 
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Configuration, NodeId};
+use types::NodeId;
+use types::receipt::{NeededReceipt, Receipt};
 use wire::v1;
 
 /// How many checks for deadlines may pass without a receipt: 20 to 30 ms. A clock would also count pauses of this process.
@@ -31,13 +22,6 @@ const REST: Duration = Duration::from_millis(250);
 const REQUESTS_PER_EMPTY_BATCH: usize = 8;
 const CREDIT_MAX: usize = 8 * REQUESTS_PER_EMPTY_BATCH;
 
-/// The follower whose receipt confirms reads of this partition. `None` if one receipt is not enough.
-pub(crate) fn confirming_follower(Configuration { replicas, .. }: &Configuration) -> Option<NodeId> {
-    let (primary, followers) = replicas.split_first().filter(|_| Configuration::majority_of(replicas) == 2)?;
-    // The follower with the next ID, so that the reads of one batch wait for the same receipt.
-    followers.iter().copied().min_by_key(|follower| follower.0.wrapping_sub(primary.0))
-}
-
 /// Whether a read may cause an empty batch all by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Prefer {
@@ -46,21 +30,13 @@ pub(crate) enum Prefer {
     Throughput,
 }
 
-/// The receipt that a read needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Needed {
-    batch_min: u64,
-    node: NodeId,
-    map_digest: u64,
-}
-
 /// The receipts of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     /// The number of the last batch. It continues across connections.
     sent: u64,
     /// `None` if the node is not known to answer, for example because its version has no receipts.
-    latest: Option<v1::Receipt>,
+    latest: Option<Receipt>,
     /// The last batch whose receipt a read needs. It may not have left yet.
     awaited: u64,
     /// While reads wait: one of their batches, and for how many checks its receipt has been missing.
@@ -77,13 +53,13 @@ pub(crate) struct Receipts {
 
 impl Receipts {
     /// Asks for a receipt for the next batch, unless that would not pay. `map_digest` is that of the client's view.
-    pub(crate) fn ask(&mut self, node: NodeId, map_digest: u64, prefer: Prefer, now: Instant) -> Option<Needed> {
-        let needed = Needed { batch_min: self.sent + 1, node, map_digest };
+    pub(crate) fn ask(&mut self, node: NodeId, map_digest: u64, prefer: Prefer, now: Instant) -> Option<NeededReceipt> {
+        let needed = NeededReceipt::new(node, self.sent, map_digest);
         let pays = self.latest.is_some_and(|latest| needed.fits(latest))
             && (prefer == Prefer::Latency || self.credit >= REQUESTS_PER_EMPTY_BATCH)
             && self.rests_until.is_none_or(|until| until <= now);
         if pays {
-            self.awaited = needed.batch_min;
+            self.awaited = needed.batch();
             self.missing.get_or_insert((self.awaited, 0));
         }
         pays.then_some(needed)
@@ -112,7 +88,7 @@ impl Receipts {
         if receipt.batch > self.sent {
             return;
         }
-        self.latest = Some(receipt);
+        self.latest = Some(Receipt { batch: receipt.batch, node: NodeId(receipt.node), map_digest: receipt.map_digest });
         if self.missing.is_some_and(|(batch, _)| batch <= receipt.batch) {
             self.missing = (receipt.batch < self.awaited).then_some((self.awaited, 0));
         }
@@ -124,11 +100,11 @@ impl Receipts {
     }
 
     /// Whether the read is confirmed.
-    pub(crate) fn poll(&mut self, needed: Needed, waker: &Waker) -> Poll<bool> {
-        match self.latest {
-            Some(latest) if latest.batch >= needed.batch_min => Poll::Ready(needed.fits(latest)),
-            _ if self.awaited < needed.batch_min => Poll::Ready(false),
-            _ => {
+    pub(crate) fn poll(&mut self, needed: NeededReceipt, waker: &Waker) -> Poll<bool> {
+        match self.latest.and_then(|latest| needed.is_met_by(latest)) {
+            Some(is_confirmed) => Poll::Ready(is_confirmed),
+            None if self.awaited < needed.batch() => Poll::Ready(false),
+            None => {
                 if !self.waiting.last().is_some_and(|last| last.will_wake(waker)) {
                     self.waiting.push(waker.clone());
                 }
@@ -154,13 +130,6 @@ impl Receipts {
     }
 }
 
-impl Needed {
-    /// P6 (addressed messages): another node may have taken over the follower's address.
-    fn fits(self, receipt: v1::Receipt) -> bool {
-        NodeId(receipt.node) == self.node && receipt.map_digest == self.map_digest
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,7 +140,7 @@ mod tests {
         v1::Receipt { batch: batch.number, node: 2, epoch: 1, map_digest: 9 }
     }
 
-    fn ask(receipts: &mut Receipts, now: Instant) -> Option<Needed> {
+    fn ask(receipts: &mut Receipts, now: Instant) -> Option<NeededReceipt> {
         receipts.ask(NodeId(2), 9, Prefer::Throughput, now)
     }
 

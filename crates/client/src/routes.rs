@@ -2,7 +2,8 @@
 
 use crate::node_stream::{NodeStream, PendingReceipt};
 use crate::node_streams::NodeStreams;
-use crate::receipts::{Prefer, confirming_follower};
+use crate::receipts::Prefer;
+use types::receipt::confirming_follower;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 use tokio::time::Instant;

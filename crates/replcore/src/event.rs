@@ -83,7 +83,7 @@ pub enum Event {
         /// The client's key.
         key: Bytes,
     },
-    /// A read whose sender makes sure that this term is still the newest; see [`vouched_term`](crate::vouched_term).
+    /// A read whose sender makes sure that this term is still the newest; see [`Witness`](crate::Witness).
     VouchedRead { token: Token, key: Bytes, term: Term },
     /// A client wants a page of the partition's records.
     ReadPage {

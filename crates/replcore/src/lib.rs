@@ -46,7 +46,7 @@
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
 //! | `starts.rs` | whether a node runs on a stale copy of its data directory |
-//! | `node_rounds.rs` | one question to another node that confirms the reads of many partitions |
+//! | `read_confirmation/` | the two rules by which a read is confirmed |
 //! | `event.rs`, `effect.rs`, `message.rs` | what goes in, what comes out, and what replicas say to each other |
 //!
 //! # What is left out
@@ -66,7 +66,6 @@ mod membership;
 mod memory_budget;
 mod message;
 mod message_check;
-mod node_rounds;
 mod outbox;
 mod overlay;
 mod partition_data;
@@ -83,7 +82,7 @@ mod starts;
 mod state;
 mod takeover;
 mod transaction_message;
-mod vouching;
+mod read_confirmation;
 mod wal_record;
 
 #[cfg(test)]
@@ -95,7 +94,6 @@ pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
-pub use node_rounds::{CountAnswer, NodeRounds};
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
@@ -104,5 +102,5 @@ pub use stamp_window::{StampClock, StampWindow};
 pub use starts::Starts;
 pub use state::{State, StateDamaged};
 pub use transaction_message::{Age, PartResult, TransactionBody, TransactionMessage};
-pub use vouching::vouched_term;
+pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
 pub use wal_record::{MalformedRecord, Membership, PersistRecord, ReplicaMeta};

@@ -11,6 +11,7 @@
 //! - [`expiry`]: values with a limited lifetime; [`clocks`]: what time it is, if some clocks may be wrong
 //! - [`operation`] and [`rebalance`]: what operators can change, and the moves of replicas that follow
 //! - [`caller`]: who sends a request; [`access`]: who may do what
+//! - [`receipt`]: how a client confirms its own reads
 //! - [`trust`]: whose certificates are accepted
 //! - [`log_mark`]: how far a storage node has got with its log
 //! - [`started_by`]: how to start a server again
@@ -42,6 +43,7 @@ pub mod operation;
 pub mod page;
 pub mod position;
 pub mod rebalance;
+pub mod receipt;
 pub mod record;
 pub mod request;
 pub mod shared_list;

@@ -4,6 +4,8 @@
 use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
 use crate::event_queue::{BEGINNING_MS, MS, Micros};
+use crate::receipts::Receipts;
+use types::receipt::Receipt;
 use crate::events::{ClientTimer, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use crate::transaction_client::{self, Collecting, Next};
@@ -33,6 +35,7 @@ pub(crate) struct Client {
     /// Keys to read at the end.
     to_read: Vec<Bytes>,
     stopped: bool,
+    receipts: Receipts,
     history: Vec<Operation>,
     /// Operations without a known outcome, by their position in `history`.
     unknown: Vec<(usize, RequestId)>,
@@ -89,6 +92,7 @@ impl Client {
             seen: BTreeMap::new(),
             to_read: Vec::new(),
             stopped: false,
+            receipts: Receipts::default(),
             history: Vec::new(),
             unknown: Vec::new(),
         }
@@ -256,7 +260,13 @@ impl Client {
                     RequestBody::Transact { id, stamp: open.stamp, transaction }
                 }
             },
-            Action::Get => RequestBody::Get(open.key.clone()),
+            Action::Get => {
+                let view = self.view.as_ref().filter(|_| attempt == 0 && ctx.random.chance(400));
+                match view.and_then(|view| self.receipts.ask(ctx, (self.number, number), view, partition)) {
+                    Some(term) => RequestBody::VouchedGet(open.key.clone(), term),
+                    None => RequestBody::Get(open.key.clone()),
+                }
+            }
             Action::Mutate { kind, condition } => RequestBody::Mutate {
                 id,
                 stamp: open.stamp,
@@ -307,6 +317,18 @@ impl Client {
     }
 
     pub(crate) fn receive(&mut self, ctx: &mut Context, number: u64, attempt: u32, answer: Answer) {
+        if let Some(answer) = self.receipts.pass(number, attempt, answer) {
+            self.hear(ctx, number, attempt, answer);
+        }
+    }
+
+    pub(crate) fn receive_receipt(&mut self, ctx: &mut Context, receipt: Receipt) {
+        if let Some((number, answer)) = self.receipts.arrived(receipt) {
+            self.hear(ctx, number, 0, answer);
+        }
+    }
+
+    fn hear(&mut self, ctx: &mut Context, number: u64, attempt: u32, answer: Answer) {
         let Some(open) = self.open.as_mut().filter(|open| open.number == number) else { return };
         let response = match answer {
             Answer::Written { outcome, .. } => Response::Written(outcome),

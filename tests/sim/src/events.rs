@@ -37,6 +37,9 @@ pub(crate) enum WorldEvent {
         node: usize,
         request: Request,
     },
+    /// A client's batch arrives at a node, which answers with a receipt.
+    AskForReceipt { node: usize, client: usize, batch: u64 },
+    Receipt { client: usize, receipt: types::receipt::Receipt },
     /// A client receives an answer.
     Answered {
         client: usize,
@@ -230,7 +233,7 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum RequestBody {
     Get(Bytes),
-    /// A follower has forwarded it, and vouches for this term.
+    /// A follower vouches for this term: it has forwarded the read, or the client waits for its receipt.
     VouchedGet(Bytes, Term),
     Page(PageQuery),
     Mutate {

@@ -33,6 +33,7 @@ mod network;
 mod node;
 mod plan;
 mod readers;
+mod receipts;
 mod settled;
 mod trace;
 mod transaction_client;

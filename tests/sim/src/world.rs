@@ -128,6 +128,8 @@ impl World {
                 }
             }
             WorldEvent::Request { node, request } => nodes[node].request(ctx, request),
+            WorldEvent::AskForReceipt { node, client, batch } => nodes[node].send_receipt(ctx, client, batch),
+            WorldEvent::Receipt { client, receipt } => clients[client].receive_receipt(ctx, receipt),
             WorldEvent::Answered { client, number, attempt, answer } => match clients.get_mut(client) {
                 Some(client) => client.receive(ctx, number, attempt, answer),
                 None => readers[client - ctx.plan.clients].receive(ctx, number, answer),

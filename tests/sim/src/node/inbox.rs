@@ -203,19 +203,20 @@ impl Node {
 
     pub(super) fn begin(&mut self, ctx: &mut Context, request: Request) {
         let forget_before = Stamp(self.now_ms(ctx).saturating_sub(ctx.plan.request_memory_ms));
+        let vouched_get = self.vouched_get(ctx, &request);
         let Some(process) = &mut self.process else { return };
         if process.accepted_at.is_none() {
             return self.answer(ctx, &request, Answer::Error(ErrorCode::Unavailable));
         }
-        if let Some((node, body)) = vouched_get(ctx, self.machine, &request) {
+        if let Some((node, body)) = vouched_get {
             let forwarded = WorldEvent::Request { node, request: Request { body, ..request } };
             return ctx.send(Endpoint::Node(self.machine), Endpoint::Node(node), forwarded);
         }
         process.tokens += 1;
         let (token, partition) = (Token(process.tokens), request.partition);
         let event = match &request.body {
-            RequestBody::Get(key) => Event::Read { token, key: key.clone() },
-            RequestBody::VouchedGet(key, term) => Event::VouchedRead { token, key: key.clone(), term: *term },
+            RequestBody::Get(key) => Event::read(token, key.clone(), None),
+            RequestBody::VouchedGet(key, term) => Event::read(token, key.clone(), Some(*term)),
             RequestBody::Page(query) => Event::ReadPage { token, query: query.clone() },
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
@@ -240,12 +241,25 @@ impl Node {
         let what = WorldEvent::Answered { client, number, attempt, answer };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Clients, what);
     }
-}
 
-/// P17 (confirmed reads): if this machine can vouch for a get, the machine of the primary and what to send there.
-fn vouched_get(ctx: &Context, machine: usize, request: &Request) -> Option<(usize, RequestBody)> {
-    let (RequestBody::Get(key), disk) = (&request.body, &ctx.disks[machine]) else { return None };
-    let configuration = disk.view.as_ref()?.configuration(request.partition)?;
-    let term = replcore::vouched_term(disk.id?, configuration)?;
-    Some((*ctx.machine_of.get(&configuration.primary()?)?, RequestBody::VouchedGet(key.clone(), term)))
+    fn witness(&self, ctx: &Context) -> Option<replcore::Witness> {
+        let process = self.process.as_ref().filter(|_| self.is_accepted())?;
+        let has_damaged_replica = process.replicas.iter().any(Replica::is_out_of_service);
+        Some(replcore::Witness { node: ctx.disks[self.machine].id?, has_damaged_replica })
+    }
+
+    /// P17 (confirmed reads): if this node can vouch for a get, the machine of the primary and what to send there.
+    fn vouched_get(&self, ctx: &Context, request: &Request) -> Option<(usize, RequestBody)> {
+        let RequestBody::Get(key) = &request.body else { return None };
+        let configuration = ctx.disks[self.machine].view.as_ref()?.configuration(request.partition)?;
+        let term = self.witness(ctx)?.vouched_term(configuration)?;
+        Some((*ctx.machine_of.get(&configuration.primary()?)?, RequestBody::VouchedGet(key.clone(), term)))
+    }
+
+    pub(crate) fn send_receipt(&self, ctx: &mut Context, client: usize, batch: u64) {
+        let witness = self.witness(ctx).zip(ctx.disks[self.machine].view.as_ref());
+        if let Some(receipt) = witness.and_then(|(witness, view)| witness.receipt(batch, view.map_digest())) {
+            ctx.send(Endpoint::Node(self.machine), Endpoint::Clients, WorldEvent::Receipt { client, receipt });
+        }
+    }
 }
