@@ -4,7 +4,6 @@ use crate::error::{Unanswered, UnansweredCause};
 use crate::node_stream::{NodeStream, PendingReceipt, StreamContext};
 use crate::pending::{PendingRequest, Reply, ReplyTo};
 use crate::receipts::Prefer;
-use types::receipt::confirming_follower;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -13,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use types::access::Sender;
+use types::receipt::confirming_follower;
 use types::{ClusterId, Epoch, PartitionId, Term, View};
 use wire::{Connector, v1};
 

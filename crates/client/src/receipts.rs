@@ -88,7 +88,8 @@ impl Receipts {
         if receipt.batch > self.sent {
             return;
         }
-        self.latest = Some(Receipt { batch: receipt.batch, node: NodeId(receipt.node), map_digest: receipt.map_digest });
+        self.latest =
+            Some(Receipt { batch: receipt.batch, node: NodeId(receipt.node), map_digest: receipt.map_digest });
         if self.missing.is_some_and(|(batch, _)| batch <= receipt.batch) {
             self.missing = (receipt.batch < self.awaited).then_some((self.awaited, 0));
         }

@@ -3,10 +3,10 @@
 use crate::node_stream::{NodeStream, PendingReceipt};
 use crate::node_streams::NodeStreams;
 use crate::receipts::Prefer;
-use types::receipt::confirming_follower;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 use tokio::time::Instant;
+use types::receipt::confirming_follower;
 use types::{ConfigurationChange, NodeId, PartitionId, Term, View};
 
 /// The routes of one view. They never change; a new view gets new routes.

@@ -1,49 +1,40 @@
 //! A storage node: it stores keys, and replicates each partition to a quorum of nodes.
 //!
 //! The replication protocol is in `replcore`: a replica is a value that takes events and returns effects. This crate is the
-//! I/O around it. It decides nothing about safety except the order of things: what is on disk before what is sent.
+//! I/O around it.
 //!
 //! ```text
-//!  clients ──► services/router ──┐             ┌──► disk/shared_log: one log and one fsync for all partitions
-//!  HTTP ─────► http ─────────────┤             │
-//!  Redis ────► redis ────────────┤             │
-//!                                ├──► shard ───┼──► outbox: answers to clients, changes to watchers, messages to peers
-//!  peers ────► peer_streams ─────┤             │
-//!  viewleader ► viewleaders ─────┘             └──► engine_threads ──► engine: the applied state
+//!  gRPC ───────────────┐            ┌─► another node
+//!  HTTP ───┬─► door ───┴─► routing ─┴─► shard: waiting room ─► replica ─┬─► answers, watchers, peers
+//!  Redis ──┘                              ▲      ▲                      └─► store: one log, one engine
+//!                                       peers  control
 //! ```
 //!
 //! # Where things are
 //!
+//! Each folder imports only folders below it.
+//!
 //! | | |
 //! | --- | --- |
-//! | `node`, `runtime`, `servers` | start the node's parts in order, and end them |
-//! | `services`, `http`, `redis` | what clients and peers can ask |
-//! | `client_request`, `shard_inbox` | what reaches a shard |
+//! | `process` | starts the node's parts in order, and ends them |
+//! | `front` | gRPC and HTTP; Redis is the crate [`redis_front`], and [`door`] is all that HTTP and Redis know of the node |
+//! | `routing` | permissions, and the way to each partition's primary |
 //! | `shard` | the replicas at work |
-//! | `outbox`, `codec` | what shards send, waiting for its stream, and its form on the wire |
-//! | `promise_counter`, `voucher` | how the node confirms reads for all its replicas at once |
-//! | `peer_streams` | the connections between storage nodes |
-//! | `viewleaders` | the session with the viewleader: views down, heartbeats and reports up |
-//! | `node_certificate` | the node's certificate in an encrypted cluster |
-//! | `user_table` | the cluster's users, for the gate in front of `services` and `http` |
-//! | `several_nodes` | `--count`: several nodes from one command |
-//! | `disk`, `log_trimmer` | the data directory: identity, write-ahead log, recovery |
-//! | `scrub` | reads all data from the disk once a day, and repairs damage |
-//! | `portion` | which partitions hand their changes to the engine next |
-//! | `disk_space` | what the node does when its disk is nearly full |
-//! | `memory_account` | how much memory the replicas use; [`replcore::MemoryBudget`] decides what they may keep |
-//! | `write_pace` | how fast writes may fill that memory while the engine is behind |
-//! | `engine_threads` | the engine's writer and its readers |
+//! | `peers` | the connections between storage nodes |
+//! | `control` | the session with the viewleader: views, users and certificates down, heartbeats and reports up |
+//! | `store` | the data directory, the write-ahead log, and the engine's threads |
+//! | `mail` | what these parts send each other |
+//! | `basics` | settings, identity, clocks, errors and metrics |
 //!
 //! # The path of a write
 //!
-//! 1. `services` decodes a client's batch, sorts it by partition, and sends each shard its part. Requests for partitions
-//!    of other nodes are forwarded once.
-//! 2. The `shard` is a single task that owns the replicas of every n-th partition. It gives each replica its request, and
-//!    collects what the replicas ask for: one submission to the log, one batch per peer, one batch of answers per client.
-//! 3. When enough replicas have the entry on disk, the primary's replica answers, and the client's stream sends it.
-//!
-//! No step of this path has a task, a timer or a lock for a single request.
+//! 1. `front/grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`door::Door::call`] instead, which also retries.
+//! 2. `routing/router.rs` checks the permissions, and chooses a shard. A request for another node is forwarded once.
+//! 3. A shard is a single task that owns the replicas of every n-th partition. `check` in `shard/requests.rs` lets the request
+//!    go on, wait in `shard/waiting_room.rs`, or refuses it.
+//! 4. The replica appends an entry. `shard/effects.rs` collects what the replicas ask for: one submission to the log, one batch
+//!    per peer, one wake-up per client.
+//! 5. When enough replicas have the entry on disk, the primary's replica answers, and `mail/reply_to.rs` knows where to.
 //!
 //! # Invariants
 //!

@@ -161,6 +161,17 @@ impl Edit {
     }
 
     /// A lifetime that begins with the edit.
+    pub fn lifetime(&self) -> Option<Lifetime> {
+        match self {
+            Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. } | Edit::Expire { lifetime, .. } => {
+                Some(*lifetime)
+            }
+            Edit::UnlessHash(edit) => edit.lifetime(),
+            _ => None,
+        }
+    }
+
+    /// As [`Edit::lifetime`], to change it.
     pub fn lifetime_mut(&mut self) -> Option<&mut Lifetime> {
         match self {
             Edit::Set { lifetime: NewLifetime::Begins(lifetime), .. } | Edit::Expire { lifetime, .. } => Some(lifetime),

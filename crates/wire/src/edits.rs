@@ -1,7 +1,7 @@
 //! Converts edits, excerpts and lifetimes to messages and back.
 
 use crate::convert::{Malformed, malformed, required};
-use crate::requests::{check_ttl, check_value};
+use crate::requests::{check_lifetime, check_value};
 use crate::v1;
 use bytes::Bytes;
 use types::{Decimal, Edit, Excerpt, HashEdit, LeaseId, Lifetime, NewLifetime, OnlyIf};
@@ -149,15 +149,12 @@ impl TryFrom<v1::Lifetime> for Lifetime {
     type Error = Malformed;
 
     fn try_from(lifetime: v1::Lifetime) -> Result<Self, Malformed> {
-        match required(lifetime.lifetime, "a lifetime")? {
-            WireLifetime::TtlMs(0) | WireLifetime::Lease(0) => Err(malformed("a lifetime is 0")),
-            WireLifetime::TtlMs(ttl_ms) => {
-                check_ttl(ttl_ms)?;
-                Ok(Lifetime::Milliseconds(ttl_ms))
-            }
-            WireLifetime::Lease(lease) => Ok(Lifetime::Lease(LeaseId(lease))),
-            WireLifetime::ExpiresAtMs(time_ms) => Ok(Lifetime::until(time_ms)),
-        }
+        let lifetime = match required(lifetime.lifetime, "a lifetime")? {
+            WireLifetime::TtlMs(ttl_ms) => Lifetime::Milliseconds(ttl_ms),
+            WireLifetime::Lease(lease) => Lifetime::Lease(LeaseId(lease)),
+            WireLifetime::ExpiresAtMs(time_ms) => Lifetime::until(time_ms),
+        };
+        check_lifetime(lifetime).map(|()| lifetime)
     }
 }
 

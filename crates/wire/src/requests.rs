@@ -11,7 +11,7 @@ use types::limits::{
 };
 use types::{
     Condition, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, Page, PageItem, PageQuery,
-    PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp, Transaction,
+    PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 
 /// # Errors
@@ -70,11 +70,46 @@ pub(crate) fn condition_from_wire(condition: Option<v1::Condition>) -> Result<Co
             Err(malformed("a condition is set to false; omit it or set it to true"))
         }
         Some(Wire::Version(version)) => Ok(Condition::Version(Seq(version))),
-        Some(Wire::Value(value)) if value.len() > COMPARED_VALUE_BYTES_MAX => {
-            Err(malformed(format!("the condition's value is longer than {COMPARED_VALUE_BYTES_MAX} bytes")))
+        Some(Wire::Value(value)) => {
+            let condition = Condition::Value(value);
+            check_condition(&condition).map(|()| condition)
         }
-        Some(Wire::Value(value)) => Ok(Condition::Value(value)),
     }
+}
+
+fn check_condition(condition: &Condition) -> Result<(), Malformed> {
+    if condition.value_bytes() > COMPARED_VALUE_BYTES_MAX {
+        return Err(malformed(format!("the condition's value is longer than {COMPARED_VALUE_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_lifetime(lifetime: Lifetime) -> Result<(), Malformed> {
+    match lifetime {
+        Lifetime::Milliseconds(0) | Lifetime::Lease(LeaseId(0)) => Err(malformed("a lifetime is 0")),
+        Lifetime::Milliseconds(ttl_ms) => check_ttl(ttl_ms),
+        Lifetime::Lease(_) | Lifetime::Until(_) => Ok(()),
+    }
+}
+
+fn check_fence(fence: &Fence) -> Result<(), Malformed> {
+    if fence.name.is_empty() || fence.name.len() > LOCK_NAME_BYTES_MAX || fence.token.0 == 0 {
+        let most = LOCK_NAME_BYTES_MAX;
+        return Err(malformed(format!("a fence needs a lock name of 1 to {most} bytes and a nonzero token")));
+    }
+    Ok(())
+}
+
+fn check_transaction(transaction: &Transaction) -> Result<(), Malformed> {
+    transaction.check().map_err(|error| malformed(error.to_string()))?;
+    transaction.conditions.iter().try_for_each(|(_, condition)| check_condition(condition))?;
+    for step in transaction.then.iter().chain(&transaction.otherwise) {
+        if let TransactionOperation::Edit { condition, edit, .. } = step {
+            check_condition(condition)?;
+            edit.lifetime().map_or(Ok(()), check_lifetime)?;
+        }
+    }
+    Ok(())
 }
 
 pub fn fence_to_wire(fence: &Fence) -> v1::Fence {
@@ -84,11 +119,8 @@ pub fn fence_to_wire(fence: &Fence) -> v1::Fence {
 /// # Errors
 /// [`Malformed`] unless the name has 1 to 255 bytes and the token is nonzero.
 pub fn fence_from_wire(fence: v1::Fence) -> Result<Fence, Malformed> {
-    if fence.name.is_empty() || fence.name.len() > LOCK_NAME_BYTES_MAX || fence.token == 0 {
-        let most = LOCK_NAME_BYTES_MAX;
-        return Err(malformed(format!("a fence needs a lock name of 1 to {most} bytes and a nonzero token")));
-    }
-    Ok(Fence { name: fence.name.into(), token: FencingToken(fence.token) })
+    let fence = Fence { name: fence.name.into(), token: FencingToken(fence.token) };
+    check_fence(&fence).map(|()| fence)
 }
 
 /// A client's request, with all limits checked.
@@ -168,6 +200,37 @@ impl ClientOperation {
         }
     }
 
+    /// For an operation that was made in this process. [`ClientOperation::from_wire`] checks the same.
+    ///
+    /// # Errors
+    /// [`Malformed`] if a limit is exceeded.
+    pub fn check(&self) -> Result<(), Malformed> {
+        self.fence().map_or(Ok(()), check_fence)?;
+        match self {
+            ClientOperation::Get(key) => check_key(key),
+            ClientOperation::Transact(transaction, ..) => check_transaction(transaction),
+            ClientOperation::Mutate(Mutation { key, kind, condition, .. }, ..) => {
+                check_key(key)?;
+                kind.value().map_or(Ok(()), |value| check_value(value))?;
+                check_condition(condition)?;
+                if let MutationKind::PutExpiring { lifetime, .. } = kind { check_lifetime(*lifetime) } else { Ok(()) }
+            }
+            ClientOperation::Collect(keys) => {
+                let bytes: usize = keys.iter().map(Bytes::len).sum();
+                if keys.is_empty() || keys.len() > TRANSACTION_KEYS_MAX || bytes > TRANSACTION_BYTES_MAX {
+                    return Err(malformed(format!(
+                        "a multi-key read needs 1 to {TRANSACTION_KEYS_MAX} keys, of at most {TRANSACTION_BYTES_MAX} bytes together"
+                    )));
+                }
+                keys.iter().try_for_each(|key| check_key(key))
+            }
+            ClientOperation::Scan(_, query) if query.prefix.len().max(query.after.len()) > KEY_BYTES_MAX => {
+                Err(malformed(format!("the prefix or the cursor is longer than {KEY_BYTES_MAX} bytes")))
+            }
+            ClientOperation::Scan(..) => Ok(()),
+        }
+    }
+
     fn request_id(id: RequestId, stamp: Stamp) -> Option<v1::RequestId> {
         Some(v1::RequestId { client: id.client, counter: id.counter, stamp: stamp.0 })
     }
@@ -218,30 +281,14 @@ impl ClientOperation {
             let request = required(request, "the request ID")?;
             Ok((RequestId { client: request.client, counter: request.counter }, Stamp(request.stamp)))
         };
-        match required(operation, "the operation")? {
+        let operation = match required(operation, "the operation")? {
             Wire::Transact(transact) => {
                 let (id, stamp) = identity(transact.request)?;
-                Ok(ClientOperation::Transact(Box::new(transact.try_into()?), id, stamp))
+                return Ok(ClientOperation::Transact(Box::new(transact.try_into()?), id, stamp));
             }
-            Wire::Collect(collect) => {
-                let bytes: usize = collect.keys.iter().map(Bytes::len).sum();
-                if collect.keys.is_empty() || collect.keys.len() > TRANSACTION_KEYS_MAX || bytes > TRANSACTION_BYTES_MAX
-                {
-                    return Err(malformed(format!(
-                        "a multi-key read needs 1 to {TRANSACTION_KEYS_MAX} keys, of at most {TRANSACTION_BYTES_MAX} bytes together"
-                    )));
-                }
-                collect.keys.iter().try_for_each(|key| check_key(key))?;
-                Ok(ClientOperation::Collect(collect.keys))
-            }
-            Wire::Get(get) => {
-                check_key(&get.key)?;
-                Ok(ClientOperation::Get(get.key))
-            }
+            Wire::Collect(collect) => ClientOperation::Collect(collect.keys),
+            Wire::Get(get) => ClientOperation::Get(get.key),
             Wire::Scan(scan) => {
-                if scan.prefix.len() > KEY_BYTES_MAX || scan.after.len() > KEY_BYTES_MAX {
-                    return Err(malformed(format!("the prefix or the cursor is longer than {KEY_BYTES_MAX} bytes")));
-                }
                 let bytes_max = if scan.bytes_max == 0 { PAGE_BYTES_DEFAULT } else { scan.bytes_max as usize };
                 let query = PageQuery {
                     kind: RecordKind::User,
@@ -252,14 +299,11 @@ impl ClientOperation {
                     names_only: scan.keys_only,
                     with_lifetimes: scan.with_lifetimes,
                 };
-                Ok(ClientOperation::Scan(PartitionId(scan.partition), query))
+                ClientOperation::Scan(PartitionId(scan.partition), query)
             }
             Wire::Put(put) => {
-                check_key(&put.key)?;
-                check_value(&put.value)?;
                 let condition = condition_from_wire(put.condition)?;
                 let (id, stamp) = identity(put.request)?;
-                check_ttl(put.ttl_ms)?;
                 let lifetime = match (put.ttl_ms, put.lease) {
                     (0, 0) => None,
                     (ttl_ms, 0) => Some(Lifetime::Milliseconds(ttl_ms)),
@@ -273,17 +317,17 @@ impl ClientOperation {
                 };
                 let fence = put.fence.map(fence_from_wire).transpose()?;
                 let mutation = Mutation { key: put.key, kind, condition, fence };
-                Ok(ClientOperation::Mutate(mutation, id, stamp))
+                ClientOperation::Mutate(mutation, id, stamp)
             }
             Wire::Delete(delete) => {
-                check_key(&delete.key)?;
                 let condition = condition_from_wire(delete.condition)?;
                 let (id, stamp) = identity(delete.request)?;
                 let fence = delete.fence.map(fence_from_wire).transpose()?;
                 let mutation = Mutation { key: delete.key, kind: MutationKind::Delete, condition, fence };
-                Ok(ClientOperation::Mutate(mutation, id, stamp))
+                ClientOperation::Mutate(mutation, id, stamp)
             }
-        }
+        };
+        operation.check().map(|()| operation)
     }
 }
 

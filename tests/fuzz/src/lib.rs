@@ -16,7 +16,6 @@ mod targets;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../crates/client/src/address_cache.rs"]
 mod address_cache;
-#[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../crates/storaged/src/mail/codec/mod.rs"]
 mod codec;
 /// What the viewleaders' messages need of `crates/viewleader/src/identity.rs`.

@@ -4,15 +4,15 @@
 use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
 use crate::event_queue::{BEGINNING_MS, MS, Micros};
-use crate::receipts::Receipts;
-use types::receipt::Receipt;
 use crate::events::{ClientTimer, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
+use crate::receipts::Receipts;
 use crate::transaction_client::{self, Collecting, Next};
 use bytes::Bytes;
 use replcore::{Answer, KeyVersion};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use types::receipt::Receipt;
 use types::{
     Condition, ErrorCode, Fence, FencingToken, Mutation, MutationKind, NodeId, OperationResult, Record, RequestId,
     Stamp, Transaction, View,

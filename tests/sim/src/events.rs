@@ -38,8 +38,15 @@ pub(crate) enum WorldEvent {
         request: Request,
     },
     /// A client's batch arrives at a node, which answers with a receipt.
-    AskForReceipt { node: usize, client: usize, batch: u64 },
-    Receipt { client: usize, receipt: types::receipt::Receipt },
+    AskForReceipt {
+        node: usize,
+        client: usize,
+        batch: u64,
+    },
+    Receipt {
+        client: usize,
+        receipt: types::receipt::Receipt,
+    },
     /// A client receives an answer.
     Answered {
         client: usize,

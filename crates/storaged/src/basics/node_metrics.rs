@@ -1,6 +1,6 @@
 //! What a node counts, for `/metrics`.
 
-use crate::mail::outbox::shared_memory;
+use door::memory;
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
@@ -65,7 +65,7 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
         ("requests", replicas.requests),
         ("log", replicas.log),
         ("history", replicas.history),
-        ("traffic", shared_memory::used()),
+        ("traffic", memory::used()),
         ("cache", budget.cache()),
     ] {
         gauge!("storaged_memory_bytes", "part" => part).set(bytes as f64);

@@ -7,8 +7,6 @@ use wire::requests::ClientOperation;
 /// A client's request, checked, for a partition of this shard.
 #[derive(Debug)]
 pub(crate) struct ClientRequest {
-    /// Chosen by the client; the answer carries it too.
-    pub(crate) number: u64,
     pub(crate) partition: PartitionId,
     pub(crate) operation: ClientOperation,
     pub(crate) deadline: Moment,

@@ -1,6 +1,6 @@
 //! What the parts of the node send each other, and the queues in which it waits.
 //!
-//! - [`shard_inbox`]: everything that reaches a shard, such as a [`client_request`].
+//! - [`shard_inbox`]: everything that reaches a shard, such as a [`client_request`] and its [`reply_to`].
 //! - [`outbox`]: what shards send to clients, watchers and peers. [`codec`] gives it its form on the wire.
 //! - [`reports`], [`request_counts`]: what the viewleaders should know.
 //! - [`promise_counter`], [`voucher`]: what shards tell the streams, so that those can confirm reads.
@@ -11,6 +11,7 @@ pub(crate) mod log_position;
 pub(crate) mod outbox;
 pub(crate) mod portion;
 pub(crate) mod promise_counter;
+pub(crate) mod reply_to;
 pub(crate) mod reports;
 pub(crate) mod request_counts;
 pub(crate) mod shard_inbox;

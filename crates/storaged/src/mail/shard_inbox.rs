@@ -4,15 +4,15 @@ use crate::mail::client_request::ClientRequest;
 use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
 use crate::mail::portion::Portion;
+use door::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use types::{EndedGrants, EntryId, Generation, LeaseId, NodeId, PartitionId, Seq, View};
+use types::{EndedGrants, EntryId, Generation, LeaseId, NodeId, PartitionId, Seq, Term, View};
 use wal::SegmentNumber;
-use wire::v1;
 
 /// How many inputs a shard's queue holds before senders have to wait. An input is a whole batch.
 const QUEUE_LENGTH: usize = 256;
@@ -23,10 +23,10 @@ pub(crate) type AppliedPositions = BTreeMap<PartitionId, (Generation, Seq)>;
 /// What other tasks send to a shard.
 #[derive(Debug)]
 pub(crate) enum ShardInput {
-    /// One client's batch.
-    ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<ClientRequest> },
-    /// A single call, or a Redis command.
-    ClientRequest { outbox: Arc<ClientOutbox>, request: ClientRequest },
+    /// One client's batch, with the numbers that the client chose.
+    ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)> },
+    /// A single call.
+    ClientRequest(ResponseSlot, ClientRequest),
     /// One peer's batch, in the order in which the peer sent it.
     PeerMessages { from: NodeId, messages: Vec<(PartitionId, Message)> },
     /// For the primaries of these partitions, from primaries of others.
@@ -54,7 +54,7 @@ pub(crate) enum ShardInput {
         done: oneshot::Sender<Option<SegmentNumber>>,
     },
     /// A backup wants all writes to wait for a moment, or to continue, and asks how far each partition is.
-    HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<v1::HoldWritesReply> },
+    HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
     /// A client's new subscriptions.
     Watch { watcher: Arc<WatcherOutbox>, subscriptions: Vec<Subscription> },
     /// A watcher whose queue was full has room again.
@@ -63,6 +63,23 @@ pub(crate) enum ShardInput {
     ReportWatchProgress(Arc<WatcherOutbox>),
     /// Answer the pending requests, then end.
     Stop,
+}
+
+/// A shard's answer to a backup.
+#[derive(Debug)]
+pub(crate) struct HeldWrites {
+    /// Writes have been waiting for this backup since it last asked.
+    pub(crate) held_since: bool,
+    pub(crate) partitions: Vec<HeldPartition>,
+}
+
+/// How far a partition is that the shard serves.
+#[derive(Debug)]
+pub(crate) struct HeldPartition {
+    pub(crate) partition: PartitionId,
+    pub(crate) term: Term,
+    pub(crate) through: Seq,
+    pub(crate) in_transaction: bool,
 }
 
 /// What a shard asked for and is done, and what the shard sends to itself.

@@ -1,13 +1,10 @@
-//! P17 (confirmed reads): the view for whose terms this node vouches, in forwarded reads and in receipts.
-//! [`replcore::vouched_term`] explains why that can replace a question.
-//!
-//! P3 (damage): a replica that is out of service counts for no majority, and `dhtctl recover` relies on that. So a node with
-//! such a replica vouches for nothing, and primaries ask their followers as usual.
+//! P17 (confirmed reads): what [`Witness`] has to know about this node, so that it can vouch in forwarded reads and in receipts.
 
+use replcore::Witness;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
-use types::{Epoch, View};
+use types::{Epoch, NodeId, View};
 
 /// Shared by the shards, which know the replicas, and the router, which vouches.
 #[derive(Debug, Default)]
@@ -20,7 +17,7 @@ pub(crate) struct Voucher {
 /// The node's newest view, taken after a request has arrived.
 pub(crate) struct ViewOnArrival {
     pub(crate) view: Arc<View>,
-    pub(crate) may_vouch: bool,
+    pub(crate) witness: Witness,
 }
 
 impl Voucher {
@@ -33,10 +30,10 @@ impl Voucher {
         }
     }
 
-    pub(crate) fn take_view(&self, views: &watch::Receiver<Arc<View>>) -> ViewOnArrival {
+    pub(crate) fn take_view(&self, node: NodeId, views: &watch::Receiver<Arc<View>>) -> ViewOnArrival {
         // In this order: a newer view ends the damage, and the node must not then vouch for the older one.
-        let may_vouch = self.out_of_service.load(Ordering::SeqCst) == 0;
-        ViewOnArrival { view: views.borrow().clone(), may_vouch }
+        let witness = Witness { node, has_damaged_replica: self.out_of_service.load(Ordering::SeqCst) > 0 };
+        ViewOnArrival { view: views.borrow().clone(), witness }
     }
 
     /// [`View::map_digest`], computed once per view.

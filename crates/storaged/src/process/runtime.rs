@@ -9,7 +9,6 @@ use crate::control::ViewleaderEvent;
 use crate::control::storage_report::{StorageCounter, StorageReport};
 use crate::control::view_installer::ViewInstaller;
 use crate::mail::outbox::peer::PeerOutboxes;
-use crate::mail::outbox::shared_memory;
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::{ShardHandle, ShardInput, Shards};
@@ -82,7 +81,7 @@ impl NodeRuntime {
         let settings = Settings { quiet_ticks: QUIET_TICKS, ..budget.settings() };
         let memory = Arc::new(MemoryAccount::new(budget));
         let unapplied_bytes_max = (config.unapplied_bytes_max as usize).min(budget.replicas() / 2);
-        shared_memory::divide(budget.traffic());
+        door::memory::divide(budget.traffic());
         let clock = Clock::start(&config.environment);
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));

@@ -9,10 +9,8 @@ use crate::front::grpc::peer::{self, PeerService};
 use crate::front::grpc::scratch::ScratchMemory;
 use crate::front::grpc::verification::VerificationService;
 use crate::front::http;
-use crate::front::redis::{self, RedisPort};
 use crate::peers::detours::KnownServers;
 use crate::routing::admission::Admission;
-use crate::routing::cluster_client::ClusterClient;
 use daemon::Examiner;
 use daemon::admin::{Admin, Check, Readiness};
 use daemon::browser_guard::HostNames;
@@ -20,6 +18,8 @@ use daemon::connections;
 use daemon::gate::{Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use daemon::relay::RelayService;
+use door::{ClusterClient, Door};
+use redis_front::RedisPort;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -85,8 +85,11 @@ impl Servers {
         let verification = VerificationServer::new(VerificationService(admission.clone()));
         let credentials = known_view.environment.credentials.clone();
         let connector = Connector::new(None, credentials.clone());
-        let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector.clone());
-        let gateway = http::router(admission.clone(), gate.clone(), known_view.viewleaders.clone(), connector)?;
+        let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector);
+        let client = getrandom::u64()
+            .map_err(|error| Error::System { action: "draw a random number", reason: error.to_string() })?;
+        let door = Arc::new(Door::new(admission.clone(), cluster, client));
+        let gateway = http::router(door.clone(), gate.clone());
         let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
         let relay = RelayService::server(known_view.environment.connector(), move || servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -102,8 +105,7 @@ impl Servers {
             Ok(())
         });
         if let Some(port) = redis {
-            let serving =
-                redis::serve(port, admission.clone(), cluster, gate.clone(), credentials.clone(), stop.clone())?;
+            let serving = redis_front::serve(port, door, gate.clone(), credentials.clone(), stop.clone());
             tasks.spawn(async move {
                 serving.await;
                 Ok(())

@@ -4,17 +4,19 @@
 
 use crate::basics::clock::Clock;
 use crate::basics::identity::AcceptedIdentity;
+use crate::mail::reply_to::refusal;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::Shards;
 use crate::mail::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::store::scrub::Scrub;
 use client::NodeStreams;
+use door::Response;
 use engine::Engine;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
-use types::View;
+use types::{ClusterId, ErrorCode, NodeId, View};
 
 /// An accepted node, as its services use it.
 pub(crate) struct AcceptedNode {
@@ -52,6 +54,32 @@ impl Admission {
     /// The node, once it is accepted.
     pub(crate) fn node(&self) -> Option<&Arc<AcceptedNode>> {
         self.node.get()
+    }
+
+    /// The node, if it takes requests for this cluster now. [`ClusterId::NONE`] stands for any cluster.
+    ///
+    /// # Errors
+    /// The response to all such requests.
+    pub(crate) fn accepting(&self, cluster: ClusterId) -> Result<&Arc<AcceptedNode>, Response> {
+        let Some(node) = self.node() else {
+            return Err(
+                self.refusal(ErrorCode::Unavailable, "no viewleader has accepted this node yet; ask another node")
+            );
+        };
+        if self.is_stopping() {
+            return Err(self.refusal(ErrorCode::ShuttingDown, "the node is shutting down; ask another node"));
+        }
+        if cluster != ClusterId::NONE && cluster != node.identity.cluster {
+            let detail =
+                format!("this node belongs to cluster {}, the request is for {cluster}", node.identity.cluster);
+            return Err(self.refusal(ErrorCode::WrongCluster, &detail));
+        }
+        Ok(node)
+    }
+
+    /// For a request that is refused before its partition is known.
+    pub(crate) fn refusal(&self, code: ErrorCode, detail: &str) -> Response {
+        refusal(self.node().map_or(NodeId(0), |node| node.identity.node), None, None, code, Some(detail))
     }
 
     /// From now on new requests are refused.

@@ -1,48 +1,61 @@
-//! Sends requests on to their primary's node, and puts the answers into the client's outbox. No request has a task or a
-//! timer of its own.
+//! Sends requests on to their primary's node, and the answers back. No request has a task or a timer of its own.
 
-use crate::mail::codec::answers::refusal;
-use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::outbox::responses;
+use crate::mail::reply_to::{ReplyTo, refusal};
 use crate::routing::admission::AcceptedNode;
 use client::{NodeStreams, Unanswered};
 use metrics::{Counter, counter};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::watch;
-use types::{ErrorCode, PartitionId, View};
+use types::access::Sender;
+use types::{ErrorCode, PartitionId, Term, View};
+use wire::requests::ClientOperation;
+use wire::sender::to_sender;
 use wire::v1;
 
 /// A forwarded request gets this much less time, so that this node can still answer in time.
-pub(super) const FORWARDING_MS: u32 = 20;
+const FORWARDING_MS: u32 = 20;
+
+/// A request for another node.
+pub(crate) struct Forwarded {
+    pub(super) partition: PartitionId,
+    pub(super) operation: ClientOperation,
+    pub(super) timeout_ms: u32,
+    pub(super) sender: Sender,
+    /// P17 (confirmed reads): the term for which this node vouches.
+    pub(super) vouched_term: Option<Term>,
+}
 
 /// Sends a request to the primary that `view` names. That node does not forward it again.
-pub(super) fn forward(
-    node: &Arc<AcceptedNode>,
-    view: &View,
-    partition: PartitionId,
-    request: v1::Request,
-    outbox: &Arc<ClientOutbox>,
-) {
-    use v1::request::Operation::{Collect, Get, Scan};
+pub(crate) fn forward(node: &Arc<AcceptedNode>, view: &View, request: Forwarded, reply_to: ReplyTo) {
     static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
+    let Forwarded { partition, operation, timeout_ms, sender, vouched_term } = request;
+    let own_id = node.identity.node;
     // A long batch can take a while.
     if let Some(newer) = moved_since(node, view, partition) {
-        let (own, code) = (node.identity.node, ErrorCode::NotPrimary);
-        return outbox.answer_now(refusal(request.number, own, Some(partition), code, None, Some(&newer)));
+        return reply_to.send_now(refusal(own_id, Some(&newer), Some(partition), ErrorCode::NotPrimary, None));
     }
     FORWARDED.increment(1);
-    let changes = !matches!(request.operation, Some(Get(_) | Collect(_) | Scan(_)));
+    let changes = operation.stamp().is_some();
+    let request = v1::Request {
+        number: 0,
+        timeout_ms: timeout_ms.saturating_sub(FORWARDING_MS).max(1),
+        forwarded: true,
+        sender: to_sender(sender),
+        vouched_term: vouched_term.unwrap_or_default().0,
+        operation: Some(operation.to_wire()),
+    };
     let answer_max = Duration::from_millis(u64::from(request.timeout_ms + FORWARDING_MS / 2));
     // A weak reference, because the node's streams hold the callback.
-    let (number, outbox, own) = (request.number, outbox.clone(), Arc::downgrade(node));
-    let own_id = node.identity.node;
+    let own = Arc::downgrade(node);
     node.streams.send_to_primary(view, partition, request, answer_max, move |answered| {
-        outbox.answer_now(match answered {
-            Ok(response) => v1::Response { number, ..response },
+        reply_to.send_now(match answered {
+            Ok(response) => responses::from_wire(response),
             Err(unanswered) => {
                 let view = own.upgrade().map(|node| node.view.borrow().clone());
                 let detail = format!("forwarding the request to its primary failed: {unanswered}");
-                refusal(number, own_id, Some(partition), outcome(&unanswered, changes), Some(detail), view.as_deref())
+                refusal(own_id, view.as_deref(), Some(partition), outcome(&unanswered, changes), Some(&detail))
             }
         });
     });

@@ -2,10 +2,11 @@
 //!
 //! - [`admission`]: whether the node takes requests at all.
 //! - [`router`]: checks permissions, and chooses between a shard of this node and [`forwarding`].
+//! - [`single_calls`]: what the door calls.
 //! - [`sizes`]: counts keys.
 
 pub(crate) mod admission;
-pub(crate) mod cluster_client;
 pub(crate) mod forwarding;
 pub(crate) mod router;
+pub(crate) mod single_calls;
 pub(crate) mod sizes;

@@ -1,11 +1,14 @@
 //! Collects what a burst sends out: one submission to the write-ahead log, one batch per peer, one wake-up per client.
 
 use crate::basics::node_metrics::BurstCounts;
-use crate::mail::codec::{replication, transactions};
 use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::outbox::peer::PeerOutbox;
+use crate::mail::outbox::peer_batch::PeerBatch;
+use crate::mail::reply_to::ReplyTo;
+use crate::mail::request_counts::Answered;
 use crate::mail::shard_inbox::{Completion, PersistedRecords};
 use crate::store::disk::shared_log::{self, SharedLog};
+use door::Response;
 use replcore::{Message, PersistIndex, PersistRecord, TransactionMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +16,6 @@ use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
 use types::{NodeId, PartitionId};
 use wal::Records;
-use wire::v1;
 
 #[derive(Default)]
 pub(crate) struct BurstOutput {
@@ -22,11 +24,16 @@ pub(crate) struct BurstOutput {
     persisted: Vec<PersistedRecords>,
     peers: BTreeMap<NodeId, PeerMessages>,
     clients_to_wake: Vec<Arc<ClientOutbox>>,
+    /// Messages for primaries on this node, by shard.
+    pub(super) for_shards: BTreeMap<usize, Vec<(PartitionId, TransactionMessage)>>,
+    pub(super) answered: Vec<Answered>,
+    /// Of the keys and values that the burst has taken in, about.
+    pub(super) bytes: usize,
 }
 
 struct PeerMessages {
     outbox: Arc<PeerOutbox>,
-    messages: Vec<v1::PeerMessage>,
+    messages: PeerBatch,
 }
 
 impl BurstOutput {
@@ -34,7 +41,7 @@ impl BurstOutput {
     pub(crate) fn set_peers(&mut self, outboxes: impl IntoIterator<Item = Arc<PeerOutbox>>) {
         let mut before = std::mem::take(&mut self.peers);
         for outbox in outboxes {
-            let messages = before.remove(&outbox.peer()).map_or_else(Vec::new, |peer| peer.messages);
+            let messages = before.remove(&outbox.peer()).map_or_else(PeerBatch::default, |peer| peer.messages);
             self.peers.insert(outbox.peer(), PeerMessages { outbox, messages });
         }
     }
@@ -62,21 +69,19 @@ impl BurstOutput {
     /// A message between replicas. Dropped if the view does not have the peer.
     pub(crate) fn send(&mut self, to: NodeId, partition: PartitionId, message: Message) {
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.messages.push(replication::to_wire(partition, message));
+            peer.messages.push(partition, message);
         }
     }
 
     /// A message for the primary of `partition`, which is on this peer. Dropped if the view does not have the peer.
     pub(crate) fn send_to_partition(&mut self, to: NodeId, partition: PartitionId, message: TransactionMessage) {
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.messages.push(transactions::to_wire(partition, message));
+            peer.messages.push_for_primary(partition, message);
         }
     }
 
-    pub(crate) fn answer(&mut self, client: Arc<ClientOutbox>, response: v1::Response) {
-        if client.answer(response) {
-            self.clients_to_wake.push(client);
-        }
+    pub(crate) fn answer(&mut self, reply_to: ReplyTo, response: Response) {
+        self.clients_to_wake.extend(reply_to.send(response));
     }
 
     /// If the client waits for a receipt, it gets it after this burst, with or without answers.
@@ -92,11 +97,7 @@ impl BurstOutput {
     }
 
     /// Sends everything out. If there are records, the shard gets one [`Completion::Persisted`] for them.
-    pub(crate) fn send_out(
-        &mut self,
-        log: &dyn SharedLog,
-        completions: &UnboundedSender<Completion>,
-    ) -> BurstCounts {
+    pub(crate) fn send_out(&mut self, log: &dyn SharedLog, completions: &UnboundedSender<Completion>) -> BurstCounts {
         let mut counts = BurstCounts { log_records: 0, peer_messages: 0 };
         // The log first: its sync takes longest.
         if self.has_records() {
@@ -114,10 +115,7 @@ impl BurstOutput {
             };
             log.submit(log_records, Box::new(done));
         }
-        for peer in self.peers.values_mut().filter(|peer| !peer.messages.is_empty()) {
-            counts.peer_messages += peer.messages.len();
-            peer.outbox.send(&mut peer.messages);
-        }
+        counts.peer_messages = self.peers.values_mut().map(|peer| peer.messages.send(&peer.outbox)).sum();
         for client in self.clients_to_wake.drain(..) {
             client.wake();
         }

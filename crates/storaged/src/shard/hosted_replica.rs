@@ -1,15 +1,14 @@
 //! One partition's replica in its shard, and what the shard remembers of it between bursts.
 
-use crate::basics::clock::Moment;
+use crate::basics::clock::{Clock, Moment};
 use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{MemoryUse, Replica, StampClock, StampWindow};
-use types::{NodeId, Term, Time};
+use types::{ErrorCode, NodeId, Stamp, Term, Time};
+use wire::requests::ClientOperation;
 
 #[derive(Debug)]
 pub(crate) struct HostedReplica {
     pub(crate) replica: Replica,
-    /// It is in the burst's list of replicas to flush.
-    pub(crate) touched: bool,
     /// It is in the shard's list of replicas that get ticks.
     pub(crate) ticking: bool,
     /// It is in the apply backlog.
@@ -38,7 +37,6 @@ impl HostedReplica {
     pub(crate) fn new(replica: Replica, segments: SegmentIndex) -> HostedReplica {
         HostedReplica {
             replica,
-            touched: false,
             ticking: false,
             in_backlog: false,
             unapplied_bytes: 0,
@@ -48,6 +46,30 @@ impl HostedReplica {
             reported: FollowerReport::default(),
             stamp_clock: StampClock::default(),
         }
+    }
+
+    /// Checks the stamp of a write and begins its TTLs. Returns how far `forgotten_before` may advance with it.
+    pub(super) fn place_in_time(
+        &mut self,
+        operation: &mut ClientOperation,
+        clock: &Clock,
+        now: Moment,
+    ) -> Result<Stamp, ErrorCode> {
+        let Some(stamp) = operation.stamp() else { return Ok(Stamp(0)) };
+        let time = clock.time();
+        let window = self.stamp_window(time, now);
+        let unbegun = (!time.is_settled).then(|| operation.clone());
+        match operation {
+            ClientOperation::Transact(transaction, ..) => transaction.begin_lifetimes(time.latest_ms),
+            ClientOperation::Mutate(mutation, ..) => mutation.kind.begin_lifetime(time.latest_ms),
+            ClientOperation::Get(_) | ClientOperation::Scan(..) | ClientOperation::Collect(_) => {}
+        }
+        // P30 (agreed time): a TTL can't begin while the time is in doubt.
+        if unbegun.is_some_and(|unbegun| unbegun != *operation) {
+            return Err(ErrorCode::Unavailable);
+        }
+        // P28 (request IDs): a request with a stamp far in the future would be remembered for too long.
+        if stamp > window.newest { Err(ErrorCode::StampTooOld) } else { Ok(window.forget_before(stamp)) }
     }
 
     pub(crate) fn stamp_window(&mut self, time: Time, now: Moment) -> StampWindow {

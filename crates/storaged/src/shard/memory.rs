@@ -1,34 +1,55 @@
-//! Keeps what the replicas have in memory within the node's budget. [`MemoryBudget`](replcore::MemoryBudget) decides.
+//! Keeps what a shard's replicas have in memory within the node's budget. [`MemoryBudget`](replcore::MemoryBudget) decides.
 
-use super::worker::Shard;
+use super::hosted_replica::HostedReplica;
+use super::replicas::Replicas;
+use crate::store::memory_account::MemoryAccount;
 use replcore::{MemoryUse, even_limit};
+use std::sync::Arc;
 
 /// The replicas' memory is divided again when the use of the node has changed by this part of it.
 const CHANGED_PART: usize = 32;
 
-impl Shard {
+pub(super) struct ShardMemory {
+    account: Arc<MemoryAccount>,
+    /// How many shards share the account.
+    shards: usize,
+    /// What this shard's replicas keep in memory, now and as last reported.
+    used: MemoryUse,
+    reported: MemoryUse,
+    /// What the node's replicas needed when their memory was last divided.
+    divided: usize,
+}
+
+impl ShardMemory {
+    pub(super) fn new(account: Arc<MemoryAccount>, shards: usize) -> ShardMemory {
+        ShardMemory { account, shards, used: MemoryUse::default(), reported: MemoryUse::default(), divided: 0 }
+    }
+
+    /// Counts what a replica uses now.
+    pub(super) fn count(&mut self, hosted: &mut HostedReplica) {
+        let memory = hosted.replica.memory_use();
+        self.used.replace(std::mem::replace(&mut hosted.memory, memory), memory);
+    }
+
     /// Reports what the replicas use after a burst. If the node uses much more or less than before, the partitions learn
     /// what they may use now.
-    pub(super) fn report_memory(&mut self) {
-        let account = &self.context.memory;
-        if self.memory != self.reported_memory {
-            account.change(self.reported_memory, self.memory);
-            self.reported_memory = self.memory;
+    pub(super) fn report(&mut self, replicas: &mut Replicas) {
+        if self.used != self.reported {
+            self.account.change(self.reported, self.used);
+            self.reported = self.used;
         }
-        let changed = account.used().needed().abs_diff(self.divided_memory);
-        if changed > account.budget.replicas() / CHANGED_PART {
-            self.divide_memory();
+        if self.account.used().needed().abs_diff(self.divided) > self.account.budget.replicas() / CHANGED_PART {
+            self.divide(replicas);
         }
     }
 
     /// P28 (request IDs): each partition may use all memory that is free to remember requests, because a few may get most of
     /// the writes.
-    pub(super) fn divide_memory(&mut self) {
-        let budget = self.context.memory.budget;
-        let used = self.context.memory.used();
-        let was_full = self.divided_memory >= budget.replicas();
-        self.divided_memory = used.needed();
-        if !was_full && self.divided_memory >= budget.replicas() {
+    pub(super) fn divide(&mut self, replicas: &mut Replicas) {
+        let (budget, used) = (self.account.budget, self.account.used());
+        let was_full = self.divided >= budget.replicas();
+        self.divided = used.needed();
+        if !was_full && self.divided >= budget.replicas() {
             tracing::warn!(
                 requests_bytes = used.requests,
                 log_bytes = used.log,
@@ -36,32 +57,27 @@ impl Shard {
                  more with --memory"
             );
         }
-        let partitions = self.replicas.iter().flatten().count() * self.context.count;
-        for hosted in self.replicas.iter_mut().flatten() {
+        let partitions = replicas.iter().count() * self.shards;
+        for hosted in replicas.iter_mut() {
             let own = hosted.replica.memory_use().requests;
             hosted.replica.set_requests_bytes_max(budget.requests_max(used, own, partitions));
         }
     }
 
     /// Decides how much history for watchers stays when the logs are trimmed next.
-    pub(super) fn limit_history(&mut self) {
-        let total = self.context.memory.budget.history_max(self.context.memory.used()) / self.context.count;
+    pub(super) fn limit_history(&self, replicas: &mut Replicas) {
+        let total = self.account.budget.history_max(self.account.used()) / self.shards;
         // Entries of the log become history when they are trimmed.
-        let size = |used: MemoryUse| used.log + used.history;
-        let sizes = self.replicas.iter().flatten().map(|hosted| size(hosted.replica.memory_use()));
+        let sizes = replicas.iter().map(|hosted| hosted.replica.memory_use()).map(|used| used.log + used.history);
         let limit = even_limit(sizes.collect(), total).min(total);
-        for hosted in self.replicas.iter_mut().flatten() {
-            hosted.replica.set_history_bytes_max(limit);
-        }
+        replicas.iter_mut().for_each(|hosted| hosted.replica.set_history_bytes_max(limit));
     }
 
     /// Slots of the replicas whose logs are still too long after they were trimmed.
-    pub(super) fn long_logs(&self) -> Vec<usize> {
-        let total = self.context.memory.budget.log_max(self.context.memory.used()) / self.context.count;
-        let sizes = self.replicas.iter().enumerate();
-        let sizes = sizes.filter_map(|(slot, hosted)| Some((slot, hosted.as_ref()?.replica.memory_use().log)));
-        let sizes: Vec<(usize, usize)> = sizes.collect();
-        let limit = even_limit(sizes.iter().map(|(_, size)| *size).collect(), total);
-        sizes.into_iter().filter(|(_, size)| *size > limit).map(|(slot, _)| slot).collect()
+    pub(super) fn long_logs(&self, replicas: &Replicas) -> Vec<usize> {
+        let total = self.account.budget.log_max(self.account.used()) / self.shards;
+        let size = |hosted: &HostedReplica| hosted.replica.memory_use().log;
+        let limit = even_limit(replicas.iter().map(size).collect(), total);
+        replicas.slots().filter(|slot| replicas.get(*slot).is_some_and(|hosted| size(hosted) > limit)).collect()
     }
 }

@@ -26,7 +26,7 @@ impl Shard {
                 return;
             }
         }
-        self.burst_bytes += match &message.body {
+        self.output.bytes += match &message.body {
             Body::Prepare { entries, .. } | Body::Fetched { entries, .. } => {
                 entries.iter().map(|entry| entry.payload.len()).sum::<usize>()
             }
@@ -34,11 +34,11 @@ impl Shard {
             _ => 0,
         };
         let message = if self.backlog.is_overloaded() { without_entries(message) } else { message };
-        let Some(message) = self.to_take(message) else { return };
+        let Some(message) = self.disk.to_take(message) else { return };
         self.rounds.on_receive(from, partition, &message);
         let slot = self.slot_of(partition);
         // P4 (removed replicas): a replica that no view names answers that it is no member.
-        if self.hosted(slot).is_none() && !self.create(slot, partition) {
+        if self.replicas.get(slot).is_none() && !self.create(slot, partition) {
             return;
         }
         self.step(slot, Event::Message { from, message });
@@ -47,7 +47,8 @@ impl Shard {
     /// A replica sends a message to a peer.
     pub(super) fn send(&mut self, to: NodeId, partition: PartitionId, message: Message) {
         let message = self.rounds.on_send(to, partition, message, self.context.promises.get());
-        if let Some(message) = message.and_then(|message| self.to_send(partition, to, message)) {
+        if let Some(message) = message.and_then(|message| self.disk.to_send(&self.context.view, partition, to, message))
+        {
             self.output.send(to, partition, message);
         }
     }
@@ -84,7 +85,11 @@ impl Shard {
         let primary = self.context.view.configuration(partition).and_then(|configuration| configuration.primary());
         match primary {
             Some(node) if node == self.context.identity.node => {
-                self.transaction_messages[partition.0 as usize % self.context.count].push((partition, message));
+                self.output
+                    .for_shards
+                    .entry(self.context.shards.index_of(partition))
+                    .or_default()
+                    .push((partition, message));
             }
             Some(node) => self.output.send_to_partition(node, partition, message),
             // There is no partition map yet. The sender repeats the message.
@@ -94,8 +99,7 @@ impl Shard {
 
     /// Hands out the messages that this burst collected for partitions of this node.
     pub(super) fn send_transaction_messages(&mut self) {
-        for (index, messages) in self.transaction_messages.iter_mut().enumerate().filter(|(_, m)| !m.is_empty()) {
-            let messages = std::mem::take(messages);
+        for (index, messages) in std::mem::take(&mut self.output.for_shards) {
             if index == self.context.index {
                 // This shard holds the receiver.
                 let _sent = self.completions.send(Completion::TransactionMessages(messages));
@@ -115,7 +119,7 @@ impl Shard {
             (_, None) => Event::PeerDown { peer },
         };
         self.rounds.on_stream_changed(peer);
-        for slot in 0..self.replicas.len() {
+        for slot in self.replicas.slots() {
             self.step(slot, event.clone());
         }
     }

@@ -10,10 +10,18 @@
 //! A burst takes what is in the queue, up to a bound, and steps the replica of each event. Then it flushes every replica
 //! that had events, so that one fsync, one message and one wake-up serve everything that arrived together.
 //!
-//! [`worker`] holds the shard's state and its loop. What it does for clients is in `requests`, for peers in `messages`, for
-//! replicas in `effects`, for the engine and the log in `checkpoints`, for full disks in `disk_room`, for the node's memory in
-//! `memory`, and by the clock in `ticks`. `unconfirmed_tokens` holds writes back until the viewleaders confirm their fencing tokens,
-//! `paced_writes` while the engine is behind, and `prefetching` until their records are in memory.
+//! [`worker`] has the shard and its loop. Six files say what it does:
+//!
+//! | | |
+//! | --- | --- |
+//! | [`requests`] | checks a client's request, passes it to its replica, and sends the answer |
+//! | [`messages`] | passes messages between replicas and peers |
+//! | [`effects`] | carries out what replicas ask for, and ends the burst |
+//! | [`views`] | tells replicas of new views |
+//! | [`checkpoints`] | hands committed changes to the engine, and trims the log |
+//! | [`ticks`] | deadlines, TTLs and reports |
+//!
+//! Every other file is a part with its own state, which knows nothing of the shard.
 //!
 //! Invariants:
 //! - Only the shard's own task touches its replicas.
@@ -27,27 +35,24 @@ mod checkpoints;
 mod disk_room;
 mod effects;
 mod expiry_timers;
-mod held_writes;
 mod hosted_replica;
 mod memory;
 mod messages;
-mod paced_writes;
 mod partition_state;
 mod pending_requests;
-mod prefetch_queue;
-mod prefetching;
+mod replicas;
 mod requests;
 mod slow_requests;
+mod submissions;
 #[cfg(test)]
 mod test_bench;
 #[cfg(test)]
 mod tests;
+mod ticker;
 mod ticks;
-mod unconfirmed_tokens;
 mod views;
-mod waiting_writes;
+mod waiting_room;
 mod watch_feeds;
-mod watches;
 mod withheld_data;
 mod worker;
 

@@ -65,7 +65,7 @@ impl State for PartitionState<'_> {
 
     fn has_room_for_answer(&self, token: Token) -> bool {
         let Some(request) = self.pending.get(token) else { return true };
-        let has_room = request.outbox.has_room_for_answers(self.read_bytes.get());
+        let has_room = request.reply_to.has_room(self.read_bytes.get());
         request.no_room.set(!has_room);
         has_room
     }

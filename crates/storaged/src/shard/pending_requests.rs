@@ -5,22 +5,18 @@
 
 use crate::basics::clock::Moment;
 use crate::mail::client_request::ClientRequest;
-use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::reply_to::ReplyTo;
 use crate::mail::request_counts::Answered;
 use bytes::Bytes;
 use replcore::Token;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use types::PartitionId;
 use wire::requests::ClientOperation;
 
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
-    /// Where the answer goes.
-    pub(crate) outbox: Arc<ClientOutbox>,
-    /// Chosen by the client; the answer carries it too.
-    pub(crate) number: u64,
+    pub(crate) reply_to: ReplyTo,
     pub(crate) partition: PartitionId,
     pub(crate) deadline: Moment,
     /// For the counts of answered requests.
@@ -48,33 +44,19 @@ impl ReadKeys {
 }
 
 impl PendingRequest {
-    /// Gives the request back to its client's stream if there was no room for the answer.
-    ///
-    /// # Errors
-    /// Returns the request if there was room, or it was not a read.
-    pub(crate) fn give_back(mut self) -> Result<(), PendingRequest> {
+    /// Gives a read back to its client's stream if there was no room for the answer. Returns any other request.
+    pub(crate) fn give_back(mut self) -> Option<PendingRequest> {
+        let ReplyTo::Stream(outbox, number) = &self.reply_to else { return Some(self) };
         // Values that are still in the log are read without asking, so this looks again.
-        if self.reads.is_none() || !self.no_room.get() && self.outbox.has_room_for_answers(0) {
-            return Err(self);
-        }
-        let operation = match self.reads.take() {
+        let operation = match self.reads.take().filter(|_| self.no_room.get() || !outbox.has_room_for_answers(0)) {
             Some(ReadKeys::One(key)) => ClientOperation::Get(key),
             Some(ReadKeys::Several(keys)) => ClientOperation::Collect(keys),
-            None => return Err(self),
+            None => return Some(self),
         };
-        let PendingRequest { outbox, number, partition, deadline, .. } = self;
-        outbox.give_back(ClientRequest { number, partition, operation, deadline, vouched_term: None });
-        Ok(())
+        let (partition, deadline) = (self.partition, self.deadline);
+        outbox.give_back(*number, ClientRequest { partition, operation, deadline, vouched_term: None });
+        None
     }
-}
-
-/// A write that its replica has not seen yet, because the viewleaders have to confirm its fencing token first.
-#[derive(Debug)]
-pub(crate) struct UnconfirmedWrite {
-    pub(crate) outbox: Arc<ClientOutbox>,
-    pub(crate) request: ClientRequest,
-    /// It is refused then.
-    pub(crate) until: Moment,
 }
 
 #[derive(Debug, Default)]
@@ -163,11 +145,10 @@ impl PendingRequests {
 mod tests {
     use super::*;
 
-    fn request(number: u64, deadline: u64) -> PendingRequest {
+    fn request(number: u32, deadline: u64) -> PendingRequest {
         PendingRequest {
-            outbox: Arc::default(),
-            number,
-            partition: PartitionId(1),
+            reply_to: ReplyTo::Call(door::ResponseSlot::new(true).0),
+            partition: PartitionId(number),
             deadline: Moment(deadline),
             arrived: Answered::begin(&ClientOperation::Get(Bytes::new()), PartitionId(0)),
             reads: None,
@@ -180,15 +161,15 @@ mod tests {
     fn a_token_names_one_request_once() {
         let mut pending = PendingRequests::default();
         let first = pending.insert(request(1, 5));
-        assert_eq!(pending.take(first).map(|r| r.number), Some(1));
+        assert_eq!(pending.take(first).map(|r| r.partition.0), Some(1));
         let second = pending.insert(request(2, 5));
         assert_ne!(first, second);
         assert!(pending.take(first).is_none() && pending.take(Token(u64::MAX)).is_none());
         assert!(pending.expired(Moment(4)).is_empty());
-        assert_eq!(pending.expired(Moment(5)), BTreeMap::from([(PartitionId(1), vec![second])]));
+        assert_eq!(pending.expired(Moment(5)), BTreeMap::from([(PartitionId(2), vec![second])]));
         assert!(pending.expired(Moment(9)).is_empty());
         assert_eq!((pending.len(), pending.is_empty()), (1, false));
-        assert_eq!(pending.take(second).map(|r| r.number), Some(2));
+        assert_eq!(pending.take(second).map(|r| r.partition.0), Some(2));
         assert!(pending.is_empty());
     }
 }

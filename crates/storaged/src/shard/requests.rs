@@ -1,33 +1,177 @@
-//! Clients' requests on their way to the replicas.
+//! Clients' requests on their way to the replicas, and the answers on their way back.
 
-use super::worker::Shard;
+use super::partition_state::PartitionState;
+use super::pending_requests::{PendingRequest, ReadKeys};
+use super::waiting_room::{News, Parked, Reason};
+use super::worker::{BURST_BYTES_MAX, Shard};
 use crate::mail::client_request::ClientRequest;
-use crate::mail::codec::answers;
-use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::reply_to::{ReplyTo, refusal};
 use crate::mail::request_counts::Answered;
-use crate::shard::pending_requests::{PendingRequest, ReadKeys};
-use replcore::{Event, Proposal, TransactionProposal};
+use crate::mail::shard_inbox::{HeldPartition, HeldWrites};
+use crate::store::engine_threads::prefetcher::Prefetch;
+use door::Response;
+use engine::Keyspace;
+use metrics::counter;
+use replcore::{Answer, Event, Proposal, RoleSummary, Token, TransactionProposal};
 use std::cell::Cell;
-use std::sync::Arc;
-use types::{ErrorCode, PartitionId, Stamp};
+use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
 
+const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
+
+enum Verdict {
+    /// With how far `forgotten_before` may advance.
+    Go(Stamp),
+    Wait(Reason),
+    Prefetch(Prefetch),
+    /// With an explanation, unless the code says enough.
+    Refuse(ErrorCode, Option<&'static str>),
+}
+
 impl Shard {
-    pub(super) fn on_request(&mut self, outbox: &Arc<ClientOutbox>, request: ClientRequest) {
-        let Some(request) = self.hold_back(outbox, request) else { return };
-        if !self.is_token_confirmed(&request) {
-            return self.await_token(outbox.clone(), request);
+    /// A request has arrived, or has left the waiting room.
+    pub(super) fn admit(&mut self, reply_to: ReplyTo, mut request: ClientRequest, waited_for: Option<Reason>) {
+        match self.check(&mut request, waited_for) {
+            Verdict::Go(forget_before) => self.pass_to_replica(reply_to, request, forget_before),
+            Verdict::Wait(reason) => self.waiting.park(reason, reply_to, request, self.now),
+            Verdict::Prefetch(records) => self.waiting.prefetch(records, reply_to, request, self.now),
+            Verdict::Refuse(code, detail) => self.refuse(reply_to, request.partition, code, detail),
         }
-        let ClientRequest { number, partition, mut operation, deadline, vouched_term } = request;
-        let slot = self.slot_of(partition);
-        let admitted = self.refusal(slot, &operation).map_or_else(|| self.place_in_time(slot, &mut operation), Err);
-        let forget_before = match admitted {
-            Ok(forget_before) => forget_before,
-            Err(code) => return self.refuse(outbox.clone(), number, partition, code),
+    }
+
+    /// All checks before a replica sees a request, in their order.
+    fn check(&mut self, request: &mut ClientRequest, waited_for: Option<Reason>) -> Verdict {
+        let (slot, changes) = (self.slot_of(request.partition), request.operation.changes());
+        if self.stops_at.is_some() {
+            return Verdict::Refuse(ErrorCode::ShuttingDown, None);
+        }
+        // A request waits for the engine and for the disk once. It may wait for a backup again.
+        let is_before = |reason| waited_for < Some(reason);
+        let is_late = waited_for.is_some() && self.now >= request.deadline;
+        if is_late && is_before(Reason::Token) {
+            return Verdict::Refuse(ErrorCode::DeadlineExceeded, None);
+        }
+        if changes
+            && is_before(Reason::Engine)
+            && (self.waiting.has_any(Reason::Engine) || self.context.memory.fills_too_fast())
+        {
+            counter!("storaged_paced_writes_total").increment(1);
+            return Verdict::Wait(Reason::Engine);
+        }
+        if is_before(Reason::Disk)
+            && let Some(records) = self.records_on_disk(request)
+        {
+            counter!("storaged_prefetches_total").increment(1);
+            return Verdict::Prefetch(records);
+        }
+        let has_token = self.is_token_confirmed(request);
+        if !is_before(Reason::Token) && (is_late || !has_token) || !has_token && self.waiting.is_full(Reason::Token) {
+            counter!("storaged_unconfirmed_tokens_total").increment(1);
+            return Verdict::Refuse(ErrorCode::Unavailable, Some(UNCONFIRMED));
+        }
+        // Transactions that only read wait too, because they lock their keys.
+        if request.operation.stamp().is_some() && self.waiting.holder(self.now).is_some() {
+            return match self.waiting.is_full(Reason::Backup) {
+                true => Verdict::Refuse(ErrorCode::Overloaded, Some("many writes wait for a backup; try again")),
+                false => Verdict::Wait(Reason::Backup),
+            };
+        }
+        if !has_token {
+            self.context.reports.want_tokens_issued();
+            return Verdict::Wait(Reason::Token);
+        }
+        let Some(hosted) = self.replicas.get_mut(slot) else { return Verdict::Refuse(ErrorCode::NotPrimary, None) };
+        if changes && self.backlog.is_overloaded() {
+            return Verdict::Refuse(ErrorCode::Overloaded, None);
+        }
+        if let Some(code) = self.disk.refusal(&self.context.view, hosted, &request.operation) {
+            return Verdict::Refuse(code, None);
+        }
+        match hosted.place_in_time(&mut request.operation, &self.context.clock, self.now) {
+            Ok(forget_before) => Verdict::Go(forget_before),
+            Err(code) => Verdict::Refuse(code, None),
+        }
+    }
+
+    /// The records for which the request would probably have to wait.
+    fn records_on_disk(&self, request: &ClientRequest) -> Option<Prefetch> {
+        let (engine, partition) = (&self.context.engine, request.partition);
+        if !engine.reads_slowly() || self.waiting.is_full(Reason::Disk) {
+            return None;
+        }
+        let names = match &request.operation {
+            ClientOperation::Get(key) => vec![key],
+            ClientOperation::Mutate(mutation, ..) => vec![&mutation.key],
+            ClientOperation::Collect(keys) => keys.iter().collect(),
+            ClientOperation::Transact(transaction, ..) => {
+                transaction.keys().filter(|key| self.context.view.partition_of(key) == partition).collect()
+            }
+            // Scans have a thread of their own.
+            ClientOperation::Scan(..) => return None,
         };
+        let replica = &self.replicas.get(self.slot_of(partition))?.replica;
+        let keyspace = Keyspace { partition, generation: replica.meta().generation };
+        let keys = names.into_iter().cloned().map(RecordKey::user);
+        let keys: Vec<_> =
+            keys.filter(|key| !replica.has_unapplied(key) && !engine.has_cached(keyspace, key)).collect();
+        (!keys.is_empty()).then_some(Prefetch { keyspace, keys })
+    }
+
+    /// Whether the viewleaders are known to have issued the request's fencing token, if it has one. A token that the partition
+    /// has seen counts too, so the holders of locks continue to write while no viewleader can be reached.
+    fn is_token_confirmed(&mut self, request: &ClientRequest) -> bool {
+        let fence = request.operation.fence().filter(|fence| !self.context.reports.is_issued(fence.token));
+        let Some(fence) = fence else { return true };
+        let slot = self.slot_of(request.partition);
+        let Some(hosted) = self.replicas.get(slot) else { return true };
+        let timers = self.timers.of(slot, &self.context.clock);
+        let state = PartitionState::new(self.context.engine.as_ref(), request.partition, &self.pending, timers);
+        let has_seen = hosted.replica.has_seen_token(fence, &state);
+        if let Some(error) = state.into_failure() {
+            self.fail(error.into());
+        }
+        has_seen
+    }
+
+    /// Admits the requests whose wait is over.
+    pub(super) fn continue_waiting_requests(&mut self) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let news = News {
+            is_stopping: self.stops_at.is_some(),
+            engine_has_room: self.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
+            is_issued: |token| self.context.reports.is_issued(token),
+        };
+        for Parked { reply_to, request, reason, .. } in self.waiting.take_ready(self.now, &news, BURST_BYTES_MAX) {
+            self.admit(reply_to, request, Some(reason));
+        }
+        self.waiting.start_prefetching(self.now);
+    }
+
+    /// A backup begins, continues or ends its hold, and learns how far each partition is that this shard serves.
+    pub(super) fn hold_writes(&mut self, backup: u64, release: bool) -> HeldWrites {
+        let held_since = self.waiting.holder(self.now) == Some(backup);
+        let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
+            let RoleSummary::Serving(term) = replica.role() else { return None };
+            let (partition, in_transaction) = (replica.partition(), !replica.in_doubt().is_empty());
+            Some(HeldPartition { partition, term, through: replica.serves_through()?, in_transaction })
+        });
+        let reply = HeldWrites { held_since, partitions: partitions.collect() };
+        let begins = !release && !held_since && self.stops_at.is_none();
+        if begins || release && held_since {
+            // If another backup has held the writes, it finds out, and begins again.
+            self.waiting.hold_for(None, self.now);
+            self.continue_waiting_requests();
+            self.waiting.hold_for(begins.then_some(backup), self.now);
+        }
+        reply
+    }
+
+    fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp) {
+        let ClientRequest { partition, operation, deadline, vouched_term } = request;
         let token = self.pending.insert(PendingRequest {
-            outbox: outbox.clone(),
-            number,
+            reply_to,
             partition,
             deadline,
             arrived: Answered::begin(&operation, partition),
@@ -35,10 +179,7 @@ impl Shard {
             no_room: Cell::new(false),
         });
         let event = match operation {
-            ClientOperation::Get(key) => match vouched_term {
-                Some(term) => Event::VouchedRead { token, key, term },
-                None => Event::Read { token, key },
-            },
+            ClientOperation::Get(key) => Event::read(token, key, vouched_term),
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
             ClientOperation::Transact(transaction, id, stamp) => {
@@ -47,63 +188,38 @@ impl Shard {
                 Event::Transact { token, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mutation, id, stamp) => {
-                self.burst_bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
-                let proposal = Proposal { id, stamp, mutation, forget_before };
-                Event::Mutate { token, proposal }
+                self.output.bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
+                Event::Mutate { token, proposal: Proposal { id, stamp, mutation, forget_before } }
             }
         };
-        self.step(slot, event);
+        self.step(self.slot_of(partition), event);
     }
 
-    /// Answers a request that no replica has seen.
-    pub(super) fn refuse(&mut self, outbox: Arc<ClientOutbox>, number: u64, partition: PartitionId, code: ErrorCode) {
+    /// A replica answers.
+    pub(super) fn reply(&mut self, token: Token, mut answer: Answer) {
+        // A request that was answered already is gone.
+        let Some(request) = self.pending.take(token).and_then(PendingRequest::give_back) else { return };
+        match &mut answer {
+            Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
+            Answer::Page(page) => {
+                let now_ms = self.context.clock.calendar_ms();
+                page.items.iter_mut().for_each(|item| item.lifetime = item.lifetime.map(|it| it.left_at(now_ms)));
+            }
+            _ => {}
+        }
+        self.output.answered.push(request.arrived);
+        self.output.answer(request.reply_to, Response { node: self.context.identity.node, result: Ok(answer) });
+    }
+
+    fn refuse(&mut self, reply_to: ReplyTo, partition: PartitionId, code: ErrorCode, detail: Option<&str>) {
         self.metrics.error(code);
-        let view = Some(self.context.view.as_ref());
-        let mut response = answers::refusal(number, self.context.identity.node, Some(partition), code, None, view);
-        self.suggest_time(self.slot_of(partition), code, &mut response);
-        self.output.answer(outbox, response);
-    }
-
-    /// Why the request is refused before any replica sees it.
-    fn refusal(&mut self, slot: usize, operation: &ClientOperation) -> Option<ErrorCode> {
-        if self.stops_at.is_some() {
-            return Some(ErrorCode::ShuttingDown);
+        let mut response = refusal(self.context.identity.node, Some(&self.context.view), Some(partition), code, detail);
+        // P28 (request IDs): a client whose stamp is refused gets one that the partition accepts.
+        if let (ErrorCode::StampTooOld, Err(failure)) = (code, &mut response.result)
+            && let Some(hosted) = self.replicas.get_mut(self.slot_of(partition))
+        {
+            failure.stamp = hosted.stamp_window(self.context.clock.time(), self.now).suggested;
         }
-        let overloaded = operation.changes() && self.backlog.is_overloaded();
-        let no_room = self.refusal_for_space(slot, operation);
-        if self.hosted(slot).is_none() {
-            return Some(ErrorCode::NotPrimary);
-        }
-        if overloaded { Some(ErrorCode::Overloaded) } else { no_room }
-    }
-
-    /// Checks the stamp of a write and begins its TTLs. Returns how far `forgotten_before` may advance with it.
-    fn place_in_time(&mut self, slot: usize, operation: &mut ClientOperation) -> Result<Stamp, ErrorCode> {
-        let Some(stamp) = operation.stamp() else { return Ok(Stamp(0)) };
-        let (time, now) = (self.context.clock.time(), self.now);
-        let window = self.hosted(slot).ok_or(ErrorCode::NotPrimary)?.stamp_window(time, now);
-        let unbegun = (!time.is_settled).then(|| operation.clone());
-        match operation {
-            ClientOperation::Transact(transaction, ..) => transaction.begin_lifetimes(time.latest_ms),
-            ClientOperation::Mutate(mutation, ..) => mutation.kind.begin_lifetime(time.latest_ms),
-            ClientOperation::Get(_) | ClientOperation::Scan(..) | ClientOperation::Collect(_) => {}
-        }
-        // P30 (agreed time): a TTL can't begin while the time is in doubt.
-        if unbegun.is_some_and(|unbegun| unbegun != *operation) {
-            return Err(ErrorCode::Unavailable);
-        }
-        // P28 (request IDs): a request with a stamp far in the future would be remembered for too long.
-        if stamp > window.newest { Err(ErrorCode::StampTooOld) } else { Ok(window.forget_before(stamp)) }
-    }
-
-    /// P28 (request IDs): a client whose stamp is refused gets one that the partition accepts.
-    pub(super) fn suggest_time(&mut self, slot: usize, code: ErrorCode, response: &mut wire::v1::Response) {
-        if code != ErrorCode::StampTooOld {
-            return;
-        }
-        let (time, now) = (self.context.clock.time(), self.now);
-        if let Some(hosted) = self.hosted(slot) {
-            response.server_time_ms = hosted.stamp_window(time, now).suggested.0;
-        }
+        self.output.answer(reply_to, response);
     }
 }

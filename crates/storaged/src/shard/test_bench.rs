@@ -22,6 +22,7 @@ use bytes::Bytes;
 use daemon::Environment;
 use engine::{FaultyEngine, MemoryEngine};
 use futures::future::poll_fn;
+use replcore::Answer;
 use replcore::{Body, MemoryBudget, Message};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, mpsc};
@@ -31,8 +32,6 @@ use tokio::task::JoinHandle;
 use types::{ClusterId, Configuration, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term, View};
 use wal::{Records, SegmentNumber};
 use wire::requests::ClientOperation;
-use wire::v1;
-use wire::v1::response::Result as Outcome;
 
 pub(super) const ME: NodeId = NodeId(1);
 pub(super) const FAR: Moment = Moment(u64::MAX);
@@ -115,7 +114,7 @@ impl Bench {
     pub(super) async fn serving_with(budget: MemoryBudget) -> Bench {
         let bench = Bench::start(budget, vec![ME]);
         for partition in 0..4 {
-            while !matches!(bench.ask(get(partition, "nothing")).await, Outcome::NotFound(_)) {}
+            while !matches!(bench.ask(get(partition, "nothing")).await, Answer::NotFound) {}
         }
         bench
     }
@@ -207,21 +206,26 @@ impl Bench {
         answered.await.unwrap();
     }
 
+    /// The requests are numbered from 0 on.
     pub(super) async fn send(&self, requests: Vec<ClientRequest>) {
+        let requests: Vec<_> = (0..).zip(requests).collect();
         self.outbox.requests_taken(requests.len(), 0);
         self.shard.send(ShardInput::ClientRequests { outbox: self.outbox.clone(), requests }).await;
     }
 
-    pub(super) async fn answers(&self) -> Vec<v1::Response> {
-        self.answers_of(&self.outbox).await
+    pub(super) async fn answers(&self) -> Vec<Answer> {
+        self.answers_of(&self.outbox).await.into_iter().map(|(_, answer)| answer).collect()
     }
 
     /// Repeats reads that found no room for their answers, as a stream does.
-    pub(super) async fn answers_of(&self, outbox: &Arc<ClientOutbox>) -> Vec<v1::Response> {
+    pub(super) async fn answers_of(&self, outbox: &Arc<ClientOutbox>) -> Vec<(u64, Answer)> {
         loop {
             tokio::select! {
                 biased;
-                answers = poll_fn(|context| outbox.poll_answers(context)) => return answers.unwrap(),
+                answers = poll_fn(|context| outbox.poll_answers(context)) => {
+                    let flat = |response: door::Response| response.result.unwrap_or_else(|it| Answer::Error(it.code));
+                    return answers.unwrap().into_iter().map(|(number, response)| (number, flat(response))).collect();
+                }
                 requests = outbox.requests_to_repeat() => {
                     let (outbox, requests) = (outbox.clone(), requests.unwrap());
                     self.shard.send(ShardInput::ClientRequests { outbox, requests }).await;
@@ -230,9 +234,9 @@ impl Bench {
         }
     }
 
-    pub(super) async fn ask(&self, request: ClientRequest) -> Outcome {
+    pub(super) async fn ask(&self, request: ClientRequest) -> Answer {
         self.send(vec![request]).await;
-        self.answers().await.remove(0).result.unwrap()
+        self.answers().await.remove(0)
     }
 
     pub(super) async fn apply_committed(&self) -> AppliedPositions {
@@ -261,5 +265,5 @@ impl Bench {
 
 pub(super) fn get(partition: u32, key: &str) -> ClientRequest {
     let operation = ClientOperation::Get(Bytes::copy_from_slice(key.as_bytes()));
-    ClientRequest { number: 0, partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
+    ClientRequest { partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
 }

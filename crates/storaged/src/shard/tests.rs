@@ -12,7 +12,7 @@ use daemon::Environment;
 use engine::{Engine, EngineCall as Call, EngineFault, Keyspace};
 use futures::FutureExt;
 use futures::future::poll_fn;
-use replcore::{Body, Event, MemoryBudget, MemoryUse};
+use replcore::{Answer, Body, MemoryBudget, MemoryUse};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,6 @@ use types::{
 };
 use wal::SegmentNumber;
 use wire::requests::ClientOperation;
-use wire::v1;
-use wire::v1::response::Result as Outcome;
 
 fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientRequest {
     let kind = MutationKind::Put(Bytes::from_static(value.as_bytes()));
@@ -35,14 +33,7 @@ fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientReq
         RequestId { client: 1, counter: number },
         Stamp(Environment::default().wall_clock_ms()),
     );
-    ClientRequest { number, partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
-}
-
-fn code(outcome: &Outcome) -> Option<ErrorCode> {
-    match outcome {
-        Outcome::Error(error) => Some(ErrorCode::from_number(error.code)),
-        _ => None,
-    }
+    ClientRequest { partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
 }
 
 /// Guards P2 (durable before answered) against an answer that leaves before its entry is on disk.
@@ -57,7 +48,7 @@ async fn an_answer_waits_for_the_disk() {
     let none = poll_fn(|context| std::task::Poll::Ready(bench.outbox.poll_answers(context).is_pending())).await;
     assert!(none);
     done(SegmentNumber(1));
-    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Written(_))));
+    assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
 }
 
 /// Guards against a log that fills the memory while it can't be trimmed, and against writes that stay refused afterwards. P28
@@ -70,16 +61,16 @@ async fn writes_are_refused_while_the_memory_is_full() {
     let mut written = 0;
     let refused = loop {
         match bench.ask(put(written)).await {
-            Outcome::Written(_) => written += 1,
+            Answer::Written { .. } => written += 1,
             refused => break refused,
         }
     };
-    assert_eq!(code(&refused), Some(ErrorCode::Overloaded));
+    assert_eq!(refused, Answer::Error(ErrorCode::Overloaded));
     assert_eq!(written, 16, "half of the budget is for the replicas");
-    assert!(matches!(bench.ask(put(0)).await, Outcome::Written(_)));
-    assert!(matches!(bench.ask(get(0, "key")).await, Outcome::Found(_)));
+    assert!(matches!(bench.ask(put(0)).await, Answer::Written { .. }));
+    assert!(matches!(bench.ask(get(0, "key")).await, Answer::Found(_)));
     bench.trim().await;
-    assert!(matches!(bench.ask(put(written)).await, Outcome::Written(_)));
+    assert!(matches!(bench.ask(put(written)).await, Answer::Written { .. }));
 }
 
 /// Guards against writes that fill the memory while the engine is behind, against reads that wait with them, and against writes
@@ -95,9 +86,9 @@ async fn writes_wait_while_they_outrun_a_trim() {
     bench.end_of_burst().await;
     assert!(bench.log.held.lock().unwrap().waiting.is_empty(), "the write has reached the log");
     bench.log.let_through(true);
-    assert!(matches!(bench.answers().await[0].result, Some(Outcome::NotFound(_))));
+    assert!(matches!(bench.answers().await[0], Answer::NotFound));
     bench.memory.log_trimmed(Portion::All);
-    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Written(_))));
+    assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
 }
 
 /// Guards against a client that fills the node's memory: a small request can have a large answer, and thousands of them
@@ -108,21 +99,21 @@ async fn values_are_read_only_for_clients_that_take_them() {
     let mut bench = Bench::serving().await;
     let value = String::leak("v".repeat(1 << 20));
     for (partition, is_applied) in [(0, true), (1, false)] {
-        assert!(matches!(bench.ask(put(partition.into(), partition, "large", value)).await, Outcome::Written(_)));
+        assert!(matches!(bench.ask(put(partition.into(), partition, "large", value)).await, Answer::Written { .. }));
         if is_applied {
             bench.apply_committed().await;
         }
-        bench.send((0..COUNT).map(|number| ClientRequest { number, ..get(partition, "large") }).collect()).await;
+        bench.send((0..COUNT).map(|_| get(partition, "large")).collect()).await;
         let greedy = std::mem::take(&mut bench.outbox);
-        assert!(matches!(bench.ask(get(partition, "large")).await, Outcome::Found(_)), "another client is served");
+        assert!(matches!(bench.ask(get(partition, "large")).await, Answer::Found(_)), "another client is served");
         assert!(greedy.has_room().now_or_never().is_none());
         let mut numbers = Vec::new();
         while numbers.len() < COUNT as usize {
             let waiting = greedy.waiting_bytes();
             assert!(waiting < 24 << 20, "{waiting} bytes wait in memory");
-            for answer in bench.answers_of(&greedy).await {
-                assert!(matches!(answer.result, Some(Outcome::Found(_))));
-                numbers.push(answer.number);
+            for (number, answer) in bench.answers_of(&greedy).await {
+                assert!(matches!(answer, Answer::Found(_)));
+                numbers.push(number);
             }
         }
         numbers.sort_unstable();
@@ -153,17 +144,17 @@ async fn entries_that_wait_for_a_sync_are_applied_on_request() {
     bench.followers_say(Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
     bench.end_of_burst().await;
     bench.followers_say(Body::Prepared { seq: Seq(1) }).await;
-    // Entries wait for two milliseconds only, so on a busy machine most rounds show nothing.
-    for round in 0..50 {
-        bench.shard.send(ShardInput::ForReplica(PartitionId(0), Box::new(Event::WriteMeta))).await;
-        bench.end_of_burst().await;
-        let numbers = 5 * round..5 * round + 5;
-        bench.send(numbers.map(|number| put(number, 0, "key", "value")).collect()).await;
-        bench.end_of_burst().await;
-        let first = Seq(2 + 5 * round);
-        bench.followers_say(Body::Prepared { seq: first }).await;
-        assert!(bench.apply_committed().await[&PartitionId(0)].1 >= first);
-    }
+    bench.end_of_burst().await;
+    bench.log.let_through(false);
+    bench.send(vec![put(1, 0, "key", "value")]).await;
+    bench.end_of_burst().await;
+    bench.followers_say(Body::Prepared { seq: Seq(2) }).await;
+    assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
+    let mut applied = std::pin::pin!(bench.apply_committed());
+    assert!(applied.as_mut().now_or_never().is_none());
+    bench.end_of_burst().await;
+    bench.log.held().await(SegmentNumber(1));
+    assert_eq!(applied.await[&PartitionId(0)].1, Seq(2));
 }
 
 /// Guards P29 (honest outcomes) against a request that waits forever, and against "not done" where an entry was appended.
@@ -173,7 +164,7 @@ async fn a_deadline_after_the_append_makes_the_outcome_unknown() {
     bench.log.let_through(false);
     bench.send(vec![ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") }]).await;
     let _not_on_disk = bench.log.held().await;
-    assert_eq!(code(bench.answers().await[0].result.as_ref().unwrap()), Some(ErrorCode::Unknown));
+    assert_eq!(bench.answers().await[0], Answer::Error(ErrorCode::Unknown));
 }
 
 /// Guards against a log that is never trimmed, and against one that is trimmed before the engine has its entries.
@@ -189,7 +180,7 @@ async fn segments_are_released_when_the_engine_has_their_entries() {
     assert_eq!(bench.trim_to(AppliedPositions::new()).await, Some(SegmentNumber(2)), "the last write is not applied");
     assert_eq!(bench.trim().await, None);
     let found = bench.ask(get(2, "key")).await;
-    assert!(matches!(found, Outcome::Found(found) if found.value == "second"));
+    assert!(matches!(found, Answer::Found(found) if found.value == "second"));
 }
 
 /// Guards against a segment that is released while it has the only copy of another group's entries, and against a partition
@@ -218,10 +209,12 @@ async fn a_damaged_partition_goes_out_of_service_alone() {
     bench.ask(put(2, 2, "key", "value")).await;
     bench.apply_committed().await;
     bench.engine.corrupt(Keyspace { partition: PartitionId(1), generation: Generation(1) });
-    assert_eq!(code(&bench.ask(get(1, "other")).await), Some(ErrorCode::Damaged));
-    assert!(matches!(bench.ask(get(2, "key")).await, Outcome::Found(_)));
+    assert_eq!(bench.ask(get(1, "other")).await, Answer::Error(ErrorCode::Damaged));
+    assert!(matches!(bench.ask(get(2, "key")).await, Answer::Found(_)));
+    let expected = crate::mail::reports::Reports::default();
+    expected.damaged(PartitionId(1), types::Term(5));
     let told = bench.reports.take_messages(usize::MAX);
-    assert_eq!(told, [v1::node_message::Message::Damaged(v1::Damaged { partition: 1, term: 5 })]);
+    assert_eq!(told, expected.take_messages(usize::MAX));
 }
 
 /// Guards P2 (durable before answered) against a failing disk that is taken for a damaged partition.
@@ -258,11 +251,9 @@ async fn a_stopping_shard_answers_pending_requests() {
     bench.send(vec![put(1, 0, "key", "value")]).await;
     let done = bench.log.held().await;
     bench.shard.send(ShardInput::Stop).await;
-    bench.send(vec![put(2, 0, "key", "value")]).await;
-    let refused = bench.answers().await.remove(0);
-    assert_eq!((refused.number, code(&refused.result.unwrap())), (2, Some(ErrorCode::ShuttingDown)));
+    assert_eq!(bench.ask(put(2, 0, "key", "value")).await, Answer::Error(ErrorCode::ShuttingDown));
     done(SegmentNumber(1));
-    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Written(_))));
+    assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
     bench.task.await.unwrap();
 }
 
@@ -281,16 +272,16 @@ async fn a_nearly_full_disk_takes_no_values() {
         bench.ask(put(number, 1, key, "value")).await;
     }
     bench.disk_space.send_modify(|space| space.here = Room::Low);
-    assert_eq!(code(&bench.ask(put(4, 1, "d", "value")).await), Some(ErrorCode::DiskFull));
+    assert_eq!(bench.ask(put(4, 1, "d", "value")).await, Answer::Error(ErrorCode::DiskFull));
     let retried = bench.ask(put(3, 1, "c", "value")).await;
-    assert!(matches!(retried, Outcome::Written(_)), "it was done before: {retried:?}");
-    assert!(matches!(bench.ask(get(1, "a")).await, Outcome::Found(_)));
-    assert!(matches!(bench.ask(delete(5, "a")).await, Outcome::Written(_)));
+    assert!(matches!(retried, Answer::Written { .. }), "it was done before: {retried:?}");
+    assert!(matches!(bench.ask(get(1, "a")).await, Answer::Found(_)));
+    assert!(matches!(bench.ask(delete(5, "a")).await, Answer::Written { .. }));
     bench.disk_space.send_modify(|space| space.here = Room::NoneLeft);
-    assert_eq!(code(&bench.ask(delete(6, "b")).await), Some(ErrorCode::DiskFull));
-    assert!(matches!(bench.ask(get(1, "b")).await, Outcome::Found(_)));
+    assert_eq!(bench.ask(delete(6, "b")).await, Answer::Error(ErrorCode::DiskFull));
+    assert!(matches!(bench.ask(get(1, "b")).await, Answer::Found(_)));
     bench.disk_space.send_modify(|space| space.here = Room::Enough);
-    assert!(matches!(bench.ask(put(7, 1, "d", "value")).await, Outcome::Written(_)));
+    assert!(matches!(bench.ask(put(7, 1, "d", "value")).await, Answer::Written { .. }));
 }
 
 /// Guards against transaction messages that are lost between partitions of one node.
@@ -307,16 +298,12 @@ async fn a_transaction_spans_partitions_of_one_shard() {
     let transaction = Transaction { then: vec![put(&home), put(&other)], ..Transaction::default() };
     let id = RequestId { client: 1, counter: 1 };
     let operation = ClientOperation::Transact(Box::new(transaction), id, Stamp(Environment::default().wall_clock_ms()));
-    let request = ClientRequest { number: 1, partition: PartitionId(0), operation, deadline: FAR, vouched_term: None };
-    let Outcome::Transacted(done) = bench.ask(request).await else { panic!("it is done") };
+    let request = ClientRequest { partition: PartitionId(0), operation, deadline: FAR, vouched_term: None };
+    let Answer::Transacted { outcome: done, .. } = bench.ask(request).await else { panic!("it is done") };
     assert!(done.succeeded && done.results.len() == 2);
     for (partition, key) in [(0, &home), (2, &other)] {
-        assert!(matches!(bench.ask(get(partition, key)).await, Outcome::Found(_)), "{key}");
+        assert!(matches!(bench.ask(get(partition, key)).await, Answer::Found(_)), "{key}");
     }
-}
-
-async fn parts(watcher: &WatcherOutbox) -> Vec<v1::WatchPart> {
-    poll_fn(|context| watcher.poll_parts(context)).await.unwrap()
 }
 
 /// Guards against a slow watcher that delays others, fills the memory, or misses changes.
@@ -328,7 +315,7 @@ async fn a_slow_watcher_reads_the_log_later() {
     let subscriptions = vec![Subscription { number: 7, partition: PartitionId(2), after: Seq(0) }];
     for watcher in [&slow, &quick] {
         bench.shard.send(ShardInput::Watch { watcher: watcher.clone(), subscriptions: subscriptions.clone() }).await;
-        assert_eq!(parts(watcher).await[0].through, 1, "the term's own entry");
+        assert_eq!(poll_fn(|context| watcher.poll_parts(context)).await.unwrap()[0].through, 1, "the term's own entry");
     }
     // More than a queue holds, and no client reads.
     let large: &'static str = "v".repeat(100 << 10).leak();
@@ -338,7 +325,9 @@ async fn a_slow_watcher_reads_the_log_later() {
     let mut told = Vec::new();
     while told.is_empty() {
         // Parts without changes come before.
-        told.extend(parts(&quick).await.into_iter().flat_map(|part| part.changes));
+        told.extend(
+            poll_fn(|context| quick.poll_parts(context)).await.unwrap().into_iter().flat_map(|part| part.changes),
+        );
     }
     assert_eq!(told.len(), 1, "the quick watcher hears at once, and only of its key");
     let room = tokio::spawn({
@@ -350,7 +339,7 @@ async fn a_slow_watcher_reads_the_log_later() {
     });
     let (mut versions, mut after) = (Vec::new(), 1);
     while versions.len() < 30 {
-        for part in parts(&slow).await {
+        for part in poll_fn(|context| slow.poll_parts(context)).await.unwrap() {
             assert_eq!((part.after, part.subscription), (after, 7), "a part begins where the last one ended");
             after = part.through;
             versions.extend(part.changes.iter().map(|change| change.version));
@@ -359,7 +348,10 @@ async fn a_slow_watcher_reads_the_log_later() {
     room.await.unwrap();
     assert!(versions.into_iter().eq(2..=31));
     bench.shard.send(ShardInput::Stop).await;
-    assert!(parts(&slow).await.last().unwrap().end.is_some(), "the watcher hears of the end");
+    assert!(
+        poll_fn(|context| slow.poll_parts(context)).await.unwrap().last().unwrap().end.is_some(),
+        "the watcher hears of the end"
+    );
 }
 
 fn key_filter(key: &'static str) -> Filter {
@@ -385,28 +377,29 @@ async fn a_key_expires_after_its_ttl() {
     bench.ask(expiring(3, "goes")).await;
     let mut deleted = Vec::new();
     while deleted.is_empty() {
-        let told = parts(&watcher).await.into_iter().flat_map(|part| part.changes);
+        let told =
+            poll_fn(|context| watcher.poll_parts(context)).await.unwrap().into_iter().flat_map(|part| part.changes);
         deleted.extend(told.filter(|change| change.value.is_none()).map(|change| change.key));
     }
     assert_eq!(deleted, ["goes"]);
-    assert!(matches!(bench.ask(get(1, "goes")).await, Outcome::NotFound(_)));
-    assert!(matches!(bench.ask(get(1, "stays")).await, Outcome::Found(_)));
+    assert!(matches!(bench.ask(get(1, "goes")).await, Answer::NotFound));
+    assert!(matches!(bench.ask(get(1, "stays")).await, Answer::Found(_)));
 }
 
 /// Guards against a shard that serves nothing while one read waits for the disk, and against a request that waits for ever.
 #[tokio::test]
 async fn a_read_from_the_disk_delays_no_other_request() {
     let bench = Bench::serving().await;
-    assert!(matches!(bench.ask(put(1, 0, "recent", "value")).await, Outcome::Written(_)));
+    assert!(matches!(bench.ask(put(1, 0, "recent", "value")).await, Answer::Written { .. }));
     bench.engine.claim_slow_reads();
-    assert!(matches!(bench.ask(get(0, "on disk")).await, Outcome::NotFound(_)));
+    assert!(matches!(bench.ask(get(0, "on disk")).await, Answer::NotFound));
 
     bench.engine.fail(Call::Get, 0, EngineFault::Hang);
     let _limit = bench.limit_hanging();
     bench.send(vec![get(0, "on disk"), get(0, "recent")]).await;
-    assert!(matches!(bench.answers().await[0].result, Some(Outcome::Found(_))));
+    assert!(matches!(bench.answers().await[0], Answer::Found(_)));
     let overdue = tokio::time::timeout(Duration::from_secs(5), bench.answers()).await.unwrap();
-    assert!(matches!(overdue[0].result, Some(Outcome::NotFound(_))));
+    assert!(matches!(overdue[0], Answer::NotFound));
 }
 
 /// Guards against reads that wait behind a slow one for the same thread, or are done and wait for slow ones.
@@ -427,8 +420,8 @@ async fn a_request_whose_deadline_passes_during_prefetching_does_nothing() {
     let bench = Bench::serving().await;
     bench.engine.claim_slow_reads();
     let late = ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") };
-    assert_eq!(code(&bench.ask(late).await), Some(ErrorCode::DeadlineExceeded));
-    assert!(matches!(bench.ask(get(0, "key")).await, Outcome::NotFound(_)));
+    assert_eq!(bench.ask(late).await, Answer::Error(ErrorCode::DeadlineExceeded));
+    assert!(matches!(bench.ask(get(0, "key")).await, Answer::NotFound));
 }
 
 /// Guards against a write that gets no answer because its node stops while it waits.
@@ -445,7 +438,7 @@ async fn a_stopping_shard_answers_waiting_writes() {
     let outbox = bench.outbox.clone();
     bench.task.await.unwrap();
     let answers = poll_fn(|context| outbox.poll_answers(context)).now_or_never().flatten().unwrap_or_default();
-    let codes: Vec<_> = answers.iter().map(|answer| code(answer.result.as_ref().unwrap())).collect();
+    let codes: Vec<_> = answers.iter().map(|answer| answer.1.result.as_ref().err().map(|it| it.code)).collect();
     assert_eq!(codes, [Some(ErrorCode::ShuttingDown); 2]);
 }
 
@@ -456,6 +449,6 @@ async fn a_write_whose_deadline_passes_during_a_backup_does_nothing() {
     bench.hold_writes(false).await;
     bench.send(vec![ClientRequest { deadline: Moment(0), ..put(1, 0, "key", "value") }]).await;
     bench.hold_writes(true).await;
-    assert_eq!(code(bench.answers().await[0].result.as_ref().unwrap()), Some(ErrorCode::DeadlineExceeded));
-    assert!(matches!(bench.ask(get(0, "key")).await, Outcome::NotFound(_)));
+    assert_eq!(bench.answers().await[0], Answer::Error(ErrorCode::DeadlineExceeded));
+    assert!(matches!(bench.ask(get(0, "key")).await, Answer::NotFound));
 }

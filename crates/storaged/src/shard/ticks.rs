@@ -2,7 +2,8 @@
 //!
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
-use super::worker::{Shard, TICK_MS};
+use super::ticker::TICK_MS;
+use super::worker::Shard;
 use crate::basics::clock::Moment;
 use crate::mail::reports::DOUBTS_MAX;
 use crate::shard::hosted_replica::FollowerReport;
@@ -17,38 +18,34 @@ const DOUBT_TICKS: u64 = 50;
 impl Shard {
     /// Whether a replica, a pending request or waiting changes need the ticker.
     pub(super) fn wants_ticks(&self) -> bool {
-        let any_request =
-            !self.pending.is_empty() || !self.unconfirmed.is_empty() || !self.paced.is_empty() || self.held.is_some();
-        !self.ticking.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
+        let any_request = !self.pending.is_empty() || !self.waiting.is_empty();
+        !self.ticker.slots.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
     }
 
     pub(super) fn on_tick(&mut self) {
-        self.last_tick = self.now;
-        self.ticks += 1;
-        let ticking = std::mem::take(&mut self.ticking);
+        let number = self.ticker.tick(self.now);
+        let ticking = std::mem::take(&mut self.ticker.slots);
         for slot in &ticking {
             self.step(*slot, Event::Tick);
         }
-        let report = self.ticks.is_multiple_of(REPORT_EVERY_TICKS);
+        let report = number.is_multiple_of(REPORT_EVERY_TICKS);
         if report {
             self.report_transactions_in_doubt(&ticking);
         }
         for slot in ticking {
-            let Some(hosted) = self.hosted(slot) else { continue };
+            let Some(hosted) = self.replicas.get_mut(slot) else { continue };
             hosted.ticking = hosted.replica.needs_tick();
             let still_ticking = hosted.ticking;
             if report || (!still_ticking && !hosted.reported.behind.is_empty()) {
                 self.report_followers(slot);
             }
             if still_ticking {
-                self.ticking.push(slot);
+                self.ticker.slots.push(slot);
             }
         }
-        if self.ticking.is_empty() {
+        if self.ticker.slots.is_empty() {
             self.report_transactions_in_doubt(&[]);
         }
-        self.end_waits_for_tokens();
-        self.end_overdue_hold();
         for (partition, tokens) in self.pending.expired(self.now) {
             self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
         }
@@ -58,7 +55,7 @@ impl Shard {
     fn report_transactions_in_doubt(&mut self, ticking: &[usize]) {
         let (mut count, mut lines) = (0, Vec::new());
         for slot in ticking {
-            let Some(hosted) = self.hosted(*slot) else { continue };
+            let Some(hosted) = self.replicas.get_mut(*slot) else { continue };
             let partition = hosted.replica.partition();
             for doubt in hosted.replica.in_doubt() {
                 let ticks = u64::from(doubt.ticks);
@@ -100,7 +97,7 @@ impl Shard {
 
     /// Tells the viewleader which followers are behind, and which learner has caught up.
     pub(super) fn report_followers(&mut self, slot: usize) {
-        let Some(hosted) = self.hosted(slot) else { return };
+        let Some(hosted) = self.replicas.get_mut(slot) else { return };
         if hosted.serving.is_none() {
             return;
         }
@@ -113,9 +110,9 @@ impl Shard {
         }
     }
 
-    /// When the first key expires, or something that is held back is overdue.
+    /// When the first key expires, or the waiting room needs a look.
     pub(super) fn next_due(&self) -> Option<Moment> {
-        [self.next_expiry(), self.prefetches.next_due(self.now)].into_iter().flatten().min()
+        [self.next_expiry(), self.waiting.next_due(self.now)].into_iter().flatten().min()
     }
 
     /// P30 (agreed time): only a time that has certainly come ends a TTL.
@@ -135,10 +132,10 @@ impl Shard {
 
     /// P28 (request IDs): forgets old requests, even if there are no writes, and divides the memory for them.
     pub(super) fn forget_requests(&mut self) {
-        self.divide_memory();
+        self.memory.divide(&mut self.replicas);
         let (time, now) = (self.context.clock.time(), self.now);
-        for slot in 0..self.replicas.len() {
-            let Some(hosted) = self.hosted(slot) else { continue };
+        for slot in self.replicas.slots() {
+            let Some(hosted) = self.replicas.get_mut(slot) else { continue };
             let Some(newest) = hosted.replica.newest_request() else { continue };
             let before = hosted.stamp_window(time, now).forget_at_rest(newest);
             if hosted.replica.oldest_request().is_some_and(|oldest| oldest < before) {

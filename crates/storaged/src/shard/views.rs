@@ -24,7 +24,7 @@ impl Shard {
         let changed = view.changes_since(&before).map(|change| change.partition);
         let own = changed.filter(|partition| partition.0 as usize % self.context.count == self.context.index);
         let mut slots: BTreeSet<usize> = own.map(|partition| self.slot_of(partition)).collect();
-        slots.extend(&self.awaiting_view);
+        slots.extend(&self.replicas.awaiting_view);
         self.tell_replicas(view, slots);
     }
 
@@ -33,14 +33,14 @@ impl Shard {
             let partition = self.partition_at(slot);
             let Some(configuration) = view.configuration(partition) else { continue };
             let names_this_node = configuration.names(self.context.identity.node);
-            if self.hosted(slot).is_none() && !(names_this_node && self.create(slot, partition)) {
+            if self.replicas.get(slot).is_none() && !(names_this_node && self.create(slot, partition)) {
                 continue;
             }
             let event = Event::View { epoch: view.epoch, configuration: configuration.clone() };
             self.step(slot, event);
             // P3 (damage): a replica out of service waits for a later view, whatever that says.
-            if self.hosted(slot).is_some_and(|hosted| !hosted.replica.is_out_of_service()) {
-                self.awaiting_view.remove(&slot);
+            if self.replicas.get(slot).is_some_and(|hosted| !hosted.replica.is_out_of_service()) {
+                self.replicas.awaiting_view.remove(&slot);
             }
         }
     }
@@ -61,12 +61,8 @@ impl Shard {
     }
 
     pub(super) fn host(&mut self, slot: usize, hosted: HostedReplica) {
-        if self.replicas.len() <= slot {
-            self.replicas.resize_with(slot + 1, || None);
-        }
         self.context.voucher.replica_changed(false, hosted.replica.is_out_of_service());
-        self.replicas[slot] = Some(Box::new(hosted));
-        self.awaiting_view.insert(slot);
+        self.replicas.insert(slot, hosted);
         let down: Vec<NodeId> =
             self.peers.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect();
         for peer in down {

@@ -8,14 +8,13 @@
 //! ends with a reason.
 
 use crate::basics::clock::Clock;
-use crate::mail::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox, to_wire};
+use crate::mail::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges, FeedError, Replica};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{ErrorCode, PartitionId, Seq};
-use wire::v1;
 
 /// Most bytes of a log that are read at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -59,19 +58,20 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    fn tell(&mut self, partition: PartitionId, changes: Vec<v1::WatchedChange>, through: Seq) -> Push {
-        let (after, subscription) = (self.told.0, self.number);
-        let part =
-            v1::WatchPart { subscription, partition: partition.0, after, through: through.0, changes, end: None };
-        let push = self.watcher.push(part);
+    fn subscription(&self, partition: PartitionId) -> Subscription {
+        Subscription { number: self.number, partition, after: self.told }
+    }
+
+    fn tell(&mut self, partition: PartitionId, changes: Vec<&ChangedKey>, through: Seq) -> Push {
+        let push = self.watcher.tell(self.subscription(partition), changes, through);
         if push == Push::Taken {
             self.told = through;
         }
         push
     }
 
-    fn end(&self, partition: PartitionId, end: v1::watch_part::End) {
-        self.watcher.end(Subscription { number: self.number, partition, after: self.told }, end);
+    fn not_fed(&self, partition: PartitionId, why: FeedError) {
+        self.watcher.end(self.subscription(partition), why);
     }
 }
 
@@ -189,9 +189,9 @@ impl Feed {
     fn give(&mut self, fed: &CommittedChanges) {
         let (partition, lagging) = (self.partition, &mut self.lagging);
         if !self.keys.is_empty() {
-            let mut by_key: BTreeMap<&Bytes, Vec<v1::WatchedChange>> = BTreeMap::new();
+            let mut by_key: BTreeMap<&Bytes, Vec<&ChangedKey>> = BTreeMap::new();
             for change in fed.changes.iter().filter(|change| self.keys.contains_key(&change.key)) {
-                by_key.entry(&change.key).or_default().push(to_wire(change));
+                by_key.entry(&change.key).or_default().push(change);
             }
             for (key, changes) in by_key {
                 let Some(subscribers) = self.keys.get_mut(key) else { continue };
@@ -201,8 +201,8 @@ impl Feed {
                 }
             }
         }
-        let wanted = |watcher: &WatcherOutbox| -> Vec<v1::WatchedChange> {
-            fed.changes.iter().filter(|change| watcher.wants(&change.key)).map(to_wire).collect()
+        let wanted = |watcher: &WatcherOutbox| -> Vec<_> {
+            fed.changes.iter().filter(|change| watcher.wants(&change.key)).collect()
         };
         tell(partition, &mut self.prefixes, lagging, wanted, fed.through);
         self.fed = fed.through;
@@ -250,7 +250,7 @@ impl Feed {
                 }
             };
             let wanted = fed.changes.iter().filter(|change| subscriber.watcher.wants(&change.key));
-            let changes: Vec<_> = wanted.map(to_wire).collect();
+            let changes: Vec<_> = wanted.collect();
             // Also without changes: then the client knows that it is watching.
             match subscriber.tell(self.partition, changes, fed.through) {
                 Push::Gone => {}
@@ -278,24 +278,6 @@ impl Feed {
     }
 }
 
-impl Subscriber {
-    fn not_fed(&self, partition: PartitionId, why: FeedError) {
-        use v1::watch_part::End;
-        let error = |code, why: String| End::Error(wire::convert::error(code, format!("{partition}: {why}")));
-        let end = match why {
-            FeedError::Compacted(oldest) => End::Compacted(oldest.0),
-            FeedError::Refused(code) => {
-                error(code, "this node does not serve the partition any more; watch at its primary".to_owned())
-            }
-            FeedError::Beyond(end) => error(
-                ErrorCode::Invalid,
-                format!("the log ends at {end}, before the cursor; is the cursor of another cluster?"),
-            ),
-        };
-        self.end(partition, end);
-    }
-}
-
 /// A piece of the log, with what is left of each TTL by the agreed time.
 fn read(replica: &Replica, after: Seq, clock: &Clock) -> Result<CommittedChanges, FeedError> {
     let (mut fed, now_ms) = (replica.committed_after(after, READ_BYTES)?, clock.calendar_ms());
@@ -304,11 +286,11 @@ fn read(replica: &Replica, after: Seq, clock: &Clock) -> Result<CommittedChanges
 }
 
 /// Gives each subscriber the changes that it `wanted`. One without room is moved to `lagging`, one that has gone is dropped.
-fn tell(
+fn tell<'a>(
     partition: PartitionId,
     subscribers: &mut Vec<Subscriber>,
     lagging: &mut Vec<Subscriber>,
-    wanted: impl Fn(&WatcherOutbox) -> Vec<v1::WatchedChange>,
+    wanted: impl Fn(&WatcherOutbox) -> Vec<&'a ChangedKey>,
     through: Seq,
 ) {
     let refused = subscribers.extract_if(.., |subscriber| {

@@ -5,20 +5,25 @@ use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::basics::node_metrics::ShardMetrics;
 use crate::mail::outbox::peer::{DeliveryPeriod, PeerOutboxes};
+use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
 use crate::mail::promise_counter::PromiseCounter;
+use crate::mail::reply_to::ReplyTo;
 use crate::mail::reports::Reports;
-use crate::mail::request_counts::Answered;
 use crate::mail::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
 use crate::mail::voucher::Voucher;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
+use crate::shard::disk_room::DiskRoom;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
+use crate::shard::memory::ShardMemory;
 use crate::shard::partition_state::PartitionState;
-use crate::shard::pending_requests::{PendingRequests, UnconfirmedWrite};
-use crate::shard::prefetch_queue::PrefetchQueue;
+use crate::shard::pending_requests::PendingRequests;
+use crate::shard::replicas::Replicas;
 use crate::shard::slow_requests::SlowRequests;
-use crate::shard::waiting_writes::{PacedWrite, WaitingWrites};
+use crate::shard::submissions::Submissions;
+use crate::shard::ticker::{TICK_MS, Ticker};
+use crate::shard::waiting_room::WaitingRoom;
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk::shared_log::SharedLog;
@@ -29,18 +34,15 @@ use crate::store::engine_threads::scan_reader::ScanReader;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
 use engine::{Engine, Keyspace};
-use replcore::{Effect, Event, MemoryUse, NodeRounds, Replica, Settings, TransactionMessage};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use replcore::{Effect, Event, NodeRounds, Replica, Settings};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use types::{ErrorCode, NodeId, PartitionId, View};
-use wal::SegmentNumber;
 
-/// How often deadlines are checked, and replicas that ask for ticks get one.
-pub(super) const TICK_MS: u64 = 20;
 /// A burst ends after this many inputs, so that its answers leave.
 const BURST_INPUTS_MAX: usize = 256;
 /// Or after events with about this many bytes: they become one submission to the log.
@@ -87,107 +89,63 @@ pub(crate) struct RecoveredReplica {
     pub(crate) damaged: bool,
 }
 
-/// The replicas of every `count`-th partition. Its methods are spread over the files of this module by what they deal with.
+/// The replicas of every `count`-th partition.
 pub(crate) struct Shard {
     pub(super) context: ShardContext,
-    /// By partition number divided by the number of shards: that is a replica's slot.
-    pub(super) replicas: Vec<Option<Box<HostedReplica>>>,
-    /// Slots of replicas that need the next view even if it does not change their configuration: new and damaged ones.
-    pub(super) awaiting_view: BTreeSet<usize>,
-    /// Slots of replicas that want to know which grants of locks have ended.
-    pub(super) awaiting_grants: BTreeSet<usize>,
+    pub(super) replicas: Replicas,
+    /// Requests that no replica has seen yet, and those that wait for their replica's answer.
+    pub(super) waiting: WaitingRoom,
     pub(super) pending: PendingRequests,
-    pub(super) unconfirmed: Vec<UnconfirmedWrite>,
-    pub(super) prefetches: PrefetchQueue,
-    /// Writes that wait for the engine to catch up.
-    pub(super) paced: VecDeque<PacedWrite>,
-    /// Writes wait for a backup.
-    pub(super) held: Option<WaitingWrites>,
+    /// What the present burst sends out.
+    pub(super) output: BurstOutput,
+    pub(super) submissions: Submissions,
     pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
     pub(super) feeds: WatchFeeds,
     pub(super) timers: ExpiryTimers,
+    pub(super) ticker: Ticker,
+    /// Peers as the replicas know them; `None`: down.
+    pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
+    pub(super) rounds: NodeRounds,
+    pub(super) disk: DiskRoom,
+    pub(super) memory: ShardMemory,
     pub(super) metrics: ShardMetrics,
     pub(super) slow_requests: SlowRequests,
     pub(super) completions: mpsc::UnboundedSender<Completion>,
     completed: mpsc::UnboundedReceiver<Completion>,
-    /// Peers as the replicas know them; `None`: down.
-    pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
-    pub(super) rounds: NodeRounds,
-    pub(super) disk_space: DiskSpace,
-
-    /// What this shard's replicas keep in memory, now and as last reported.
-    pub(super) memory: MemoryUse,
-    pub(super) reported_memory: MemoryUse,
-    /// What the node's replicas needed when their memory was last divided.
-    pub(super) divided_memory: usize,
-
+    /// Empty between steps.
+    pub(super) effects: Vec<Effect>,
+    /// When the burst began.
     pub(super) now: Moment,
-    /// Slots of the replicas that want ticks.
-    pub(super) ticking: Vec<usize>,
-    pub(super) last_tick: Moment,
-    pub(super) ticks: u64,
     /// When the shard ends, once the node is told to stop.
     pub(super) stops_at: Option<Moment>,
     pub(super) failed: bool,
-
-    // The present burst.
-    pub(super) output: BurstOutput,
-    /// Messages for partitions of this node, by shard.
-    pub(super) transaction_messages: Vec<Vec<(PartitionId, TransactionMessage)>>,
-    pub(super) burst_bytes: usize,
-    /// Slots of the replicas that had an event.
-    pub(super) touched: Vec<usize>,
-    pub(super) effects: Vec<Effect>,
-    pub(super) answered: Vec<Answered>,
-
-    /// Submissions to the write-ahead log so far, and how many of them are durable.
-    pub(super) submissions: u64,
-    pub(super) durable_submissions: u64,
-    /// The log trimmer waits until this submission, which holds the replicas' metadata, is durable.
-    pub(super) trimming: Option<(u64, oneshot::Sender<Option<SegmentNumber>>)>,
 }
 
 impl Shard {
     pub(crate) fn new(context: ShardContext, recovered: Vec<RecoveredReplica>) -> Shard {
         let (completions, completed) = mpsc::unbounded_channel();
-        let disk_space = context.disk_space.borrow().clone();
         let mut shard = Shard {
-            replicas: Vec::new(),
-            awaiting_view: BTreeSet::new(),
-            awaiting_grants: BTreeSet::new(),
+            replicas: Replicas::default(),
+            waiting: WaitingRoom::new(Prefetcher::new(&context.engine, completions.clone())),
             pending: PendingRequests::default(),
-            unconfirmed: Vec::new(),
-            prefetches: PrefetchQueue::new(Prefetcher::new(&context.engine, completions.clone())),
-            paced: VecDeque::new(),
-            held: None,
+            output: BurstOutput::default(),
+            submissions: Submissions::default(),
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
             feeds: WatchFeeds::default(),
             timers: ExpiryTimers::default(),
+            ticker: Ticker::default(),
+            peers: BTreeMap::new(),
+            rounds: NodeRounds::default(),
+            disk: DiskRoom::new(context.identity.node, context.disk_space.clone()),
+            memory: ShardMemory::new(context.memory.clone(), context.count),
             metrics: ShardMetrics::new(context.index),
             slow_requests: SlowRequests::new(context.slow_request),
             completions,
             completed,
-            peers: BTreeMap::new(),
-            rounds: NodeRounds::default(),
-            disk_space,
-            memory: MemoryUse::default(),
-            reported_memory: MemoryUse::default(),
-            divided_memory: 0,
+            effects: Vec::new(),
             now: context.clock.now(),
-            ticking: Vec::new(),
-            last_tick: Moment(0),
-            ticks: 0,
             stops_at: None,
             failed: false,
-            output: BurstOutput::default(),
-            transaction_messages: (0..context.count).map(|_| Vec::new()).collect(),
-            burst_bytes: 0,
-            touched: Vec::new(),
-            effects: Vec::new(),
-            answered: Vec::new(),
-            submissions: 0,
-            durable_submissions: 0,
-            trimming: None,
             context,
         };
         for RecoveredReplica { replica, segments, damaged } in recovered {
@@ -206,10 +164,6 @@ impl Shard {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut forgetting = tokio::time::interval(FORGET_EVERY);
         let (mut alarm, mut rings_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
-        let recovered: Vec<usize> = (0..self.replicas.len()).filter(|slot| self.replicas[*slot].is_some()).collect();
-        for slot in recovered {
-            self.touch(slot);
-        }
         self.begin_with_view();
         self.end_burst();
         while !self.failed && !self.is_finished() {
@@ -219,12 +173,10 @@ impl Shard {
                 alarm.set(tokio::time::sleep(wait));
                 rings_at = Some(due);
             }
+            let wants_ticks = self.wants_ticks();
             tokio::select! {
                 biased;
-                Ok(()) = self.context.disk_space.changed() => {
-                    self.disk_space = self.context.disk_space.borrow().clone();
-                    self.now = self.context.clock.now();
-                }
+                Ok(()) = self.disk.changed() => self.now = self.context.clock.now(),
                 Some(completion) = self.completed.recv() => {
                     self.now = self.context.clock.now();
                     self.on_completion(completion);
@@ -234,11 +186,8 @@ impl Shard {
                     self.now = self.context.clock.now();
                     self.on_input(input);
                 }
-                _ = ticker.tick(), if self.wants_ticks() => self.now = self.context.clock.now(),
-                () = &mut alarm, if rings_at.is_some() => {
-                    rings_at = None;
-                    self.now = self.context.clock.now();
-                }
+                _ = ticker.tick(), if wants_ticks => self.now = self.context.clock.now(),
+                () = &mut alarm, if rings_at.is_some() => (rings_at, self.now) = (None, self.context.clock.now()),
                 _ = forgetting.tick() => {
                     self.now = self.context.clock.now();
                     self.forget_requests();
@@ -248,11 +197,10 @@ impl Shard {
             tokio::task::yield_now().await;
             let began = Instant::now();
             self.drain_queues(&mut inputs);
-            if self.now >= self.last_tick.after_ms(TICK_MS) && self.wants_ticks() {
+            if self.ticker.is_due(self.now) && self.wants_ticks() {
                 self.on_tick();
             }
-            self.continue_paced_writes();
-            self.continue_prefetches();
+            self.continue_waiting_requests();
             self.propose_expired();
             self.end_burst();
             self.slow_requests.worked_since(began);
@@ -263,7 +211,7 @@ impl Shard {
     /// Takes what else is there, until the burst is large enough.
     fn drain_queues(&mut self, inputs: &mut mpsc::Receiver<ShardInput>) {
         for _ in 0..BURST_INPUTS_MAX {
-            if self.burst_bytes > BURST_BYTES_MAX {
+            if self.output.bytes > BURST_BYTES_MAX {
                 return;
             }
             if let Ok(completion) = self.completed.try_recv() {
@@ -277,27 +225,24 @@ impl Shard {
     }
 
     fn is_finished(&self) -> bool {
-        let is_idle = || {
-            self.pending.is_empty()
-                && self.prefetches.is_idle()
-                && self.paced.is_empty()
-        };
-        self.stops_at.is_some_and(|latest| is_idle() || self.now >= latest)
+        let is_idle = || self.pending.is_empty() && self.waiting.is_idle();
+        // Waiting requests are refused in the next bursts, however late it is.
+        self.stops_at.is_some_and(|latest| is_idle() || self.now >= latest && self.waiting.is_empty())
     }
 
     fn on_input(&mut self, input: ShardInput) {
-        self.look_at_disk_space();
+        self.disk.look();
         match input {
             ShardInput::ClientRequests { outbox, requests } => {
                 self.metrics.requests(requests.len());
-                for request in requests {
-                    self.on_new_request(&outbox, request);
+                for (number, request) in requests {
+                    self.admit(ReplyTo::Stream(outbox.clone(), number), request, None);
                 }
                 self.output.send_receipt(outbox);
             }
-            ShardInput::ClientRequest { outbox, request } => {
+            ShardInput::ClientRequest(slot, request) => {
                 self.metrics.requests(1);
-                self.on_new_request(&outbox, request);
+                self.admit(ReplyTo::Call(slot), request, None);
             }
             ShardInput::PeerMessages { from, messages } => {
                 self.metrics.messages_received(messages.len());
@@ -311,14 +256,15 @@ impl Shard {
             ShardInput::ForReplica(partition, event) => self.step(self.slot_of(partition), *event),
             ShardInput::LeasesEnded(leases) => self.timers.leases_ended(&leases, self.now),
             ShardInput::GrantsEnded(ended) => {
-                for slot in std::mem::take(&mut self.awaiting_grants) {
+                for slot in std::mem::take(&mut self.replicas.awaiting_grants) {
                     self.step(slot, Event::GrantsEnded { ended: ended.clone() });
                 }
             }
-            ShardInput::TokensIssued => self.on_tokens_issued(),
+            // Each burst looks for the writes that wait for them.
+            ShardInput::TokensIssued => {}
             ShardInput::ApplyCommitted(portion, done) => {
                 // Records that wait belong to the next submission, and their entries may be committed already.
-                self.backlog.ask(self.submissions + u64::from(self.output.has_records()), portion, done);
+                self.backlog.ask(self.submissions.made() + u64::from(self.output.has_records()), portion, done);
             }
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {
@@ -337,10 +283,10 @@ impl Shard {
         match completion {
             Completion::Persisted { segment, records, took } => {
                 self.slow_requests.synced(took);
-                self.durable_submissions += 1;
+                self.submissions.one_is_durable();
                 for PersistedRecords { partition, through, highest, reset } in records {
                     let slot = self.slot_of(partition);
-                    if let Some(hosted) = self.hosted(slot) {
+                    if let Some(hosted) = self.replicas.get_mut(slot) {
                         if reset {
                             hosted.segments = SegmentIndex::default();
                         }
@@ -362,7 +308,7 @@ impl Shard {
             }
             Completion::ForReplica(partition, event) => {
                 if let Event::StateRead { records, .. } = event.as_ref() {
-                    self.burst_bytes += records.iter().map(|(_, record)| record.value.len()).sum::<usize>();
+                    self.output.bytes += records.iter().map(|(_, record)| record.value.len()).sum::<usize>();
                 }
                 self.step(self.slot_of(partition), *event);
             }
@@ -372,11 +318,25 @@ impl Shard {
         }
     }
 
+    fn watch(&mut self, watcher: &Arc<WatcherOutbox>, subscriptions: Vec<Subscription>) {
+        for subscription in subscriptions {
+            let slot = self.slot_of(subscription.partition);
+            if self.stops_at.is_some() {
+                watcher.refuse(subscription, ErrorCode::ShuttingDown, "the node is stopping; watch at another node");
+            } else if self.replicas.get(slot).is_none() {
+                watcher.refuse(subscription, ErrorCode::NotPrimary, "this node has no replica; watch at the primary");
+            } else {
+                self.feeds.subscribe(slot, watcher, subscription);
+            }
+        }
+    }
+
     fn stop(&mut self) {
         self.feeds.end_all(ErrorCode::ShuttingDown);
         let latest = self.now.after_ms(STOP_MAX_MS);
         self.stops_at = Some(latest.after_ms(10 * TICK_MS));
         self.pending.expire_by(latest);
+        self.waiting.hold_for(None, self.now);
     }
 
     // ------------------------------------------------------------------------------------------------ replicas
@@ -389,13 +349,9 @@ impl Shard {
         PartitionId((slot * self.context.count + self.context.index) as u32)
     }
 
-    pub(super) fn hosted(&mut self, slot: usize) -> Option<&mut HostedReplica> {
-        self.replicas.get_mut(slot)?.as_deref_mut()
-    }
-
     /// Gives a replica an event, and does what it asks for. Nothing happens where the node has no replica.
     pub(super) fn step(&mut self, slot: usize, event: Event) {
-        let Some(Some(hosted)) = self.replicas.get_mut(slot) else { return };
+        let Some(hosted) = self.replicas.touch(slot) else { return };
         let partition = hosted.replica.partition();
         let state = PartitionState::new(
             self.context.engine.as_ref(),
@@ -410,24 +366,11 @@ impl Shard {
         if hosted.replica.confirms_from() != confirmed_before {
             self.context.promises.count_change();
         }
-        if !hosted.touched {
-            hosted.touched = true;
-            self.touched.push(slot);
-        }
         if let Some(error) = state.into_failure() {
             self.fail(error.into());
         }
         if !self.effects.is_empty() {
             self.execute(slot, partition);
-        }
-    }
-
-    fn touch(&mut self, slot: usize) {
-        if let Some(hosted) = self.hosted(slot)
-            && !hosted.touched
-        {
-            hosted.touched = true;
-            self.touched.push(slot);
         }
     }
 

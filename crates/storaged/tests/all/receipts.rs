@@ -73,7 +73,7 @@ async fn a_node_with_a_damaged_replica_confirms_no_read() {
     assert!(matches!(reply.responses[0].result, Some(v1::response::Result::Error(_))), "{reply:?}");
 }
 
-/// Guards against a Redis client that gets the old value from a deposed primary, whose own reads rely on receipts.
+/// Guards against a Redis client that gets the old value from a deposed primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_primary_gives_redis_clients_no_old_value() {
     let (cluster, addresses) = redis::cluster(3, 4).await;
@@ -82,13 +82,11 @@ async fn a_deposed_primary_gives_redis_clients_no_old_value() {
         let is_there = |key: &String| view.primary(view.partition_of(key.as_bytes())).unwrap().id == NodeId(node);
         (0..100).map(|number| number.to_string()).find(is_there).unwrap()
     };
-    let (own, forwarded) = (key_on(1), key_on(2));
+    let own = key_on(1);
     let (mut first, mut second) = (Redis::connect(&addresses[0]).await, Redis::connect(&addresses[1]).await);
     assert_eq!(first.insist(&format!("SET {own} old")).await, "OK");
-    // From now on, the first node expects receipts from the second.
-    for _ in 0..20 {
-        first.insist(&format!("GET {forwarded}")).await;
-    }
+    // From now on, the first node knows the promise counts of the others.
+    assert_eq!(first.insist(&format!("GET {own}")).await, "old");
     cluster.leaders.depose_secretly(NodeId(1));
     // With its old view, the second node would forward the write to the first.
     let (mut asker, epoch) = (cluster.asker(2), cluster.leaders.view().epoch.0);

@@ -4,15 +4,12 @@ use crate::Target;
 use bytes::{Bytes, BytesMut};
 use redis::Value;
 
-#[path = "../../../../crates/storaged/src/front/redis/glob.rs"]
+#[path = "../../../../crates/redis-front/src/glob.rs"]
 mod glob;
-#[path = "../../../../crates/storaged/src/front/redis/plain_command.rs"]
-mod plain_command;
 #[expect(dead_code, reason = "only the decoder is used here")]
-#[path = "../../../../crates/storaged/src/front/redis/request_parser.rs"]
+#[path = "../../../../crates/redis-front/src/request_parser.rs"]
 mod request_parser;
 
-use plain_command::PlainCommand;
 use request_parser::RequestParser;
 
 pub(super) const TARGET: Target = Target { name: "redis_requests", seeds, check };
@@ -54,14 +51,6 @@ fn check(input: &[u8]) {
         && !theirs.is_empty()
     {
         assert_eq!(&theirs, &first.iter().map(|word| Value::BulkString(word.to_vec())).collect::<Vec<_>>());
-    }
-    if let Some(command) = PlainCommand::recognise(input) {
-        let words = match command {
-            PlainCommand::Get { .. } => vec![b"GET", command.key()],
-            PlainCommand::Set { key, value } => vec![b"SET", key, value],
-        };
-        assert!(!is_refused && requests.len() == 1 && requests[0][0].eq_ignore_ascii_case(words[0]));
-        assert_eq!(requests[0][1..], words[1..], "the shortcut must agree with the parser");
     }
     if let [length, rest @ ..] = input {
         let (pattern, text) = rest.split_at(rest.len().min(usize::from(*length)));

@@ -8,8 +8,7 @@ use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, DURABLE, PROMISE, RECOVERS};
 use bytes::Bytes;
 use replcore::{
-    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, check_message,
-    Witness,
+    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, Witness, check_message,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -92,7 +91,9 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
             // A follower forwards according to its own view. A client with a newer view accepts its receipt, too.
             let own = node.view.as_ref().and_then(|view| view.configuration(PARTITION));
             for configuration in own.into_iter().chain([state.configuration()]) {
-                let vouched = configuration.primary().zip(Witness { node: id, has_damaged_replica: false }.vouched_term(configuration));
+                let vouched = configuration
+                    .primary()
+                    .zip(Witness { node: id, has_damaged_replica: false }.vouched_term(configuration));
                 actions.extend(vouched.map(|(primary, term)| Action::Forward(primary, term)));
             }
         }

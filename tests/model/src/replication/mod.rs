@@ -34,18 +34,7 @@ impl From<ReplicationWorld> for Budget {
             ..
         } = world;
         let prune = !world.expect_violation;
-        Budget {
-            writes,
-            retries,
-            reads,
-            vouching,
-            crashes,
-            takeovers,
-            duplicates,
-            member_change,
-            ordered,
-            prune,
-        }
+        Budget { writes, retries, reads, vouching, crashes, takeovers, duplicates, member_change, ordered, prune }
     }
 }
 

@@ -3,8 +3,8 @@
 //! A handler is done when it returns its answer. The transport then keeps the answer for as long as the client likes.
 
 use crate::front::held_body::HeldBody;
-use crate::mail::outbox::shared_memory::Held;
 use daemon::connections::ConnectionHandle;
+use door::memory::Held;
 use futures::future::BoxFuture;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
 //! The `Kv` service: one stream per client, and single calls for other people's clients.
 
-use crate::front::grpc::watch;
+use crate::front::grpc::{requests, watch};
 use crate::mail::outbox::client::ClientOutbox;
+use crate::mail::outbox::responses;
 use crate::mail::shard_inbox::ShardInput;
 use crate::routing::admission::Admission;
-use crate::routing::{router, sizes};
+use crate::routing::sizes;
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
 use futures::Stream;
@@ -63,7 +64,7 @@ impl Kv for KvService {
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
         let visitor = Visitor::of(&request)?;
-        let (answer, memory) = router::call(&self.admission, &visitor, request.into_inner()).await;
+        let (answer, memory) = requests::call(&self.admission, &visitor, request.into_inner()).await;
         let mut response = Response::new(answer);
         response.extensions_mut().insert(Arc::new(memory));
         Ok(response)
@@ -94,14 +95,19 @@ impl Kv for KvService {
         if !release && !held_since {
             visitor.log_command("hold writes", Ok(()));
         }
-        let partitions = shards.into_iter().flat_map(|shard| shard.partitions).collect();
-        Ok(Response::new(v1::HoldWritesReply { held_since, partitions }))
+        let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(|held| v1::HeldPartition {
+            partition: held.partition.0,
+            term: held.term.0,
+            through: held.through.0,
+            in_transaction: held.in_transaction,
+        });
+        Ok(Response::new(v1::HoldWritesReply { held_since, partitions: partitions.collect() }))
     }
 }
 
 /// Takes a client's batches until it sends no more, and repeats reads that found no room for their answers.
 async fn read(
-    mut requests: Streaming<v1::RequestBatch>,
+    mut batches: Streaming<v1::RequestBatch>,
     mut visitor: Visitor,
     outbox: Arc<ClientOutbox>,
     admission: Arc<Admission>,
@@ -110,16 +116,16 @@ async fn read(
     loop {
         let next = async {
             outbox.has_room().await;
-            requests.message().await
+            batches.message().await
         };
         tokio::select! {
             biased;
             repeated = outbox.requests_to_repeat() => match repeated {
-                Some(repeated) => router::repeat(&admission, &outbox, repeated).await,
+                Some(repeated) => requests::repeat(&admission, &outbox, repeated).await,
                 None => return,
             },
             batch = next, if is_open => match batch {
-                Ok(Some(batch)) => router::dispatch(&admission, &outbox, &mut visitor, batch).await,
+                Ok(Some(batch)) => requests::dispatch(&admission, &outbox, &mut visitor, batch).await,
                 ended => {
                     if let Err(status) = ended {
                         tracing::debug!(%status, "a client's stream broke");
@@ -143,7 +149,9 @@ impl Stream for Answers {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let responses = match self.outbox.poll_answers(context) {
-            Poll::Ready(Some(responses)) => responses,
+            Poll::Ready(Some(answers)) => {
+                answers.into_iter().map(|(number, it)| responses::to_wire(number, it)).collect()
+            }
             _ if self.outbox.is_receipt_awaited() => Vec::new(),
             Poll::Ready(None) => return Poll::Ready(None),
             Poll::Pending => return Poll::Pending,

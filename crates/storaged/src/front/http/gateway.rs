@@ -2,32 +2,21 @@
 
 use super::answer::{answer, bad_request, refusal};
 use super::input::{GetBody, parse};
-use crate::routing::admission::{AcceptedNode, Admission};
-use crate::routing::cluster_client::ClusterClient;
-use crate::routing::router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use client::Connector;
 use daemon::gate::Visitor;
+use door::{Answer, Answered, Door, Operation, Patience, Status};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
-use types::{ErrorCode, NodeId};
-use wire::v1;
-use wire::v1::request::Operation;
-use wire::v1::response::Result as Outcome;
+use tokio::sync::Semaphore;
+use types::{ErrorCode, Seq};
 
-/// How long a request is retried while its partition changes hands. A takeover is much shorter.
-const HANDOVER_MAX: Duration = Duration::from_secs(5);
-/// The pause between two attempts doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// A takeover is much shorter than either.
+const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10) };
 
 /// Lists of keys made at the same time. More requests wait for their turn.
 const LISTINGS_MAX: usize = 4;
@@ -39,125 +28,75 @@ const WATCHES_MAX: usize = 32;
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Gateway {
-    admission: Arc<Admission>,
-    /// P28 (request IDs): names this gateway as a client.
-    client: u64,
-    counter: AtomicU64,
+    pub(super) door: Arc<Door>,
     /// Lists of keys take much memory while they are made.
     pub(super) listings: Semaphore,
     /// Each waits until all data has moved.
     pub(super) view_changes: Arc<Semaphore>,
     /// Each has connections to all nodes.
     pub(super) watches: Arc<Semaphore>,
-    /// For everything that concerns more than one partition.
-    pub(super) cluster: ClusterClient,
 }
 
 impl Gateway {
-    /// # Errors
-    /// [`crate::Error::System`] without a random source.
-    pub(super) fn new(
-        admission: Arc<Admission>,
-        viewleaders: watch::Receiver<Vec<String>>,
-        connector: Connector,
-    ) -> Result<Gateway, crate::Error> {
-        let client = getrandom::u64()
-            .map_err(|error| crate::Error::System { action: "draw a random number", reason: error.to_string() })?;
-        Ok(Gateway {
-            client,
-            counter: AtomicU64::new(0),
+    pub(super) fn new(door: Arc<Door>) -> Gateway {
+        Gateway {
+            door,
             listings: Semaphore::new(LISTINGS_MAX),
             view_changes: Arc::new(Semaphore::new(VIEW_CHANGES_MAX)),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
-            cluster: ClusterClient::new(admission.clone(), viewleaders, connector),
-            admission,
-        })
+        }
     }
 
     /// # Errors
     /// [`NotAccepted`].
-    pub(super) fn node(&self) -> Result<&Arc<AcceptedNode>, NotAccepted> {
-        self.admission.node().ok_or(NotAccepted)
+    pub(super) fn status(&self) -> Result<Status, NotAccepted> {
+        self.door.node.status().ok_or(NotAccepted)
     }
 
-    /// Carries out a request. Retries it while its partition changes hands or another transaction has its keys: a refused
-    /// request had no effect, and people with curl have no client library that would retry for them.
-    pub(super) async fn call(&self, visitor: &Visitor, mut operation: Operation) -> v1::Response {
-        let until = Instant::now() + HANDOVER_MAX;
-        let mut pause = PAUSE_MIN;
-        loop {
-            let request = v1::Request { operation: Some(operation.clone()), ..Default::default() };
-            // From here on the answer counts as one of HTTP (`memory`).
-            let (response, _) = router::call(&self.admission, visitor, request).await;
-            let code = match &response.result {
-                Some(Outcome::Error(error)) => Some(ErrorCode::from_number(error.code)),
-                _ => None,
-            };
-            use ErrorCode::{Conflict, NotPrimary, StampTooOld, Unavailable};
-            if code == Some(StampTooOld) {
-                router::renew_stamp(&mut operation, response.server_time_ms);
-            }
-            let is_momentary = matches!(code, Some(NotPrimary | Unavailable | Conflict | StampTooOld));
-            if !is_momentary || Instant::now() + pause > until || self.admission.node().is_none() {
-                return response;
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
-        }
-    }
-
-    pub(super) fn request_id(&self) -> v1::RequestId {
-        let counter = self.counter.fetch_add(1, Ordering::Relaxed);
-        // A node that has not been accepted yet refuses the request anyway.
-        let stamp = self.admission.node().map_or(0, |node| node.clock.calendar_ms());
-        v1::RequestId { client: self.client, counter, stamp }
+    pub(super) async fn call(&self, visitor: &Visitor, operation: Operation) -> Answered {
+        self.door.call(visitor, operation, PATIENCE).await
     }
 
     /// Adds the address of the node that answered, if that is another one.
-    pub(super) fn answer(&self, status: StatusCode, mut body: Value, response: &v1::Response) -> Response {
-        if let Some(node) = self.admission.node()
-            && response.node != 0
-            && response.node != node.identity.node.0
+    pub(super) fn answer(&self, status: StatusCode, mut body: Value, response: &Answered) -> Response {
+        if let Ok(own) = self.status()
+            && response.node != own.node
+            && let Some(other) = own.view.nodes.get(&response.node)
         {
-            let view = node.view.borrow();
-            if let Some(other) = view.nodes.get(&NodeId(response.node)) {
-                body["address"] = other.http_address.clone().into();
-            }
+            body["address"] = other.http_address.clone().into();
         }
         answer(status, body)
     }
 
     /// The key is not as the client expected. `version` is the one that it has.
-    pub(super) fn condition_failed(&self, method: &str, version: Option<u64>, response: &v1::Response) -> Response {
+    pub(super) fn condition_failed(&self, method: &str, version: Option<Seq>, response: &Answered) -> Response {
         let mut body = json!({
             "doesExist": version.is_some(),
             "error": "Condition does not hold; nothing was changed",
             "message": format!("Error in {method}"),
         });
         if let Some(version) = version {
-            body["version"] = version.into();
+            body["version"] = version.0.into();
         }
         self.answer(StatusCode::PRECONDITION_FAILED, body, response)
     }
 
-    pub(super) fn failure(&self, method: &str, response: &v1::Response) -> Response {
+    pub(super) fn failure(&self, method: &str, response: &Answered) -> Response {
         let message = format!("Error in {method}");
         match &response.result {
-            Some(Outcome::NotFound(_)) => {
+            Ok(Answer::NotFound) => {
                 let body = json!({ "doesExist": false, "error": "Key does not exist", "message": message });
                 self.answer(StatusCode::NOT_FOUND, body, response)
             }
-            Some(Outcome::ConditionFailed(failed)) => {
-                self.condition_failed(method, failed.present.then_some(failed.version), response)
-            }
-            Some(Outcome::Fenced(fenced)) => {
+            Ok(Answer::ConditionFailed { version }) => self.condition_failed(method, *version, response),
+            Ok(Answer::Fenced { newest }) => {
                 let body = json!({
-                    "error": "The lock is no longer held with this token", "message": message, "newest-token": fenced.newest,
+                    "error": "The lock is no longer held with this token", "message": message, "newest-token": newest.0,
                 });
                 self.answer(StatusCode::CONFLICT, body, response)
             }
-            Some(Outcome::Error(error)) => {
-                let status = match ErrorCode::from_number(error.code) {
+            Err(error) => {
+                let status = match error.code {
                     ErrorCode::Invalid => StatusCode::BAD_REQUEST,
                     ErrorCode::Refused => StatusCode::FORBIDDEN,
                     ErrorCode::Unknown | ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use types::{Fence, FencingToken};
 use wire::requests::check_value;
-use wire::v1;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,7 +30,7 @@ pub(super) struct PutBody<'a> {
     pub(super) if_value: Option<Bytes>,
     /// As [`DeleteBody::fence`].
     #[serde(default, deserialize_with = "fence")]
-    pub(super) fence: Option<v1::Fence>,
+    pub(super) fence: Option<Fence>,
     #[serde(default, rename = "causal-context")]
     _causal_context: IgnoredAny,
 }
@@ -45,7 +45,7 @@ pub(super) struct DeleteBody {
     pub(super) if_value: Option<Bytes>,
     /// `"LOCK:TOKEN"`: refused if the lock is no longer held with this token. A lock's name may have colons too.
     #[serde(default, deserialize_with = "fence")]
-    pub(super) fence: Option<v1::Fence>,
+    pub(super) fence: Option<Fence>,
     #[serde(default, rename = "causal-context")]
     _causal_context: IgnoredAny,
 }
@@ -114,11 +114,11 @@ fn stored<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<By
 }
 
 /// What a fence means is checked later, where all requests are.
-fn fence<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<v1::Fence>, D::Error> {
+fn fence<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Fence>, D::Error> {
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
     let parts = text.rsplit_once(':').and_then(|(name, token)| Some((name, token.parse().ok()?)));
     let (name, token) = parts.ok_or_else(|| D::Error::custom("Fence is not NAME:TOKEN"))?;
-    Ok(Some(v1::Fence { name: name.to_owned(), token }))
+    Ok(Some(Fence { name: name.to_owned().into(), token: FencingToken(token) }))
 }
 
 /// The last key in hexadecimal: it fits into every URL.
@@ -146,7 +146,10 @@ mod tests {
         assert_eq!(fence("{}"), Ok(None));
         assert_eq!(fence(r#"{"causal-context": {"a": [1]}}"#), Ok(None));
         assert_eq!(fence(r#"{"fence": null}"#), Ok(None));
-        assert_eq!(fence(r#"{"fence": "jobs:eu:7"}"#), Ok(Some(v1::Fence { name: "jobs:eu".into(), token: 7 })));
+        assert_eq!(
+            fence(r#"{"fence": "jobs:eu:7"}"#),
+            Ok(Some(Fence { name: "jobs:eu".into(), token: FencingToken(7) }))
+        );
         for wrong in [
             "fence=jobs:7",
             "[]",

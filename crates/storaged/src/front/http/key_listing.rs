@@ -15,14 +15,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use daemon::gate::Visitor;
+use door::{Answer, Answered, Operation};
 use futures::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use types::PartitionId;
 use types::limits::KEY_BYTES_MAX;
-use wire::v1;
-use wire::v1::request::Operation;
-use wire::v1::response::Result as Outcome;
 
 const LIMIT_DEFAULT: usize = 1_000;
 const LIMIT_MAX: usize = 4_096;
@@ -106,7 +105,7 @@ async fn list_page(
     mut after: Bytes,
     limit: usize,
 ) -> axum::response::Result<KeyPage> {
-    let count = gateway.node()?.view.borrow().partition_count.get();
+    let count = gateway.status()?.view.partition_count.get();
     loop {
         let begin = after.clone();
         let pages =
@@ -132,31 +131,20 @@ async fn first_keys(
     prefix: Bytes,
     mut after: Bytes,
     limit: usize,
-) -> Result<KeyPage, Box<v1::Response>> {
+) -> Result<KeyPage, Box<Answered>> {
     let mut first = KeyPage::default();
     loop {
-        let scan = v1::Scan {
-            partition,
-            prefix: prefix.clone(),
-            after,
-            records_max: (limit - first.keys.len()) as u32,
-            bytes_max: PARTITION_BYTES_MAX as u32,
-            keys_only: true,
-            with_lifetimes: false,
-        };
-        let response = gateway.call(visitor, Operation::Scan(scan)).await;
-        let Some(Outcome::Page(page)) = response.result else { return Err(Box::new(response)) };
-        first.bytes += page.items.iter().map(|item| item.key.len()).sum::<usize>();
+        let (partition, prefix, keys_max) = (PartitionId(partition), prefix.clone(), limit - first.keys.len());
+        let list = Operation::List { partition, prefix, after, keys_max, bytes_max: PARTITION_BYTES_MAX };
+        let response = gateway.call(visitor, list).await;
+        let Ok(Answer::Page(page)) = response.result else { return Err(Box::new(response)) };
+        first.bytes += page.items.iter().map(|item| item.name.len()).sum::<usize>();
         // A copy, because a key would keep the whole message that it arrived in.
-        first.keys.extend(page.items.into_iter().map(|item| Bytes::copy_from_slice(&item.key)));
-        if !page.more {
-            return Ok(first);
+        first.keys.extend(page.items.into_iter().map(|item| Bytes::copy_from_slice(&item.name)));
+        match page.resume {
+            Some(resume) if first.keys.len() < limit && first.bytes < PARTITION_BYTES_MAX => after = resume,
+            resume => return Ok(KeyPage { resume, ..first }),
         }
-        if first.keys.len() >= limit || first.bytes >= PARTITION_BYTES_MAX {
-            first.resume = Some(page.resume);
-            return Ok(first);
-        }
-        after = page.resume;
     }
 }
 

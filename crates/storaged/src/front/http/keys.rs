@@ -9,13 +9,11 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use daemon::gate::Visitor;
+use door::{Answer, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use types::Condition;
 use types::limits::KEY_BYTES_MAX;
-use wire::v1;
-use wire::v1::request::Operation;
-use wire::v1::response::Result as Outcome;
+use types::{Condition, LeaseId, Lifetime, Mutation, MutationKind};
 
 pub(super) async fn write(
     State(gateway): State<Arc<Gateway>>,
@@ -45,27 +43,23 @@ pub(super) async fn write(
         return bad_request("PUT", "Key is too long");
     }
     let is_conditional = condition != Condition::None;
-    let put = v1::Put {
-        key: key.into(),
-        value,
-        condition: is_conditional.then(|| condition.into()),
-        request: Some(gateway.request_id()),
-        fence,
-        ttl_ms: ttl_ms.unwrap_or_default(),
-        lease: lease.unwrap_or_default(),
+    let kind = match ttl_ms.map(Lifetime::Milliseconds).or(lease.map(LeaseId).map(Lifetime::Lease)) {
+        Some(lifetime) => MutationKind::PutExpiring { value, lifetime },
+        None => MutationKind::Put(value),
     };
-    let response = gateway.call(&visitor, Operation::Put(put)).await;
+    let response =
+        gateway.call(&visitor, Operation::Mutate(Mutation { key: key.into(), kind, condition, fence })).await;
     match &response.result {
-        Some(Outcome::Written(written)) => {
+        Ok(Answer::Written { outcome: written, .. }) => {
             let (status, message) = match written.replaced {
                 true => (StatusCode::OK, "Updated successfully"),
                 false => (StatusCode::CREATED, "Added successfully"),
             };
-            let body = json!({ "message": message, "replaced": written.replaced, "version": written.version });
+            let body = json!({ "message": message, "replaced": written.replaced, "version": written.version.0 });
             gateway.answer(status, body, &response)
         }
         // The condition needs a value.
-        Some(Outcome::NotFound(_)) if is_conditional => gateway.condition_failed("PUT", None, &response),
+        Ok(Answer::NotFound) if is_conditional => gateway.condition_failed("PUT", None, &response),
         _ => gateway.failure("PUT", &response),
     }
 }
@@ -79,16 +73,16 @@ pub(super) async fn read(
     if headers.contains_key(header::IF_MATCH) {
         return bad_request("GET", "a GET takes no If-Match; compare the `version` of the answer");
     }
-    let response = gateway.call(&visitor, Operation::Get(v1::Get { key: key.into() })).await;
+    let response = gateway.call(&visitor, Operation::Get(key.into())).await;
     match &response.result {
-        Some(Outcome::Found(found)) if is_known(&headers, found.version) => {
-            (StatusCode::NOT_MODIFIED, [(header::ETAG, etag(found.version))]).into_response()
+        Ok(Answer::Found(found)) if is_known(&headers, found.seq.0) => {
+            (StatusCode::NOT_MODIFIED, [(header::ETAG, etag(found.seq.0))]).into_response()
         }
-        Some(Outcome::Found(found)) => {
+        Ok(Answer::Found(found)) => {
             let mut body = json!({
                 "doesExist": true,
                 "message": "Retrieved successfully",
-                "version": found.version,
+                "version": found.seq.0,
             });
             match client::json::from_bytes(&found.value) {
                 Value::Object(mut encoded) => {
@@ -98,7 +92,7 @@ pub(super) async fn read(
                 text => body["value"] = text,
             }
             let answer = gateway.answer(StatusCode::OK, body, &response);
-            ([(header::ETAG, etag(found.version))], answer).into_response()
+            ([(header::ETAG, etag(found.seq.0))], answer).into_response()
         }
         _ => gateway.failure("GET", &response),
     }
@@ -122,15 +116,14 @@ pub(super) async fn delete(
         Err(error) => return bad_request("DELETE", &error),
     };
     let is_conditional = condition != Condition::None;
-    let condition = is_conditional.then(|| condition.into());
-    let delete = v1::Delete { key: key.into(), condition, request: Some(gateway.request_id()), fence };
-    let response = gateway.call(&visitor, Operation::Delete(delete)).await;
+    let delete = Mutation { key: key.into(), kind: MutationKind::Delete, condition, fence };
+    let response = gateway.call(&visitor, Operation::Mutate(delete)).await;
     match &response.result {
-        Some(Outcome::Written(written)) => {
-            let body = json!({ "doesExist": true, "message": "Deleted successfully", "version": written.version });
+        Ok(Answer::Written { outcome: written, .. }) => {
+            let body = json!({ "doesExist": true, "message": "Deleted successfully", "version": written.version.0 });
             gateway.answer(StatusCode::OK, body, &response)
         }
-        Some(Outcome::NotFound(_)) if is_conditional => gateway.condition_failed("DELETE", None, &response),
+        Ok(Answer::NotFound) if is_conditional => gateway.condition_failed("DELETE", None, &response),
         _ => gateway.failure("DELETE", &response),
     }
 }

@@ -3,15 +3,14 @@
 use super::BODY_BYTES_MAX;
 use super::answer::refusal;
 use crate::front::held_body::HeldBody;
-use crate::mail::outbox::shared_memory::{CALLS, UPLOADS};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use door::memory::{CALLS, SMALL_BYTES, UPLOADS};
 use std::time::Duration;
 
-const SMALL_BYTES: usize = 16 << 10;
 /// How long a large request waits for the bodies of others.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 

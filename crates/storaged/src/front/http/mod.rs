@@ -1,4 +1,4 @@
-//! The HTTP gateway: keys as JSON, for scripts and people with curl. Requests take the same path as those over gRPC.
+//! The HTTP gateway: keys as JSON, for scripts and people with curl. Requests go through the node's door.
 //!
 //! | request | what it does |
 //! | --- | --- |
@@ -33,34 +33,23 @@ mod view_change;
 mod visitors;
 mod watch;
 
-use crate::routing::admission::Admission;
 use axum::Router;
 use axum::http::header;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{get, post, put};
-use client::Connector;
 use daemon::gate::Gate;
+use door::Door;
 use gateway::Gateway;
 use std::sync::Arc;
-use tokio::sync::watch::Receiver;
 use types::limits::VALUE_BYTES_MAX;
 
 /// JSON may write one byte as six.
 const BODY_BYTES_MAX: usize = 6 * VALUE_BYTES_MAX + 1024;
 
-/// `viewleaders` holds the addresses that the node knows.
-///
-/// # Errors
-/// [`crate::Error::System`] without a random source.
-pub(crate) fn router(
-    admission: Arc<Admission>,
-    gate: Gate,
-    viewleaders: Receiver<Vec<String>>,
-    connector: Connector,
-) -> Result<Router, crate::Error> {
-    let gateway = Arc::new(Gateway::new(admission, viewleaders, connector)?);
+pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
+    let gateway = Arc::new(Gateway::new(door));
     let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));
-    Ok(Router::new()
+    Router::new()
         .route("/kvs/keys/{key}", get(keys::read).put(keys::write).delete(keys::delete))
         .route("/kvs/key-count", get(shards::key_count))
         .route("/kvs/shards", get(shards::list))
@@ -76,5 +65,5 @@ pub(crate) fn router(
         .layer(from_fn(memory::bound))
         .layer(from_fn(answer::explain_refusals))
         .layer(from_fn_with_state(gate, visitors::identify))
-        .with_state(gateway))
+        .with_state(gateway)
 }

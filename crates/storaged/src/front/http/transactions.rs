@@ -7,12 +7,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use daemon::gate::Visitor;
+use door::{Answer, Operation};
 use serde_json::json;
 use std::sync::Arc;
-use types::OperationResult;
-use wire::v1;
-use wire::v1::request::Operation;
-use wire::v1::response::Result as Outcome;
 
 pub(super) async fn execute(
     State(gateway): State<Arc<Gateway>>,
@@ -27,11 +24,10 @@ pub(super) async fn execute(
         Ok(transaction) => transaction,
         Err(error) => return bad_request("POST", &error),
     };
-    let transact = v1::Transact { request: Some(gateway.request_id()), ..transaction.clone().into() };
-    let response = gateway.call(&visitor, Operation::Transact(transact)).await;
-    let Some(Outcome::Transacted(transacted)) = &response.result else { return gateway.failure("POST", &response) };
-    let results = transacted.results.iter().cloned().map(OperationResult::try_from).collect::<Result<Vec<_>, _>>();
-    let Ok(results) = results else { return gateway.failure("POST", &response) };
+    let response = gateway.call(&visitor, Operation::Transact(transaction.clone())).await;
+    let Ok(Answer::Transacted { outcome: transacted, durable_on, .. }) = &response.result else {
+        return gateway.failure("POST", &response);
+    };
     let (outcome, message) = match transacted.succeeded {
         true => ("done", "Executed successfully"),
         false if transaction.otherwise.is_empty() => {
@@ -42,8 +38,8 @@ pub(super) async fn execute(
     let body = json!({
         "message": message,
         "outcome": outcome,
-        "results": client::json::results(&transaction, transacted.succeeded, &results),
-        "durable_on": transacted.durable_on,
+        "results": client::json::results(&transaction, transacted.succeeded, &transacted.results),
+        "durable_on": durable_on,
     });
     gateway.answer(StatusCode::OK, body, &response)
 }

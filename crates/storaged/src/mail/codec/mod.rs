@@ -1,6 +1,5 @@
 //! Translates what replicas send to and from protobuf, and tells how large it is.
 
-pub(crate) mod answers;
 pub(crate) mod frames;
 pub(crate) mod replication;
 pub(crate) mod transactions;

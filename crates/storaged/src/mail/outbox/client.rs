@@ -12,8 +12,8 @@
 //!   possible answer before.
 
 use crate::mail::client_request::ClientRequest;
-use crate::mail::codec::answers;
-use crate::mail::outbox::shared_memory::{Held, REQUESTS, STREAMS};
+use door::Response;
+use door::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,6 @@ const REPEATED_MAX: usize = 256;
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// A batch of answers ends once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
-const ANSWER_OVERHEAD_BYTES: usize = 48;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientOutbox {
@@ -42,13 +41,12 @@ pub(crate) struct ClientOutbox {
     room: Notify,
     /// Requests may be repeated, or the stream is over.
     repeat: Notify,
-    /// For single calls, whose caller counts the memory.
-    has_own_memory: bool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    answers: Vec<v1::Response>,
+    /// Each with the number of its request.
+    answers: Vec<(u64, Response)>,
     answer_bytes: usize,
     /// It leaves with the next answers, or without any if the client waits for it.
     receipt: Option<v1::Receipt>,
@@ -60,7 +58,7 @@ struct State {
     reserved_bytes: usize,
     memory: Held,
     /// Reads whose answers found no room.
-    given_back: Vec<ClientRequest>,
+    given_back: Vec<(u64, ClientRequest)>,
     /// Batches that have left.
     batches: u64,
     /// Requests whose answers have not left.
@@ -126,18 +124,6 @@ impl State {
 }
 
 impl ClientOutbox {
-    /// For single calls. Their caller has reserved memory for the answers, so there is always room, and no read is given back.
-    pub(crate) fn for_calls() -> ClientOutbox {
-        ClientOutbox { has_own_memory: true, ..ClientOutbox::default() }
-    }
-
-    /// For single calls: exchanges the answers that have arrived for an empty list. The next answer wakes the task.
-    pub(crate) fn take_answers(&self, context: &Context<'_>, empty: &mut Vec<v1::Response>) {
-        // Registered before the check, so that no answer is missed.
-        self.writer.register(context.waker());
-        std::mem::swap(&mut self.lock().answers, empty);
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that runs under the lock leaves the state half-changed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -152,18 +138,16 @@ impl ClientOutbox {
 
     /// Adds an answer. If this returns true, the caller must [`ClientOutbox::wake`] the stream after its last answer.
     #[must_use]
-    pub(crate) fn answer(&self, response: v1::Response) -> bool {
+    pub(crate) fn answer(&self, number: u64, response: Response) -> bool {
         let mut state = self.lock();
-        if !self.has_own_memory {
-            state.release(response.number);
-            if state.gone {
-                state.answers_left(1);
-                return false;
-            }
-            state.answer_bytes += answer_bytes(&response);
-            state.count_memory();
+        state.release(number);
+        if state.gone {
+            state.answers_left(1);
+            return false;
         }
-        state.answers.push(response);
+        state.answer_bytes += response.bytes();
+        state.count_memory();
+        state.answers.push((number, response));
         state.answers.len() == 1
     }
 
@@ -175,7 +159,7 @@ impl ClientOutbox {
     }
 
     pub(crate) fn is_receipt_awaited(&self) -> bool {
-        !self.has_own_memory && self.lock().is_receipt_awaited
+        self.lock().is_receipt_awaited
     }
 
     pub(crate) fn take_receipt(&self) -> Option<v1::Receipt> {
@@ -186,7 +170,7 @@ impl ClientOutbox {
 
     /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
     pub(crate) fn has_room_for_answers(&self, more: usize) -> bool {
-        self.has_own_memory || self.lock().has_room_for_answers(more)
+        self.lock().has_room_for_answers(more)
     }
 
     /// Bytes of answers that have not left.
@@ -196,19 +180,19 @@ impl ClientOutbox {
     }
 
     /// A shard has read nothing for this request, because there was no room for the answer.
-    pub(crate) fn give_back(&self, request: ClientRequest) {
+    pub(crate) fn give_back(&self, number: u64, request: ClientRequest) {
         let mut state = self.lock();
         if state.gone {
             state.answers_left(1);
             return;
         }
-        state.given_back.push(request);
+        state.given_back.push((number, request));
         drop(state);
         self.repeat.notify_one();
     }
 
     /// The requests to repeat, once there is room for answers. `None` when the stream is over.
-    pub(crate) async fn requests_to_repeat(&self) -> Option<Vec<ClientRequest>> {
+    pub(crate) async fn requests_to_repeat(&self) -> Option<Vec<(u64, ClientRequest)>> {
         loop {
             let waits = {
                 let mut state = self.lock();
@@ -261,8 +245,8 @@ impl ClientOutbox {
     }
 
     /// Adds an answer and wakes the stream.
-    pub(crate) fn answer_now(&self, response: v1::Response) {
-        if self.answer(response) {
+    pub(crate) fn answer_now(&self, number: u64, response: Response) {
+        if self.answer(number, response) {
             self.wake();
         }
     }
@@ -305,7 +289,7 @@ impl ClientOutbox {
     }
 
     /// The answers that wait, or `None` when the stream is over.
-    pub(crate) fn poll_answers(&self, context: &mut Context<'_>) -> Poll<Option<Vec<v1::Response>>> {
+    pub(crate) fn poll_answers(&self, context: &mut Context<'_>) -> Poll<Option<Vec<(u64, Response)>>> {
         // Registered before the check, so that no answer is missed.
         self.writer.register(context.waker());
         let mut state = self.lock();
@@ -320,9 +304,9 @@ impl ClientOutbox {
         }
         let was_full = state.is_full();
         let mut bytes = 0;
-        let fitting = state.answers.iter().take_while(|answer| {
+        let fitting = state.answers.iter().take_while(|(_, answer)| {
             let before = bytes;
-            bytes += answer_bytes(answer);
+            bytes += answer.bytes();
             before < BATCH_BYTES
         });
         let count = fitting.count();
@@ -332,7 +316,7 @@ impl ClientOutbox {
         } else {
             state.answers.drain(..count).collect()
         };
-        state.sending_bytes = batch.iter().map(answer_bytes).sum();
+        state.sending_bytes = batch.iter().map(|(_, answer)| answer.bytes()).sum();
         state.answer_bytes -= state.sending_bytes;
         state.count_memory();
         state.batches += 1;
@@ -356,19 +340,6 @@ async fn look_again(changed: &Notify, waits_for_memory: bool) {
     }
 }
 
-pub(crate) fn answer_bytes(answer: &v1::Response) -> usize {
-    let variable = match &answer.result {
-        Some(v1::response::Result::Found(found)) => found.value.len(),
-        Some(v1::response::Result::Page(page)) => {
-            page.items.iter().map(|item| ANSWER_OVERHEAD_BYTES + item.key.len() + item.value.len()).sum()
-        }
-        Some(v1::response::Result::Error(error)) => error.message.len(),
-        Some(result) => answers::answer_bytes(result),
-        None => 0,
-    };
-    ANSWER_OVERHEAD_BYTES + variable
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -376,9 +347,9 @@ mod tests {
     use futures::future::poll_fn;
     use std::sync::Arc;
 
-    fn found(number: u64, bytes: usize) -> v1::Response {
-        let found = v1::Found { value: Bytes::from(vec![0; bytes]), version: 1 };
-        v1::Response { number, result: Some(v1::response::Result::Found(found)), ..Default::default() }
+    fn found(bytes: usize) -> Response {
+        let record = types::Record { value: Bytes::from(vec![0; bytes]), seq: types::Seq(1) };
+        Response { node: types::NodeId(1), result: Ok(door::Answer::Found(record)) }
     }
 
     /// Guards against a batch larger than a message may be, and against answers that are lost between two batches.
@@ -387,13 +358,13 @@ mod tests {
         let connection = ClientOutbox::default();
         connection.requests_taken(5, 0);
         for number in 0..5 {
-            connection.answer_now(found(number, 700 << 10));
+            connection.answer_now(number, found(700 << 10));
         }
         connection.finish();
         let mut numbers = Vec::new();
         while let Some(batch) = poll_fn(|context| connection.poll_answers(context)).await {
             assert!(batch.len() <= 2);
-            numbers.extend(batch.into_iter().map(|answer| answer.number));
+            numbers.extend(batch.into_iter().map(|(number, _)| number));
         }
         assert_eq!(numbers, [0, 1, 2, 3, 4]);
     }
@@ -409,7 +380,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        connection.answer_now(found(1, 1));
+        connection.answer_now(1, found(1));
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished(), "an answer that has not left takes room");
         assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
@@ -422,7 +393,7 @@ mod tests {
         let connection = ClientOutbox::default();
         connection.requests_taken(2, PENDING_BYTES_MAX);
         assert!(connection.lock().is_full());
-        connection.answer_now(found(1, 1));
+        connection.answer_now(1, found(1));
         assert!(poll_fn(|context| connection.poll_answers(context)).await.is_some());
         connection.has_room().await;
     }
@@ -433,7 +404,7 @@ mod tests {
         let connection = ClientOutbox::default();
         connection.requests_taken(PENDING_MAX + 1, 0);
         connection.client_gone();
-        assert!(!connection.answer(found(1, 1)));
+        assert!(!connection.answer(1, found(1)));
         connection.has_room().await;
         assert_eq!(poll_fn(|context| connection.poll_answers(context)).await, None);
     }
@@ -443,7 +414,7 @@ mod tests {
     async fn a_client_that_never_reads_is_noticed() {
         let (silent, idle) = (ClientOutbox::default(), ClientOutbox::default());
         silent.requests_taken(1, 0);
-        silent.answer_now(found(1, 1));
+        silent.answer_now(1, found(1));
         tokio::select! {
             biased;
             () = idle.stalled(Duration::from_millis(1)) => panic!("nothing waits for this client"),

@@ -4,5 +4,6 @@
 
 pub(crate) mod client;
 pub(crate) mod peer;
-pub(crate) mod shared_memory;
+pub(crate) mod peer_batch;
+pub(crate) mod responses;
 pub(crate) mod watcher;

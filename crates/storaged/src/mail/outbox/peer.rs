@@ -4,9 +4,9 @@
 
 use crate::mail::codec::replication::wire_bytes;
 use crate::mail::log_position::LogPosition;
-use crate::mail::outbox::shared_memory::{Held, PEERS};
 use bytes::Bytes;
 use daemon::KnownMarks;
+use door::memory::{Held, PEERS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker};

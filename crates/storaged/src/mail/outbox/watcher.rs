@@ -3,16 +3,17 @@
 //! A full queue takes no more changes. It does take the ends of subscriptions, so a client with a full queue can't
 //! subscribe to anything more: that would be a way around the limit.
 
-use crate::mail::outbox::shared_memory::{Held, STREAMS};
 use bytes::Bytes;
+use door::memory::{Held, STREAMS};
 use futures::task::AtomicWaker;
-use replcore::ChangedKey;
+use replcore::{ChangedKey, FeedError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::Notify;
 use types::limits::PARTITIONS_MAX;
 use types::{ErrorCode, PartitionId, Seq};
 use wire::v1;
+use wire::v1::watch_part::End;
 
 /// A queue this long takes no more parts.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -122,27 +123,50 @@ impl WatcherOutbox {
         !full
     }
 
-    /// Ends a subscription, and says why.
-    pub(crate) fn end(&self, subscription: Subscription, end: v1::watch_part::End) {
-        let Subscription { number, partition, after } = subscription;
-        // The client may have gone.
-        let _gone = self.push(v1::WatchPart {
-            subscription: number,
-            partition: partition.0,
-            after: after.0,
-            through: after.0,
-            changes: Vec::new(),
-            end: Some(end),
-        });
+    /// Adds the changes that follow `subscription.after`, if there is room.
+    pub(crate) fn tell<'a>(
+        &self,
+        subscription: Subscription,
+        changes: impl IntoIterator<Item = &'a ChangedKey>,
+        through: Seq,
+    ) -> Push {
+        self.push(v1::WatchPart {
+            through: through.0,
+            changes: changes.into_iter().map(to_wire).collect(),
+            ..empty_part(subscription)
+        })
+    }
+
+    /// Ends a subscription, because its replica can't go on feeding it.
+    pub(crate) fn end(&self, subscription: Subscription, why: FeedError) {
+        match why {
+            FeedError::Compacted(oldest) => self.end_with(subscription, End::Compacted(oldest.0)),
+            FeedError::Refused(code) => {
+                self.refuse(
+                    subscription,
+                    code,
+                    "this node does not serve the partition any more; watch at its primary",
+                );
+            }
+            FeedError::Beyond(end) => {
+                let why = format!("the log ends at {end}, before the cursor; is the cursor of another cluster?");
+                self.refuse(subscription, ErrorCode::Invalid, &why);
+            }
+        }
     }
 
     pub(crate) fn refuse(&self, subscription: Subscription, code: ErrorCode, why: &str) {
         let message = format!("{}: {why}", subscription.partition);
-        self.end(subscription, v1::watch_part::End::Error(wire::convert::error(code, message)));
+        self.end_with(subscription, End::Error(wire::convert::error(code, message)));
     }
 
-    /// Adds a part if there is room. The end of a subscription always finds room.
-    pub(crate) fn push(&self, part: v1::WatchPart) -> Push {
+    fn end_with(&self, subscription: Subscription, end: End) {
+        // The client may have gone.
+        let _gone = self.push(v1::WatchPart { end: Some(end), ..empty_part(subscription) });
+    }
+
+    /// The end of a subscription always finds room.
+    fn push(&self, part: v1::WatchPart) -> Push {
         let mut state = self.lock();
         if state.gone {
             return Push::Gone;
@@ -224,13 +248,18 @@ fn part_bytes(part: &v1::WatchPart) -> usize {
     let change =
         |change: &v1::WatchedChange| OVERHEAD_BYTES + change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
     let reason = match &part.end {
-        Some(v1::watch_part::End::Error(error)) => error.message.len(),
+        Some(End::Error(error)) => error.message.len(),
         _ => 0,
     };
     size_of::<v1::WatchPart>() + reason + part.changes.iter().map(change).sum::<usize>()
 }
 
-pub(crate) fn to_wire(change: &ChangedKey) -> v1::WatchedChange {
+fn empty_part(Subscription { number, partition, after }: Subscription) -> v1::WatchPart {
+    let (subscription, partition) = (number, partition.0);
+    v1::WatchPart { subscription, partition, after: after.0, through: after.0, changes: Vec::new(), end: None }
+}
+
+fn to_wire(change: &ChangedKey) -> v1::WatchedChange {
     let (ttl_ms, lease) = wire::lifetimes::lifetime_to_wire(change.lifetime);
     v1::WatchedChange {
         key: change.key.clone(),

@@ -1,4 +1,4 @@
-//! Threads that bring records into the engine's caches for one shard. `shard/prefetching.rs` explains why.
+//! Threads that bring records into the engine's caches for one shard. `shard/waiting_room.rs` explains why.
 //!
 //! Waking a thread costs about as much as a read from a fast disk, and answers are cheaper when they leave together. So a thread
 //! goes from one job to the next by itself, and the shard is woken only when half of its jobs are done.

@@ -1,8 +1,8 @@
 //! The Redis port: what docs/redis.md promises.
 
+mod arrival;
 mod hashes;
 mod limits;
-mod lone_commands;
 mod notifications;
 mod transactions;
 

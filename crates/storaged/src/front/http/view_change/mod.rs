@@ -55,7 +55,7 @@ pub(super) async fn change(
     if names.iter().any(|name| name.is_empty() || name.len() > ADDRESS_BYTES_MAX) {
         return bad_request("PUT", "`view` must list the HTTP addresses of all members, separated by commas");
     }
-    if let Err(not_accepted) = gateway.node() {
+    if let Err(not_accepted) = gateway.status() {
         return not_accepted.into_response();
     }
     let Ok(turn) = gateway.view_changes.clone().try_acquire_owned() else {
@@ -94,7 +94,7 @@ async fn carry_out(
     names: &[String],
     replication: Option<u8>,
 ) -> Result<Vec<Value>, Refusal> {
-    let leaders = gateway.cluster.leaders(sender).await?;
+    let leaders = gateway.door.cluster.leaders(sender).await?;
     let status = insist(BEGIN_MAX, || leaders.status()).await?;
     let change = plan(&status, names, replication).map_err(|why| Refusal(StatusCode::CONFLICT, why))?;
     tracing::info!(?names, orders = ?change.operations, "a client changes the members of the cluster");

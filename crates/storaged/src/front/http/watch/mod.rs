@@ -71,7 +71,7 @@ pub(super) async fn watch(
             return bad_request("GET", &error);
         }
     };
-    if let Err(not_accepted) = gateway.node() {
+    if let Err(not_accepted) = gateway.status() {
         return not_accepted.into_response();
     }
     // Checked here, too: the node may watch more than its visitors.
@@ -84,7 +84,7 @@ pub(super) async fn watch(
         let error = "too many watches at this node; use another one, or the client library";
         return refusal(StatusCode::TOO_MANY_REQUESTS, "GET", error);
     };
-    let client = match gateway.cluster.client(visitor.sender()).await {
+    let client = match gateway.door.cluster.client(visitor.sender()).await {
         Ok(client) => client,
         Err(error) => return refusal(StatusCode::SERVICE_UNAVAILABLE, "GET", &error.to_string()),
     };

@@ -1,0 +1,262 @@
+//! Carries out an operation for a client that has no library to retry for it.
+
+use crate::cluster_client::ClusterClient;
+use crate::memory::{CALLS, Held, REQUESTS, SMALL_BYTES};
+use crate::node::Node;
+use crate::operation::{Operation, answer_bytes_max, is_repeatable_read};
+use crate::response::{Failure, Response, ResponseSlot};
+use daemon::gate::Visitor;
+use replcore::Answer;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use types::{ErrorCode, NodeId, OperationResult, RequestId, Stamp};
+use wire::requests::ClientOperation;
+
+/// The pause between two attempts doubles from the first value to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+pub struct Door {
+    /// For everything but operations.
+    pub node: Arc<dyn Node>,
+    /// For watches, and orders to the viewleaders.
+    pub cluster: Arc<ClusterClient>,
+    /// P28 (request IDs): names this door as a client.
+    client: u64,
+    counter: AtomicU64,
+}
+
+/// How long a front's client waits.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// No attempt begins later.
+    pub retries: Duration,
+    /// No attempt lasts longer.
+    pub answer: Duration,
+}
+
+/// The end of a call.
+#[derive(Debug)]
+pub struct Answered {
+    /// The node that has answered the last attempt. 0 if none has.
+    pub node: NodeId,
+    /// P29 (honest outcomes): after any failure but [`ErrorCode::Unknown`], nothing was done.
+    pub result: Result<Answer, Failure>,
+    /// Keep this until the answer has left.
+    pub memory: Held,
+}
+
+impl From<Failure> for Answered {
+    fn from(failure: Failure) -> Answered {
+        Answered { node: NodeId(0), result: Err(failure), memory: CALLS.take(0) }
+    }
+}
+
+impl Door {
+    /// `client` must be a random number.
+    pub fn new(node: Arc<dyn Node>, cluster: ClusterClient, client: u64) -> Door {
+        Door { node, cluster: Arc::new(cluster), client, counter: AtomicU64::new(0) }
+    }
+
+    /// Sends an operation to its partition's primary.
+    ///
+    /// Repeats it while the partition changes hands or another transaction has its keys. P28 (request IDs): also if the outcome
+    /// is unknown, because the next attempt gets the answer to the first one.
+    pub async fn call(&self, visitor: &Visitor, operation: Operation, patience: Patience) -> Answered {
+        use ErrorCode::{Conflict, NotPrimary, Overloaded, StampTooOld, Unavailable, Unknown};
+        let mut operation = operation.identified(|| self.next_identity());
+        if let Err(malformed) = operation.check() {
+            return Failure::new(ErrorCode::Invalid, malformed.to_string()).into();
+        }
+        let _request_memory = REQUESTS.take(operation.bytes());
+        let began = Instant::now();
+        let (deadline, mut backoff) = (began + patience.answer, Backoff::until(began + patience.retries));
+        // Reads hold no memory while they wait, so those for an unavailable partition delay no others.
+        let (mut reserves, mut reserved) = (!is_repeatable_read(&operation), None);
+        let mut may_be_done = false;
+        loop {
+            if reserves && reserved.is_none() {
+                let Some(memory) = reserve(answer_bytes_max(&operation), deadline).await else {
+                    return Failure::no_memory().into();
+                };
+                reserved = Some(memory);
+            }
+            let (slot, response) = ResponseSlot::new(reserves);
+            self.node.attempt(visitor, operation.clone(), deadline - Instant::now(), slot).await;
+            let (Response { node, result }, memory) = response.await;
+            let mut failure = match result {
+                Ok(answer) if may_be_done && !settles_earlier_attempts(&answer) => {
+                    let failure = Failure::new(Unknown, "the first attempt was not answered; read the key");
+                    return Answered { node, result: Err(failure), memory };
+                }
+                Ok(answer) => return Answered { node, result: Ok(answer), memory },
+                Err(failure) => failure,
+            };
+            // There is nothing that a read could have done.
+            if failure.code == Unknown && !operation.changes() {
+                failure.code = Unavailable;
+            }
+            may_be_done |= failure.code == Unknown;
+            let is_momentary = match failure.code {
+                NotPrimary | Unavailable | Conflict | Unknown => self.node.status().is_some(),
+                Overloaded => !std::mem::replace(&mut reserves, true),
+                StampTooOld if !may_be_done => restamp(&mut operation, failure.stamp),
+                _ => false,
+            };
+            if !is_momentary || !backoff.pause().await {
+                let code = if may_be_done { Unknown } else { failure.code };
+                return Answered { node, result: Err(Failure { code, ..failure }), memory };
+            }
+        }
+    }
+
+    fn next_identity(&self) -> (RequestId, Stamp) {
+        let counter = self.counter.fetch_add(1, Ordering::Relaxed);
+        (RequestId { client: self.client, counter }, Stamp(self.node.now_ms()))
+    }
+}
+
+/// Waits for memory, but only until the deadline: calls that hold some may be waiting for this one.
+async fn reserve(bytes: usize, deadline: Instant) -> Option<Held> {
+    if bytes < SMALL_BYTES { Some(CALLS.take(0)) } else { timeout_at(deadline, CALLS.reserve(bytes)).await.ok() }
+}
+
+/// P28 (request IDs): only for a write of which no attempt may have taken effect. Returns whether the operation has a stamp.
+fn restamp(operation: &mut ClientOperation, suggested: Stamp) -> bool {
+    let (ClientOperation::Mutate(.., stamp) | ClientOperation::Transact(.., stamp)) = operation else { return false };
+    *stamp = suggested;
+    true
+}
+
+/// P29 (honest outcomes): if an attempt finds nothing to do, an earlier one may have done it, or may still arrive. But one
+/// that is fenced would meet the same newer token.
+fn settles_earlier_attempts(answer: &Answer) -> bool {
+    match answer {
+        Answer::Written { .. } | Answer::Fenced { .. } => true,
+        Answer::Transacted { outcome, .. } => outcome.results.iter().any(OperationResult::has_changed),
+        _ => false,
+    }
+}
+
+/// Growing pauses between attempts.
+#[derive(Debug)]
+pub struct Backoff {
+    until: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub fn until(until: Instant) -> Backoff {
+        Backoff { until, pause: PAUSE_MIN }
+    }
+
+    /// Returns false at once if no time is left for another attempt.
+    pub async fn pause(&mut self) -> bool {
+        let has_time = Instant::now() + self.pause < self.until;
+        if has_time {
+            tokio::time::sleep(self.pause).await;
+            self.pause = PAUSE_MAX.min(self.pause * 2);
+        }
+        has_time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Status;
+    use daemon::gate::Gate;
+    use futures::FutureExt;
+    use futures::future::BoxFuture;
+    use std::collections::BTreeSet;
+    use std::sync::Mutex;
+    use types::{ClusterId, Condition, FencingToken, Mutation, MutationKind, PartitionCount, PartitionId, View};
+
+    /// Gives these answers in turn, the last one for ever, and remembers what it was asked.
+    struct Scripted {
+        answers: Vec<Answer>,
+        asked: Mutex<Vec<(ClientOperation, bool)>>,
+    }
+
+    impl Node for Scripted {
+        fn status(&self) -> Option<Status> {
+            let view = Arc::new(View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 1));
+            Some(Status { node: NodeId(1), view, uptime: Duration::ZERO })
+        }
+
+        fn now_ms(&self) -> u64 {
+            1
+        }
+
+        fn attempt(&self, _: &Visitor, asked: ClientOperation, _: Duration, slot: ResponseSlot) -> BoxFuture<'_, ()> {
+            let mut all = self.asked.lock().unwrap();
+            let result = match self.answers[all.len().min(self.answers.len() - 1)].clone() {
+                Answer::Error(code) => Err(Failure { stamp: Stamp(2), ..Failure::new(code, "") }),
+                answer => Ok(answer),
+            };
+            all.push((asked, slot.has_room(usize::MAX)));
+            slot.fill(Response { node: NodeId(1), result });
+            async {}.boxed()
+        }
+
+        fn count_keys(&self, _: BTreeSet<PartitionId>) -> BoxFuture<'_, u64> {
+            async { 0 }.boxed()
+        }
+    }
+
+    /// The result, and each attempt with whether it had reserved memory.
+    async fn call(
+        operation: Operation,
+        answers: &[Answer],
+    ) -> (Result<Answer, ErrorCode>, Vec<(ClientOperation, bool)>) {
+        let node = Arc::new(Scripted { answers: answers.to_vec(), asked: Mutex::default() });
+        let cluster = ClusterClient::new(node.clone(), tokio::sync::watch::channel(Vec::new()).1, Default::default());
+        let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
+        let visitor = gate.visitor(&Default::default(), &Default::default()).unwrap();
+        let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1) };
+        let answered = Door::new(node.clone(), cluster, 7).call(&visitor, operation, patience).await;
+        (answered.result.map_err(|failure| failure.code), node.asked.lock().unwrap().clone())
+    }
+
+    fn delete() -> Operation {
+        let kind = MutationKind::Delete;
+        Operation::Mutate(Mutation { key: "k".into(), kind, condition: Condition::None, fence: None })
+    }
+
+    /// Guards P28 and P29 against a write that is done twice, or is called not done although an attempt may have done it.
+    #[tokio::test(start_paused = true)]
+    async fn after_an_unknown_outcome_only_a_settling_answer_counts() {
+        use ErrorCode::{DiskFull, StampTooOld, Unavailable, Unknown};
+        let fenced = Answer::Fenced { newest: FencingToken(3) };
+        let errors = [Unavailable, StampTooOld, DiskFull].map(|code| (Answer::Error(code), Err(Unknown)));
+        for (second, expected) in
+            [(Answer::NotFound, Err(Unknown)), (fenced.clone(), Ok(fenced))].into_iter().chain(errors)
+        {
+            let (result, asked) = call(delete(), &[Answer::Error(Unknown), second]).await;
+            assert_eq!(result, expected);
+            assert!(asked.len() > 1 && asked.iter().all(|attempt| *attempt == asked[0]), "{asked:?}");
+        }
+        assert_eq!(call(Operation::Get("k".into()), &[Answer::Error(Unknown)]).await.0, Err(Unavailable));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_stamp_is_replaced_by_the_suggested_one() {
+        let (result, asked) = call(delete(), &[Answer::Error(ErrorCode::StampTooOld), Answer::NotFound]).await;
+        let stamps: Vec<_> = asked.iter().filter_map(|(attempt, _)| attempt.stamp()).collect();
+        assert_eq!((result, stamps), (Ok(Answer::NotFound), vec![Stamp(1), Stamp(2)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_reserves_memory_only_after_it_has_found_none() {
+        let (result, asked) = call(Operation::Get("k".into()), &[Answer::Error(ErrorCode::Overloaded)]).await;
+        let reserved: Vec<bool> = asked.iter().map(|(_, is_reserved)| *is_reserved).collect();
+        assert_eq!((result, reserved), (Err(ErrorCode::Overloaded), vec![false, true]));
+    }
+
+    #[tokio::test]
+    async fn an_operation_beyond_the_limits_reaches_no_node() {
+        assert_eq!(call(Operation::Get("".into()), &[]).await, (Err(ErrorCode::Invalid), vec![]));
+    }
+}

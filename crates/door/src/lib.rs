@@ -1,0 +1,21 @@
+//! The door of a storage node: all that a front, such as HTTP or Redis, knows of the node.
+//!
+//! A front hands in an [`Operation`] and gets an [`Answer`] or a [`Failure`]. [`Door::call`] does everything between: request
+//! IDs, stamps, memory for the answer, retries, and honest outcomes. It is the only retry loop of the node. gRPC clients
+//! retry by themselves, so their requests skip it.
+//!
+//! The node is behind the trait [`Node`], and makes one attempt at a time.
+
+mod call;
+mod cluster_client;
+pub mod memory;
+mod node;
+mod operation;
+mod response;
+
+pub use call::{Answered, Backoff, Door, Patience};
+pub use cluster_client::ClusterClient;
+pub use node::{Node, Status};
+pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
+pub use replcore::{Answer, KeyState, KeyVersion};
+pub use response::{Failure, Response, ResponseSlot};

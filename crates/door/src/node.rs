@@ -1,0 +1,47 @@
+//! What the door needs of its node.
+
+use crate::response::ResponseSlot;
+use daemon::gate::Visitor;
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use types::{NodeId, PartitionId, View};
+use wire::requests::ClientOperation;
+
+/// A storage node.
+pub trait Node: Send + Sync {
+    /// `None` until the viewleaders have accepted this start of the node.
+    fn status(&self) -> Option<Status>;
+
+    /// P30 (agreed time): milliseconds since 1970. 0 until the node is accepted.
+    fn now_ms(&self) -> u64;
+
+    /// Checks the visitor's permissions, and sends the operation to its partition's primary, once. Resolves when it is on its way.
+    fn attempt<'a>(
+        &'a self,
+        visitor: &'a Visitor,
+        operation: ClientOperation,
+        timeout: Duration,
+        slot: ResponseSlot,
+    ) -> BoxFuture<'a, ()>;
+
+    /// Counts the keys of these partitions, with every write that was acknowledged before.
+    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, u64>;
+}
+
+/// An accepted node at one moment.
+#[derive(Clone, Debug)]
+pub struct Status {
+    pub node: NodeId,
+    /// The newest view on its disk.
+    pub view: Arc<View>,
+    pub uptime: Duration,
+}
+
+impl Status {
+    /// The node's gRPC address, as it advertises it.
+    pub fn address(&self) -> Option<&str> {
+        self.view.nodes.get(&self.node).map(|own| own.address.as_str())
+    }
+}

@@ -1,0 +1,81 @@
+//! What a front can ask for, and how large the answer may become.
+
+use bytes::Bytes;
+use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
+use types::{
+    Excerpt, Mutation, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction, TransactionOperation,
+};
+use wire::requests::ClientOperation;
+
+/// A [`ClientOperation`] before the door has checked its limits and given it an ID.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    Get(Bytes),
+    Mutate(Mutation),
+    Transact(Transaction),
+    /// Reads several keys of one partition at the same instant.
+    Collect(Vec<Bytes>),
+    /// Lists the first keys of a partition that have the prefix and follow `after`.
+    List {
+        partition: PartitionId,
+        prefix: Bytes,
+        after: Bytes,
+        keys_max: usize,
+        bytes_max: usize,
+    },
+}
+
+impl Operation {
+    pub(crate) fn identified(self, identity: impl FnOnce() -> (RequestId, Stamp)) -> ClientOperation {
+        match self {
+            Operation::Get(key) => ClientOperation::Get(key),
+            Operation::Collect(keys) => ClientOperation::Collect(keys),
+            Operation::Mutate(mutation) => {
+                let (id, stamp) = identity();
+                ClientOperation::Mutate(mutation, id, stamp)
+            }
+            Operation::Transact(transaction) => {
+                let (id, stamp) = identity();
+                ClientOperation::Transact(Box::new(transaction), id, stamp)
+            }
+            Operation::List { partition, prefix, after, keys_max, bytes_max } => {
+                let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));
+                let (names_only, with_lifetimes) = (true, false);
+                let query = PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes };
+                ClientOperation::Scan(partition, query)
+            }
+        }
+    }
+}
+
+/// Whether this is a read that can simply be repeated if there is no memory for its answer. It needs no reservation at first.
+pub fn is_repeatable_read(operation: &ClientOperation) -> bool {
+    matches!(operation, ClientOperation::Get(_) | ClientOperation::Collect(_))
+}
+
+/// The most bytes of keys and values in the answer.
+pub fn answer_bytes_max(operation: &ClientOperation) -> usize {
+    match operation {
+        ClientOperation::Get(_) => VALUE_BYTES_MAX,
+        ClientOperation::Collect(keys) => TRANSACTION_READ_BYTES_MAX.min(keys.len() * VALUE_BYTES_MAX),
+        ClientOperation::Scan(_, query) => query.bytes_max,
+        ClientOperation::Mutate(..) => 0,
+        ClientOperation::Transact(transaction, ..) => {
+            result_bytes_max(&transaction.then).max(result_bytes_max(&transaction.otherwise))
+        }
+    }
+}
+
+/// A transaction that writes returns much less than one that only reads.
+fn result_bytes_max(steps: &[TransactionOperation]) -> usize {
+    use TransactionOperation::{Get, Inspect};
+    // Edits return numbers at most.
+    let returns_value = |step: &&TransactionOperation| {
+        matches!(step, Get { .. } | Inspect { value: Excerpt::Whole | Excerpt::Fields(_), .. })
+    };
+    match steps.iter().filter(returns_value).count() {
+        0 => 0,
+        _ if steps.iter().any(TransactionOperation::writes) => TRANSACTION_RESULT_BYTES_MAX,
+        values => TRANSACTION_READ_BYTES_MAX.min(values * VALUE_BYTES_MAX),
+    }
+}

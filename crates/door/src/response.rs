@@ -1,0 +1,98 @@
+//! What a node says to one attempt, and the slot through which that reaches a single caller.
+
+use crate::memory::{CALLS, Held, SMALL_BYTES};
+use replcore::{Answer, KeyVersion};
+use tokio::sync::oneshot;
+use types::{Epoch, ErrorCode, NodeId, OperationResult, Stamp};
+
+/// What an answer, or an item in it, takes besides its key and value, about.
+const OVERHEAD_BYTES: usize = 48;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Response {
+    /// The node that has answered. 0 if it is not accepted yet.
+    pub node: NodeId,
+    /// Never [`Answer::Error`].
+    pub result: Result<Answer, Failure>,
+}
+
+/// A request was not done, or its outcome is unknown. The code says which.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Failure {
+    pub code: ErrorCode,
+    /// One line for people.
+    pub message: String,
+    /// The epoch of the node's view, and the partition's primary in it.
+    pub epoch: Epoch,
+    pub primary: Option<NodeId>,
+    /// P28 (request IDs): after [`ErrorCode::StampTooOld`], a stamp that the partition accepts.
+    pub stamp: Stamp,
+}
+
+impl Failure {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Failure {
+        Failure { code, message: message.into(), epoch: Epoch(0), primary: None, stamp: Stamp(0) }
+    }
+
+    pub(crate) fn no_memory() -> Failure {
+        Failure::new(ErrorCode::Overloaded, "the node has no memory left for replies")
+    }
+}
+
+impl Response {
+    /// The memory that it takes, about.
+    pub fn bytes(&self) -> usize {
+        let value_bytes = |key: &KeyVersion| if let KeyVersion::Found(record) = key { record.value.len() } else { 0 };
+        let variable = match &self.result {
+            Ok(Answer::Found(record)) => record.value.len(),
+            Ok(Answer::Keys(keys)) => keys.iter().map(|key| OVERHEAD_BYTES + value_bytes(key)).sum(),
+            Ok(Answer::Page(page)) => {
+                let items = page.items.iter();
+                items.map(|item| OVERHEAD_BYTES + item.name.len() + item.value.as_ref().map_or(0, |it| it.len())).sum()
+            }
+            Ok(Answer::Transacted { outcome, .. }) => {
+                outcome.results.iter().map(OperationResult::value_bytes).map(|bytes| OVERHEAD_BYTES + bytes).sum()
+            }
+            Ok(_) => 0,
+            Err(failure) => failure.message.len(),
+        };
+        OVERHEAD_BYTES + variable
+    }
+}
+
+/// Takes the response to a single attempt.
+#[derive(Debug)]
+pub struct ResponseSlot {
+    sender: oneshot::Sender<(Response, Held)>,
+    is_reserved: bool,
+}
+
+impl ResponseSlot {
+    /// Unless the caller has reserved memory, a large answer that finds no room becomes [`ErrorCode::Overloaded`]. That is only
+    /// right for reads.
+    pub fn new(is_reserved: bool) -> (ResponseSlot, impl Future<Output = (Response, Held)>) {
+        let (sender, receiver) = oneshot::channel();
+        let lost = |_| {
+            let failure = Failure::new(ErrorCode::Unknown, "the node ended before it answered; read the key");
+            (Response { node: NodeId(0), result: Err(failure) }, CALLS.take(0))
+        };
+        (ResponseSlot { sender, is_reserved }, async move { receiver.await.unwrap_or_else(lost) })
+    }
+
+    /// Whether there is room for an answer of this size.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.is_reserved || bytes < SMALL_BYTES || bytes <= CALLS.free()
+    }
+
+    /// The response counts as memory from now on, even if the caller is slow to take it.
+    pub fn fill(self, mut response: Response) {
+        let mut bytes = response.bytes();
+        if !self.has_room(bytes) {
+            (response.result, bytes) = (Err(Failure::no_memory()), 0);
+        }
+        let mut memory = CALLS.take(0);
+        memory.set(bytes);
+        // The caller may have gone.
+        let _gone = self.sender.send((response, memory));
+    }
+}

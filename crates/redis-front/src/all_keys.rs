@@ -1,0 +1,278 @@
+//! Commands that concern all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY` and `FLUSHALL`.
+//!
+//! # How a scan misses nothing
+//!
+//! A client's cursor is a number, and any node must be able to continue from it. So a scan goes through the partitions, and
+//! through each of them in the order of the keys' hashes: the cursor is the partition with 48 bits of the last hash. A key that
+//! exists throughout the scan has the same hash throughout, and is returned exactly once, whatever else is written.
+//!
+//! Partitions are stored in the order of their keys, so each page reads the names of the whole partition. Pages are therefore
+//! larger than clients ask for, and one page has all keys of most partitions.
+
+use crate::arguments::{Arguments, Refusal, SYNTAX};
+use crate::commands::AllKeys;
+use crate::gateway::Gateway;
+use crate::glob;
+use crate::plan::{edit, read_header, type_of};
+use crate::reply::Reply;
+use bytes::Bytes;
+use door::{Answer, Operation};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+use types::limits::{PAGE_RECORDS_MAX, TRANSACTION_KEYS_MAX};
+use types::{Edit, PartitionCount, PartitionId, Position};
+
+/// Partitions read at the same time.
+const PARTITIONS_AT_ONCE: u32 = 32;
+/// Bytes of the keys that a partition returns at a time, about.
+const PAGE_BYTES_MAX: usize = 128 << 10;
+/// Fewer keys are not worth a page.
+const PAGE_KEYS_MIN: usize = 512;
+/// Most keys on a page.
+const PAGE_KEYS_MAX: usize = 10_000;
+/// Most bytes of keys in an answer to `KEYS`.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The bits of a cursor that are a place within a partition.
+const PLACE_BITS: u32 = 48;
+
+/// Carries out one of these commands.
+pub(crate) async fn run(gateway: &Gateway, task: AllKeys, arguments: Arguments, may_delete: bool) -> Reply {
+    let result = match task {
+        AllKeys::Scan => scan(gateway, arguments).await,
+        AllKeys::Match => matching(gateway, arguments).await,
+        AllKeys::Count => count(gateway).await,
+        AllKeys::Random => random(gateway).await,
+        AllKeys::Delete if may_delete => delete(gateway).await,
+        AllKeys::Delete => {
+            Err(Reply::error("NOPERM deleting all keys is switched off; start the nodes with --redis-flushall"))
+        }
+    };
+    result.unwrap_or_else(|error| error)
+}
+
+/// Where a key is in its partition, from 1 on.
+fn place(key: &[u8], count: PartitionCount) -> u64 {
+    let [a, b, c, d, e, f, g, h, i, j, ..] = Position::of_key(key).0;
+    let top = u128::from(u64::from_be_bytes([a, b, c, d, e, f, g, h])) << 16 | u128::from(u16::from_be_bytes([i, j]));
+    // 80 bits, without those that choose the partition.
+    let within = top << (48 + count.bits()) >> (128 - PLACE_BITS);
+    (within as u64).max(1)
+}
+
+/// Passes the names of a partition's keys to `take`, page by page.
+async fn each_key(gateway: &Gateway, partition: u32, prefix: &[u8], mut take: impl FnMut(Bytes)) -> Result<(), Reply> {
+    let mut after = Bytes::new();
+    loop {
+        let (partition, prefix) = (PartitionId(partition), Bytes::copy_from_slice(prefix));
+        let list = Operation::List { partition, prefix, after, keys_max: PAGE_RECORDS_MAX, bytes_max: PAGE_BYTES_MAX };
+        let (Answer::Page(page), _memory) = gateway.call(list).await? else {
+            return Err(Reply::error("ERR a node gave an answer of another kind; this is a bug"));
+        };
+        page.items.into_iter().for_each(|item| take(item.name));
+        let Some(resume) = page.resume else { return Ok(()) };
+        after = resume;
+    }
+}
+
+/// The options of `SCAN`.
+struct Wanted {
+    pattern: Option<Bytes>,
+    count: usize,
+    /// The name of a type, in any case.
+    kind: Option<Bytes>,
+}
+
+fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
+    let mut wanted = Wanted { pattern: None, count: PAGE_KEYS_MIN, kind: None };
+    while let Some(option) = arguments.option() {
+        match option.as_str() {
+            "MATCH" => wanted.pattern = Some(arguments.pattern()?),
+            "COUNT" => match usize::try_from(arguments.integer()?) {
+                Ok(count) if count > 0 => wanted.count = count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX),
+                _ => return Err(SYNTAX.into()),
+            },
+            "TYPE" => wanted.kind = Some(arguments.word()?),
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    Ok(wanted)
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]`
+async fn scan(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
+    let cursor = arguments.cursor()?;
+    let wanted = wanted(&mut arguments)?;
+    let partitions = gateway.partition_count()?;
+    let (mut partition, mut after) = ((cursor >> PLACE_BITS) as u32, cursor & ((1 << PLACE_BITS) - 1));
+    let mut keys: Vec<Bytes> = Vec::new();
+    let mut at_once = 1;
+    while partition < partitions.get() {
+        let end = partitions.get().min(partition + at_once);
+        let pages = (partition..end).map(|number| {
+            let after = if number == partition { after } else { 0 };
+            first_by_place(gateway, partitions, number, after, &wanted)
+        });
+        let pages: Vec<Page> = stream::iter(pages).buffered(PARTITIONS_AT_ONCE as usize).try_collect().await?;
+        for page in pages {
+            keys.extend(page.keys);
+            if let Some(after) = page.resume {
+                return Ok(scanned(u64::from(partition) << PLACE_BITS | after, keys));
+            }
+            (partition, after) = (partition + 1, 0);
+            if keys.len() >= wanted.count && partition < partitions.get() {
+                return Ok(scanned(u64::from(partition) << PLACE_BITS, keys));
+            }
+        }
+        at_once = (2 * at_once).min(PARTITIONS_AT_ONCE);
+    }
+    Ok(scanned(0, keys))
+}
+
+fn scanned(cursor: u64, keys: Vec<Bytes>) -> Reply {
+    Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(keys.into_iter().map(Reply::Bytes).collect())])
+}
+
+struct Page {
+    keys: Vec<Bytes>,
+    /// The place of the last key, if there are more.
+    resume: Option<u64>,
+}
+
+/// The first keys of a partition that are behind a place, in the order of their places.
+async fn first_by_place(
+    gateway: &Gateway,
+    partitions: PartitionCount,
+    partition: u32,
+    after: u64,
+    wanted: &Wanted,
+) -> Result<Page, Reply> {
+    let pattern = wanted.pattern.as_deref().unwrap_or(b"*");
+    let mut first: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
+    let (mut count, mut resume) = (0, None);
+    each_key(gateway, partition, glob::prefix(pattern), |key| {
+        let place = place(&key, partitions);
+        if place <= after || resume.is_some_and(|resume| place > resume) || !glob::fits(pattern, &key) {
+            return;
+        }
+        // A copy, because a key would keep the whole message that it arrived in.
+        first.entry(place).or_default().push(Bytes::copy_from_slice(&key));
+        count += 1;
+        // Keys at the same place stay together.
+        while let Some(last) = first.last_entry()
+            && count - last.get().len() >= wanted.count
+        {
+            count -= last.remove().len();
+            resume = first.last_key_value().map(|(place, _)| *place);
+        }
+    })
+    .await?;
+    let mut keys: Vec<Bytes> = first.into_values().flatten().collect();
+    if let Some(kind) = &wanted.kind {
+        keys = of_type(gateway, &keys, kind).await?;
+    }
+    Ok(Page { keys, resume })
+}
+
+/// The keys whose values have this type. All keys must be in the same partition.
+async fn of_type(gateway: &Gateway, keys: &[Bytes], kind: &[u8]) -> Result<Vec<Bytes>, Reply> {
+    let mut found = Vec::new();
+    for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
+        let (headers, _memory) = gateway.carry_out(keys.iter().cloned().map(read_header).collect()).await?;
+        for (key, header) in keys.iter().zip(&headers) {
+            if kind.eq_ignore_ascii_case(type_of(header).as_bytes()) {
+                found.push(key.clone());
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// `KEYS pattern`
+async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
+    let pattern = arguments.pattern()?;
+    let parts = (0..gateway.partition_count()?.get()).map(|partition| {
+        let pattern = &pattern;
+        async move {
+            let (mut keys, mut bytes) = (Vec::new(), 0);
+            each_key(gateway, partition, glob::prefix(pattern), |key| {
+                if bytes <= ANSWER_BYTES_MAX && glob::fits(pattern, &key) {
+                    bytes += key.len() + size_of::<Reply>();
+                    keys.push(Reply::Bytes(Bytes::copy_from_slice(&key)));
+                }
+            })
+            .await?;
+            Ok::<_, Reply>((keys, bytes))
+        }
+    });
+    let mut parts = stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize);
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    while let Some((more, more_bytes)) = parts.try_next().await? {
+        bytes += more_bytes;
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Reply::error("ERR too many keys for one answer; use SCAN"));
+        }
+        keys.extend(more);
+    }
+    Ok(Reply::List(keys))
+}
+
+/// `DBSIZE`: has every write that was acknowledged before.
+async fn count(gateway: &Gateway) -> Result<Reply, Reply> {
+    gateway.check_user()?;
+    Ok(Reply::Integer(i64::try_from(gateway.count_keys().await?).unwrap_or(i64::MAX)))
+}
+
+/// `RANDOMKEY`: any key can be the answer, but not all are equally likely.
+async fn random(gateway: &Gateway) -> Result<Reply, Reply> {
+    let number =
+        getrandom::u64().map_err(|error| Reply::error(format!("ERR the system has no random numbers: {error}")))?;
+    let partitions = gateway.partition_count()?;
+    let (first, begin) = (number as u32, number >> (u64::BITS - PLACE_BITS));
+    for step in 0..partitions.get() {
+        let partition = first.wrapping_add(step) % partitions.get();
+        let mut nearest: Option<(u64, Bytes)> = None;
+        each_key(gateway, partition, b"", |key| {
+            let distance = place(&key, partitions).wrapping_sub(begin);
+            if nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest) {
+                nearest = Some((distance, Bytes::copy_from_slice(&key)));
+            }
+        })
+        .await?;
+        if let Some((_, key)) = nearest {
+            return Ok(Reply::Bytes(key));
+        }
+    }
+    Ok(Reply::Null)
+}
+
+/// `FLUSHALL`: deletes every key that exists when it begins. Not atomic.
+async fn delete(gateway: &Gateway) -> Result<Reply, Reply> {
+    let parts = gateway.partition_count()?.ids().map(|PartitionId(partition)| async move {
+        let mut keys = Vec::new();
+        each_key(gateway, partition, b"", |key| keys.push(Bytes::copy_from_slice(&key))).await?;
+        for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
+            gateway.change(keys.iter().map(|key| edit(key.clone(), Edit::Delete)).collect()).await?;
+        }
+        Ok::<_, Reply>(())
+    });
+    stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect::<()>().await?;
+    Ok(Reply::OK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a cursor that skips keys: all places of a partition must differ and fit into a cursor.
+    #[test]
+    fn every_key_has_a_place_in_its_partition() {
+        for bits in [0, 8, 16] {
+            let count = PartitionCount::new(1 << bits).unwrap();
+            let places: std::collections::BTreeSet<u64> =
+                (0..1_000).map(|key| place(&[key as u8, (key >> 8) as u8], count)).collect();
+            assert_eq!(places.len(), 1_000);
+            assert!(places.iter().all(|place| (1..1 << PLACE_BITS).contains(place)));
+            assert!(places.last().unwrap() >> (PLACE_BITS - 4) > 0, "the highest bits are used, too");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Carries out plans: a single command, or all commands of a transaction.
+
+use crate::gateway::{Answer, Gateway};
+use crate::optimistic;
+use crate::plan::Plan;
+use crate::reply::Reply;
+use crate::steps::REPLY_TOO_LARGE;
+use crate::watched_keys::WatchedKeys;
+use types::OperationResult;
+use types::limits::TRANSACTION_READ_BYTES_MAX;
+
+/// Carries out a single command.
+pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
+    if plan.rewrite.is_some() {
+        let (replies, memory) = Box::pin(optimistic::run(gateway, Vec::new(), vec![plan])).await?;
+        return Ok(Answer { reply: replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null), memory });
+    }
+    let Plan { conditions, steps, is_divisible, reply, .. } = plan;
+    if !conditions.is_empty() {
+        let (results, memory) = Box::pin(gateway.transact(conditions, steps)).await?;
+        return Ok(Answer { reply: results.map_or(Reply::Integer(0), reply), memory });
+    }
+    let (mut results, mut memory, mut bytes) = (Vec::with_capacity(steps.len()), Vec::new(), 0);
+    for part in Plan::parts(steps, is_divisible) {
+        let (more, held) = match gateway.carry_out(part).await {
+            // P29 (honest outcomes): every other error would mean that nothing was done.
+            Err(Reply::Error(why)) if results.iter().any(OperationResult::has_changed) => {
+                return Err(Reply::error(format!("UNKNOWN some keys were deleted; for the others: {why}")));
+            }
+            other => other?,
+        };
+        bytes += more.iter().map(OperationResult::value_bytes).sum::<usize>();
+        if bytes > TRANSACTION_READ_BYTES_MAX {
+            return Err(Reply::error(REPLY_TOO_LARGE));
+        }
+        results.extend(more);
+        memory.extend(held);
+    }
+    Ok(Answer { reply: reply(results), memory })
+}
+
+/// Carries out the commands of a transaction together, if the watched keys have not changed.
+pub(crate) async fn run_together(gateway: &Gateway, watched: WatchedKeys, plans: Vec<Plan>) -> Result<Answer, Reply> {
+    let Some(watched) = watched.into_conditions(gateway).await? else { return Ok(Reply::NullList.into()) };
+    if plans.iter().any(Plan::reads_first) {
+        let (replies, memory) = optimistic::run(gateway, watched, plans).await?;
+        return Ok(Answer { reply: replies.map_or(Reply::NullList, Reply::List), memory });
+    }
+    let steps: Vec<_> = plans.iter().flat_map(|plan| plan.steps.iter().cloned()).collect();
+    if steps.is_empty() && watched.is_empty() {
+        return Ok(Reply::List(plans.into_iter().map(|plan| (plan.reply)(Vec::new())).collect()).into());
+    }
+    let (Some(results), memory) = gateway.transact(watched, steps).await? else { return Ok(Reply::NullList.into()) };
+    let mut results = results.into_iter();
+    let replies = plans.into_iter().map(|plan| (plan.reply)(results.by_ref().take(plan.steps.len()).collect()));
+    Ok(Answer { reply: Reply::List(replies.collect()), memory })
+}

@@ -1,0 +1,119 @@
+//! The Redis port: `redis-cli` and every client library for Redis can read and write the cluster's keys.
+//!
+//! ```text
+//! bytes ──► request_parser ──► session ──► commands ──► plan ──► pipeline ──► gateway ──► the node's door
+//! bytes ◄────────────────────── reply ◄─────────────────────────────┘
+//! ```
+//!
+//! A command becomes a [`plan`]: steps of a transaction, and a function that makes the reply from their results. Most plans
+//! have a single step, which is sent as an ordinary read or write. `MULTI` collects plans, and `EXEC` carries them out in one
+//! transaction, in which later commands see earlier ones.
+//!
+//! | | |
+//! | --- | --- |
+//! | `connection` | reads commands and writes replies; `session` is what it remembers |
+//! | `pipeline` | which commands run at the same time, and the order of their replies |
+//! | `commands` | the list of all commands, and one file for each family |
+//! | `all_keys` | `SCAN` and others that concern all partitions |
+//! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
+//! | `cluster_info` | what clients for Redis Cluster ask |
+//! | `execution` | carries out plans, with `steps`, `single_request`, `watched_keys` and `optimistic` |
+//! | `gateway` | a client's way through the door, and honest errors |
+//!
+//! docs/redis.md is the page for users.
+
+mod all_keys;
+mod arguments;
+mod cluster_info;
+mod commands;
+mod connection;
+mod execution;
+mod gateway;
+mod glob;
+mod notifications;
+mod optimistic;
+mod pipeline;
+mod plan;
+mod reply;
+mod request_parser;
+mod server_info;
+mod session;
+mod single_request;
+mod steps;
+mod unknown_commands;
+mod watched_keys;
+
+use daemon::connections::{self, Limits};
+use daemon::gate::Gate;
+use door::Door;
+use futures::StreamExt;
+use gateway::Gateway;
+use notifications::{Hub, Subscriptions};
+use session::Session;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tls::{Credentials, Protocol};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected;
+
+/// Applications keep connections open that they seldom use.
+const LIMITS: Limits = Limits {
+    connections_max: 8192,
+    idle_max: Duration::from_secs(24 * 3600),
+    bytes_are_use: true,
+    protocol: Protocol::Redis,
+};
+
+/// Where Redis clients connect, and what they may do.
+#[derive(Debug)]
+pub struct RedisPort {
+    pub listener: TcpListener,
+    /// Whether `FLUSHALL` deletes all keys of the cluster.
+    pub may_delete_all: bool,
+}
+
+/// Serves clients until `stop`.
+pub async fn serve(
+    RedisPort { listener, may_delete_all }: RedisPort,
+    door: Arc<Door>,
+    gate: Gate,
+    credentials: Credentials,
+    stop: CancellationToken,
+) {
+    let port = listener.local_addr().map_or(0, |address| address.port());
+    let hub = Arc::new(Hub::new(door.cluster.clone()));
+    let mut clients = JoinSet::new();
+    let mut accepted = pin!(connections::accept(listener, LIMITS, credentials, gate.audit()).enumerate());
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => break,
+            Some(_) = clients.join_next() => {}
+            next = accepted.next() => match next {
+                Some((number, Ok(mut connection))) => {
+                    let (door, gate, id) = (door.clone(), gate.clone(), number as u64 + 1);
+                    let subscriptions = Subscriptions::new(hub.clone(), id);
+                    let serving = async move {
+                        // After the first byte, it is known whose certificate the client has.
+                        connection.first_byte().await?;
+                        let handle = connection.connect_info();
+                        let gateway = Gateway::new(door, port, gate.visitor_on(&handle));
+                        let session = Session::new(Arc::new(gateway), handle, subscriptions, id, may_delete_all);
+                        connection::serve(connection, session).await
+                    };
+                    clients.spawn(async move {
+                        if let Err(error) = serving.await {
+                            tracing::debug!(%error, "a Redis client's connection broke");
+                        }
+                    });
+                }
+                Some((_, Err(error))) => tracing::warn!(%error, "cannot accept a Redis client"),
+                None => break,
+            },
+        }
+    }
+    // The node answers what it has begun.
+    while clients.join_next().await.is_some() {}
+}

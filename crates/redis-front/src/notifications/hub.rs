@@ -1,0 +1,222 @@
+//! The watches behind all subscriptions at this node.
+//!
+//! A watch has a connection to every primary, so the subscriptions of one user share watches. A watch with its listeners is a
+//! *feed*. It ends with its last listener.
+
+use super::mailbox::Mailbox;
+use super::topic::{self, Event, Topic};
+use crate::gateway::failure;
+use crate::reply::Reply;
+use bytes::Bytes;
+use client::{WatchEvent, WatchFrom, WatchTarget};
+use daemon::gate::Visitor;
+use door::ClusterClient;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::task::AbortOnDropHandle;
+use types::access::{Action, Sender};
+
+/// Each can hold a few mebibytes of changes.
+const FEEDS_MAX: usize = 64;
+/// A user with this many feeds gets one for all keys next, if the user may watch them.
+const NARROW_FEEDS_MAX: usize = 16;
+/// Each change is compared with every listener of its feed.
+const LISTENERS_MAX: usize = 10_000;
+
+const TOO_MANY: &str = "ERR too many subscriptions at this node; use patterns, or another node";
+
+pub(crate) struct Hub {
+    cluster: Arc<ClusterClient>,
+    feeds: Mutex<Vec<Weak<Feed>>>,
+    places: Arc<Semaphore>,
+    next_listener: AtomicU64,
+    /// By client ID: the connections that have subscribed to something, with their users.
+    subscribers: Mutex<BTreeMap<u64, (Sender, Weak<Mailbox>)>>,
+}
+
+struct Feed {
+    sender: Sender,
+    target: WatchTarget,
+    audience: Arc<Audience>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// The part of a feed that its task uses.
+#[derive(Default)]
+struct Audience {
+    /// `None` until the watch is set up, and an error once it has ended.
+    state: watch::Sender<Option<Result<(), Reply>>>,
+    listeners: Mutex<BTreeMap<u64, Listener>>,
+}
+
+pub(super) struct Listener {
+    pub(super) topic: Topic,
+    pub(super) target: WatchTarget,
+    pub(super) visitor: Visitor,
+    pub(super) mailbox: Weak<Mailbox>,
+}
+
+/// A listener gets messages until this is dropped.
+pub(super) struct Listening {
+    feed: Arc<Feed>,
+    number: u64,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        lock(&self.feed.audience.listeners).remove(&self.number);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No code under these locks leaves a collection half-changed.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether all keys of `part` belong to `whole`.
+fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
+    match (whole, part) {
+        (WatchTarget::Prefix(prefix), WatchTarget::Key(names) | WatchTarget::Prefix(names)) => {
+            names.starts_with(prefix)
+        }
+        (WatchTarget::Key(_), _) => whole == part,
+    }
+}
+
+impl Listener {
+    /// Checked here as well as at the primaries, because the node may watch more than its clients.
+    fn check(&mut self) -> Result<(), Reply> {
+        let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = &self.target;
+        self.visitor.check(&Action::Watch(names)).map_err(|denied| {
+            Reply::error(format!("{} {denied}", if self.visitor.is_unknown() { "NOAUTH" } else { "NOPERM" }))
+        })
+    }
+}
+
+impl Hub {
+    pub(crate) fn new(cluster: Arc<ClusterClient>) -> Hub {
+        Hub {
+            cluster,
+            feeds: Mutex::default(),
+            places: Arc::new(Semaphore::new(LISTENERS_MAX)),
+            next_listener: AtomicU64::new(0),
+            subscribers: Mutex::default(),
+        }
+    }
+
+    /// Lets other connections of the same user redirect their invalidations to this one.
+    pub(super) fn register(&self, id: u64, sender: Sender, mailbox: Weak<Mailbox>) {
+        let mut subscribers = lock(&self.subscribers);
+        subscribers.retain(|_, (_, mailbox)| mailbox.strong_count() > 0);
+        subscribers.insert(id, (sender, mailbox));
+    }
+
+    pub(super) fn mailbox_of(&self, id: u64, sender: &Sender) -> Option<Weak<Mailbox>> {
+        let (owner, mailbox) = lock(&self.subscribers).get(&id)?.clone();
+        (owner == *sender && mailbox.strong_count() > 0).then_some(mailbox)
+    }
+
+    /// The listener gets every change that is acknowledged after this returns.
+    ///
+    /// # Errors
+    /// If the user may not watch the keys, a limit is reached, or the watch can't begin.
+    pub(super) async fn listen(&self, mut listener: Listener) -> Result<Listening, Reply> {
+        listener.check()?;
+        let place = self.places.clone().try_acquire_owned().map_err(|_| Reply::error(TOO_MANY))?;
+        let feed = self.feed_for(&mut listener)?;
+        // The feed holds the sender, so the channel stays open.
+        let _is_open = feed.audience.state.subscribe().wait_for(Option::is_some).await.is_ok();
+        let number = self.next_listener.fetch_add(1, Ordering::Relaxed);
+        feed.audience.join(number, listener)?;
+        Ok(Listening { feed, number, _place: place })
+    }
+
+    fn feed_for(&self, listener: &mut Listener) -> Result<Arc<Feed>, Reply> {
+        let sender = listener.visitor.sender();
+        let mut feeds = lock(&self.feeds);
+        feeds.retain(|feed| feed.upgrade().is_some_and(|feed| feed.audience.error().is_none()));
+        let own: Vec<_> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.sender == sender).collect();
+        if let Some(feed) = own.iter().find(|feed| covers(&feed.target, &listener.target)) {
+            return Ok(feed.clone());
+        }
+        if feeds.len() >= FEEDS_MAX {
+            return Err(Reply::error(TOO_MANY));
+        }
+        let is_wide = own.len() >= NARROW_FEEDS_MAX && listener.visitor.may_see(&Action::Watch(b""));
+        let target = if is_wide { WatchTarget::Prefix(Bytes::new()) } else { listener.target.clone() };
+        let audience = Arc::new(Audience::default());
+        let task = tokio::spawn(audience.clone().serve(self.cluster.clone(), sender.clone(), target.clone()));
+        let feed = Arc::new(Feed { sender, target, audience, _task: AbortOnDropHandle::new(task) });
+        feeds.push(Arc::downgrade(&feed));
+        Ok(feed)
+    }
+}
+
+impl Audience {
+    fn error(&self) -> Option<Reply> {
+        self.state.borrow().clone()?.err()
+    }
+
+    fn join(&self, number: u64, listener: Listener) -> Result<(), Reply> {
+        // Under the lock, so that a feed that is ending either refuses the listener or closes its mailbox.
+        let mut listeners = lock(&self.listeners);
+        if let Some(error) = self.error() {
+            return Err(error);
+        }
+        listeners.insert(number, listener);
+        Ok(())
+    }
+
+    async fn serve(self: Arc<Self>, cluster: Arc<ClusterClient>, sender: Sender, target: WatchTarget) {
+        let Err(error) = self.follow(&cluster, sender, target).await;
+        let error = match error {
+            client::Error::NotDone { code, message } => failure(code, &message),
+            other => Reply::error(format!("ERR the keys can't be watched: {other}")),
+        };
+        self.state.send_replace(Some(Err(error.clone())));
+        for mailbox in lock(&self.listeners).values().filter_map(|listener| listener.mailbox.upgrade()) {
+            mailbox.close(error.clone());
+        }
+    }
+
+    async fn follow(
+        &self,
+        cluster: &ClusterClient,
+        sender: Sender,
+        target: WatchTarget,
+    ) -> Result<Infallible, client::Error> {
+        let mut watch = cluster.client(sender).await?.watch(target, WatchFrom::Now)?;
+        loop {
+            match watch.next().await? {
+                WatchEvent::Watching => drop(self.state.send_replace(Some(Ok(())))),
+                WatchEvent::Changed { key, value: Some(_), .. } => self.deliver(key, Event::Set),
+                WatchEvent::Changed { key, expired: true, .. } => self.deliver(key, Event::Expired),
+                WatchEvent::Changed { key, .. } => self.deliver(key, Event::Deleted),
+                // Only watches that begin with the current values report these.
+                WatchEvent::Present { .. } | WatchEvent::Restarted { .. } => {}
+            }
+            // Lets connections empty their mailboxes during a burst.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn deliver(&self, key: Bytes, event: Event) {
+        let messages = topic::messages(&key, event);
+        let key = WatchTarget::Key(key);
+        for listener in lock(&self.listeners).values_mut().filter(|listener| covers(&listener.target, &key)) {
+            let Some(mailbox) = listener.mailbox.upgrade() else { continue };
+            if let Err(denied) = listener.check() {
+                mailbox.close(denied);
+                listener.mailbox = Weak::new();
+                continue;
+            }
+            for message in messages.iter().filter(|message| listener.topic.includes(&message.channel)) {
+                mailbox.put((listener.topic.clone(), message.clone()));
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Decodes clients' requests, and hands them out: in batches from a stream, or one at a time.
+
+use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::client::{ClientOutbox, PENDING_MAX};
+use crate::mail::outbox::responses;
+use crate::mail::reply_to::{ReplyTo, refusal};
+use crate::mail::shard_inbox::ShardInput;
+use crate::routing::admission::{AcceptedNode, Admission};
+use crate::routing::forwarding::forward;
+use crate::routing::router::{Incoming, Route, route};
+use crate::routing::single_calls;
+use daemon::gate::Visitor;
+use door::memory::{CALLS, Held, REQUESTS};
+use door::{ResponseSlot, answer_bytes_max, is_repeatable_read};
+use prost::Message;
+use std::sync::Arc;
+use types::{ErrorCode, Term};
+use wire::convert::cluster_from_wire;
+use wire::requests::ClientOperation;
+use wire::sender::from_sender;
+use wire::v1;
+
+/// For requests without a timeout.
+const TIMEOUT_DEFAULT_MS: u32 = 10_000;
+const TIMEOUT_MAX_MS: u32 = 300_000;
+
+/// Requests with their numbers, by shard.
+type ByShard = Vec<Vec<(u64, ClientRequest)>>;
+
+/// Hands out the requests of one client's batch. Waits while a shard's queue is full, which delays only this client.
+pub(super) async fn dispatch(
+    admission: &Admission,
+    outbox: &Arc<ClientOutbox>,
+    visitor: &mut Visitor,
+    batch: v1::RequestBatch,
+) {
+    outbox.requests_taken(batch.requests.len(), batch.requests.iter().map(request_bytes).sum());
+    let cluster =
+        cluster_from_wire(&batch.cluster).map_err(|it| admission.refusal(ErrorCode::Invalid, &it.to_string()));
+    let node = match cluster.and_then(|cluster| admission.accepting(cluster)) {
+        Ok(node) => node,
+        Err(refusal) => return batch.requests.iter().for_each(|it| outbox.answer_now(it.number, refusal.clone())),
+    };
+    let arrival = node.voucher.take_view(node.identity.node, &node.view);
+    let view = &arrival.view;
+    if batch.number != 0
+        && let Some(receipt) = arrival.witness.receipt(batch.number, node.voucher.map_digest(view))
+    {
+        let (node, map_digest) = (receipt.node.0, receipt.map_digest);
+        outbox.set_receipt(
+            v1::Receipt { batch: receipt.batch, node, epoch: view.epoch.0, map_digest },
+            batch.awaits_receipt,
+        );
+    }
+    let now = node.clock.now();
+    visitor.follow_changes();
+    let mut by_shard: ByShard = (0..node.shards.count()).map(|_| Vec::new()).collect();
+    for (index, request) in batch.requests.into_iter().enumerate() {
+        let number = request.number;
+        let too_many =
+            || (ErrorCode::Overloaded, format!("a batch has at most {PENDING_MAX} requests; nothing was done"));
+        let request = match if index < PENDING_MAX { decode(request) } else { Err(too_many()) } {
+            Ok(request) => request,
+            Err((code, why)) => {
+                outbox.answer_now(number, refusal(node.identity.node, Some(view), None, code, Some(&why)));
+                continue;
+            }
+        };
+        let (answer_bytes, is_repeatable) =
+            (answer_bytes_max(&request.operation), is_repeatable_read(&request.operation));
+        let route = route(node, &arrival, visitor, request, now);
+        // A shard gives a read back if there is no room for its answer. Another node can't.
+        let reserves = matches!(route, Route::Elsewhere(_)) || matches!(route, Route::Here(_)) && !is_repeatable;
+        if reserves && answer_bytes > 0 && !outbox.try_reserve(number, answer_bytes) {
+            // Room comes with the answers to earlier requests, so those must be on their way.
+            send(node, outbox, &mut by_shard).await;
+            outbox.reserve(number, answer_bytes).await;
+        }
+        match route {
+            Route::Here(request) => by_shard[node.shards.index_of(request.partition)].push((number, request)),
+            Route::Elsewhere(request) => forward(node, view, request, ReplyTo::Stream(outbox.clone(), number)),
+            Route::Refused(refusal) => outbox.answer_now(number, refusal),
+        }
+    }
+    // A shard sends the receipt together with the answers of its burst.
+    if batch.awaits_receipt && by_shard.iter().all(Vec::is_empty) {
+        outbox.wake();
+    }
+    send(node, outbox, &mut by_shard).await;
+}
+
+/// Hands out reads again that a shard gave back because there was no room for their answers.
+pub(super) async fn repeat(admission: &Admission, outbox: &Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)>) {
+    // Without a node there was no shard that could give requests back.
+    let Some(node) = admission.node() else { return };
+    let mut by_shard: ByShard = (0..node.shards.count()).map(|_| Vec::new()).collect();
+    for (number, request) in requests {
+        by_shard[node.shards.index_of(request.partition)].push((number, request));
+    }
+    send(node, outbox, &mut by_shard).await;
+}
+
+async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: &mut ByShard) {
+    for (index, requests) in by_shard.iter_mut().enumerate().filter(|(_, requests)| !requests.is_empty()) {
+        let (outbox, requests) = (outbox.clone(), std::mem::take(requests));
+        node.shards.at(index).send(ShardInput::ClientRequests { outbox, requests }).await;
+    }
+}
+
+/// A single request, without a stream. The caller keeps the memory until the answer has left.
+pub(super) async fn call(admission: &Admission, visitor: &Visitor, request: v1::Request) -> (v1::Response, Held) {
+    let (number, _request_memory) = (request.number, REQUESTS.take(request_bytes(&request)));
+    let (response, memory) = match decode(request) {
+        Ok(request) => {
+            let _reserved = CALLS.reserve(answer_bytes_max(&request.operation)).await;
+            let (slot, response) = ResponseSlot::new(true);
+            single_calls::send(admission, visitor, request, slot).await;
+            response.await
+        }
+        Err((code, why)) => (admission.refusal(code, &why), CALLS.take(0)),
+    };
+    let epoch = admission.node().map_or(0, |node| node.view.borrow().epoch.0);
+    (v1::Response { epoch, ..responses::to_wire(number, response) }, memory)
+}
+
+/// The memory that a pending request takes, about. Reads count for nothing, so that a flood of writes doesn't hold them up.
+fn request_bytes(request: &v1::Request) -> usize {
+    match &request.operation {
+        Some(v1::request::Operation::Put(put)) => put.key.len() + put.value.len(),
+        Some(v1::request::Operation::Transact(transact)) => transact.encoded_len(),
+        _ => 0,
+    }
+}
+
+fn decode(request: v1::Request) -> Result<Incoming, (ErrorCode, String)> {
+    let v1::Request { timeout_ms, forwarded, sender, vouched_term, operation, .. } = request;
+    let operation = ClientOperation::from_wire(operation).map_err(|why| (ErrorCode::Invalid, why.to_string()))?;
+    let forwarded_for = forwarded.then(|| from_sender(sender)).transpose();
+    Ok(Incoming {
+        operation,
+        timeout_ms: if timeout_ms == 0 { TIMEOUT_DEFAULT_MS } else { timeout_ms.min(TIMEOUT_MAX_MS) },
+        forwarded_for: forwarded_for.map_err(|why| (ErrorCode::Refused, why.to_string()))?,
+        vouched_term: (vouched_term != 0).then_some(Term(vouched_term)),
+    })
+}

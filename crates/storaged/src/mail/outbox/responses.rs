@@ -1,0 +1,100 @@
+//! Translates responses to clients. Those of other nodes are read again, because requests are forwarded.
+
+use door::{Failure, Response};
+use replcore::{Answer, KeyVersion};
+use types::{Epoch, ErrorCode, FencingToken, NodeId, Record, Seq, Stamp, Term, TransactionOutcome, WriteOutcome};
+use wire::convert::{Malformed, error};
+use wire::v1;
+use wire::v1::collected_key::Found as WireKey;
+use wire::v1::response::Result as Wire;
+
+/// The response to the client's request `number`.
+pub(crate) fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {
+    let response = v1::Response { number, node: node.0, ..Default::default() };
+    match result {
+        Ok(answer) => v1::Response { result: Some(answer_to_wire(answer)), ..response },
+        Err(Failure { code, message, epoch, primary, stamp }) => v1::Response {
+            result: Some(Wire::Error(error(code, message))),
+            epoch: epoch.0,
+            primary_hint: primary.map_or(0, |primary| primary.0),
+            server_time_ms: stamp.0,
+            ..response
+        },
+    }
+}
+
+fn answer_to_wire(answer: Answer) -> Wire {
+    let found = |record: Record| v1::Found { value: record.value, version: record.seq.0 };
+    match answer {
+        Answer::Written { outcome: WriteOutcome { version, replaced }, durable_on, term } => {
+            Wire::Written(v1::Written { version: version.0, replaced, durable_on, term: term.0 })
+        }
+        Answer::Transacted { outcome: TransactionOutcome { succeeded, results }, durable_on, term } => {
+            let results = results.into_iter().map(Into::into).collect();
+            Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term: term.0 })
+        }
+        Answer::Keys(keys) => {
+            let keys = keys.into_iter().map(|key| match key {
+                KeyVersion::Found(record) => WireKey::Value(found(record)),
+                KeyVersion::Absent { since } => WireKey::Absent(v1::Absence { since: since.map(|since| since.0) }),
+            });
+            Wire::Collected(v1::Collected { keys: keys.map(|key| v1::CollectedKey { found: Some(key) }).collect() })
+        }
+        Answer::Found(record) => Wire::Found(found(record)),
+        Answer::Page(page) => Wire::Page(page.into()),
+        Answer::NotFound => Wire::NotFound(v1::NotFound {}),
+        Answer::ConditionFailed { version } => Wire::ConditionFailed(v1::ConditionFailed {
+            present: version.is_some(),
+            version: version.map_or(0, |version| version.0),
+        }),
+        Answer::Fenced { newest } => Wire::Fenced(v1::WriteFenced { newest: newest.0 }),
+        Answer::Error(code) => Wire::Error(error(code, String::new())),
+    }
+}
+
+/// P29 (honest outcomes): a response that can't be understood leaves the outcome unknown.
+pub(crate) fn from_wire(response: v1::Response) -> Response {
+    let v1::Response { node, result, epoch, primary_hint, server_time_ms, .. } = response;
+    let result = match result {
+        Some(Wire::Error(error)) => Err(Failure {
+            code: ErrorCode::from_number(error.code),
+            message: error.message,
+            epoch: Epoch(epoch),
+            primary: (primary_hint != 0).then_some(NodeId(primary_hint)),
+            stamp: Stamp(server_time_ms),
+        }),
+        result => answer_from_wire(result).map_err(|malformed| {
+            Failure::new(ErrorCode::Unknown, format!("{} gave a malformed answer: {malformed}", NodeId(node)))
+        }),
+    };
+    Response { node: NodeId(node), result }
+}
+
+fn answer_from_wire(result: Option<Wire>) -> Result<Answer, Malformed> {
+    let record = |found: v1::Found| Record { seq: Seq(found.version), value: found.value };
+    Ok(match result {
+        Some(Wire::Written(v1::Written { version, replaced, durable_on, term })) => {
+            Answer::Written { outcome: WriteOutcome { version: Seq(version), replaced }, durable_on, term: Term(term) }
+        }
+        Some(Wire::Transacted(v1::Transacted { succeeded, results, durable_on, term })) => {
+            let results = results.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+            Answer::Transacted { outcome: TransactionOutcome { succeeded, results }, durable_on, term: Term(term) }
+        }
+        Some(Wire::Collected(collected)) => {
+            let keys = collected.keys.into_iter().map(|key| match key.found {
+                Some(WireKey::Value(found)) => Ok(KeyVersion::Found(record(found))),
+                Some(WireKey::Absent(absence)) => Ok(KeyVersion::Absent { since: absence.since.map(Seq) }),
+                None => Err(Malformed("a key is neither present nor absent".to_owned())),
+            });
+            Answer::Keys(keys.collect::<Result<_, _>>()?)
+        }
+        Some(Wire::Found(found)) => Answer::Found(record(found)),
+        Some(Wire::Page(page)) => Answer::Page(page.into()),
+        Some(Wire::NotFound(_)) => Answer::NotFound,
+        Some(Wire::ConditionFailed(failed)) => {
+            Answer::ConditionFailed { version: failed.present.then_some(Seq(failed.version)) }
+        }
+        Some(Wire::Fenced(fenced)) => Answer::Fenced { newest: FencingToken(fenced.newest) },
+        Some(Wire::Error(_)) | None => return Err(Malformed("it has no result".to_owned())),
+    })
+}

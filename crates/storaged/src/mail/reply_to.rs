@@ -1,0 +1,87 @@
+//! Where the answer to a request goes, and the words for a request that has failed.
+
+use crate::mail::outbox::client::ClientOutbox;
+use door::{Failure, Response, ResponseSlot};
+use std::sync::Arc;
+use types::{ErrorCode, NodeId, PartitionId, View};
+
+#[derive(Debug)]
+pub(crate) enum ReplyTo {
+    /// A client's stream, with the number that the client chose for the request.
+    Stream(Arc<ClientOutbox>, u64),
+    /// A single call, which has come through the door or over gRPC.
+    Call(ResponseSlot),
+}
+
+impl ReplyTo {
+    /// Returns the stream if the caller has to wake it, after its last answer.
+    #[must_use]
+    pub(crate) fn send(self, response: Response) -> Option<Arc<ClientOutbox>> {
+        match self {
+            ReplyTo::Stream(outbox, number) => outbox.answer(number, response).then_some(outbox),
+            ReplyTo::Call(slot) => {
+                slot.fill(response);
+                None
+            }
+        }
+    }
+
+    pub(crate) fn send_now(self, response: Response) {
+        if let Some(outbox) = self.send(response) {
+            outbox.wake();
+        }
+    }
+
+    /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
+    pub(crate) fn has_room(&self, more: usize) -> bool {
+        match self {
+            ReplyTo::Stream(outbox, _) => outbox.has_room_for_answers(more),
+            ReplyTo::Call(slot) => slot.has_room(more),
+        }
+    }
+}
+
+/// The response to a request that was not done, or whose outcome is unknown. Without `detail`, the code is explained.
+pub(crate) fn refusal(
+    node: NodeId,
+    view: Option<&View>,
+    partition: Option<PartitionId>,
+    code: ErrorCode,
+    detail: Option<&str>,
+) -> Response {
+    let primary = view.zip(partition).and_then(|(view, partition)| view.configuration(partition)?.primary());
+    let place = partition.map_or_else(|| node.to_string(), |partition| format!("{partition} on {node}"));
+    let failure = Failure::new(code, format!("{place}: {}", detail.unwrap_or_else(|| explanation(code))));
+    Response { node, result: Err(Failure { epoch: view.map_or(failure.epoch, |view| view.epoch), primary, ..failure }) }
+}
+
+/// What happened and what to do next.
+fn explanation(code: ErrorCode) -> &'static str {
+    match code {
+        ErrorCode::Unknown => {
+            "the outcome is unknown: the deadline passed, or the primary changed, before it was certain; read the key"
+        }
+        ErrorCode::NotPrimary => "another node is the primary; ask that one",
+        ErrorCode::Unavailable => "the primary has no quorum or is taking over; nothing was done, try again",
+        ErrorCode::Overloaded => {
+            "the node is overloaded, or its memory for recent writes is full; nothing was done, try again later"
+        }
+        ErrorCode::DeadlineExceeded => "the deadline passed before anything was done; try again with a longer timeout",
+        ErrorCode::StampTooOld => "the request's timestamp is too old or too new; send it again as a new request",
+        ErrorCode::Invalid => {
+            "the request breaks a limit: 8 MiB may be read at once, 64 KiB by a transaction that writes"
+        }
+        ErrorCode::WrongCluster => "the request is for another cluster; check the addresses",
+        ErrorCode::ShuttingDown => "the node is shutting down; ask another",
+        ErrorCode::Damaged => "the data on this node is damaged; it is rebuilt from other replicas",
+        ErrorCode::NotBootstrapped => "the cluster has no partition map yet: start more storage nodes",
+        ErrorCode::NoLeader => "the viewleaders have no leader at the moment; try again",
+        ErrorCode::Refused => "refused",
+        ErrorCode::Internal => "a bug; please report it",
+        ErrorCode::DiskFull => {
+            "too few disks have room for new values; nothing was done; free some space, or add a storage node (dhtctl status \
+             names the nodes)"
+        }
+        ErrorCode::Conflict => "another transaction uses one of the keys; nothing was done, try again",
+    }
+}

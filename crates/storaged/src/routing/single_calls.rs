@@ -1,0 +1,60 @@
+//! Requests that arrive one at a time: this is the node that the door sees.
+
+use crate::mail::reply_to::ReplyTo;
+use crate::mail::shard_inbox::ShardInput;
+use crate::routing::admission::Admission;
+use crate::routing::forwarding::forward;
+use crate::routing::router::{Incoming, Route, route};
+use crate::routing::sizes;
+use daemon::gate::Visitor;
+use door::{ResponseSlot, Status};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use types::{ClusterId, PartitionId};
+use wire::requests::ClientOperation;
+
+/// Sends a request on its way. Waits while its shard's queue is full.
+pub(crate) async fn send(admission: &Admission, visitor: &Visitor, request: Incoming, slot: ResponseSlot) {
+    let node = match admission.accepting(ClusterId::NONE) {
+        Ok(node) => node,
+        Err(refusal) => return slot.fill(refusal),
+    };
+    let arrival = node.voucher.take_view(node.identity.node, &node.view);
+    match route(node, &arrival, visitor, request, node.clock.now()) {
+        Route::Here(request) => node.shards.of(request.partition).send(ShardInput::ClientRequest(slot, request)).await,
+        Route::Elsewhere(request) => forward(node, &arrival.view, request, ReplyTo::Call(slot)),
+        Route::Refused(refusal) => slot.fill(refusal),
+    }
+}
+
+impl door::Node for Admission {
+    fn status(&self) -> Option<Status> {
+        let node = self.node()?;
+        let uptime = Duration::from_millis(node.clock.now().0);
+        Some(Status { node: node.identity.node, view: node.view.borrow().clone(), uptime })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node().map_or(0, |node| node.clock.calendar_ms())
+    }
+
+    fn attempt<'a>(
+        &'a self,
+        visitor: &'a Visitor,
+        operation: ClientOperation,
+        timeout: Duration,
+        slot: ResponseSlot,
+    ) -> BoxFuture<'a, ()> {
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
+        send(self, visitor, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
+    }
+
+    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, u64> {
+        Box::pin(async move {
+            let Some(node) = self.node() else { return 0 };
+            sizes::of(node, &partitions).await.values().map(|size| size.keys).sum()
+        })
+    }
+}
