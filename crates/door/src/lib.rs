@@ -8,6 +8,7 @@
 
 mod call;
 mod cluster_client;
+mod held_body;
 pub mod memory;
 mod node;
 mod operation;
@@ -15,6 +16,7 @@ mod response;
 
 pub use call::{Answered, Backoff, Door, Patience};
 pub use cluster_client::ClusterClient;
+pub use held_body::HeldBody;
 pub use node::{Node, Status};
 pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
 pub use replcore::{Answer, KeyState, KeyVersion};

@@ -17,7 +17,8 @@
 //! | | |
 //! | --- | --- |
 //! | `process` | starts the node's parts in order, and ends them |
-//! | `front` | gRPC and HTTP; Redis is the crate [`redis_front`], and [`door`] is all that HTTP and Redis know of the node |
+//! | `http` | a front, like the crate [`redis_front`]: [`door`] is all that they know of the node |
+//! | `grpc` | the services for clients and peers |
 //! | `routing` | permissions, and the way to each partition's primary |
 //! | `shard` | the replicas at work |
 //! | `peers` | the connections between storage nodes |
@@ -28,7 +29,7 @@
 //!
 //! # The path of a write
 //!
-//! 1. `front/grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`door::Door::call`] instead, which also retries.
+//! 1. `grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`door::Door::call`] instead, which also retries.
 //! 2. `routing/router.rs` checks the permissions, and chooses a shard. A request for another node is forwarded once.
 //! 3. A shard is a single task that owns the replicas of every n-th partition. `check` in `shard/requests.rs` lets the request
 //!    go on, wait in `shard/waiting_room.rs`, or refuses it.
@@ -48,7 +49,8 @@
 
 mod basics;
 mod control;
-mod front;
+mod grpc;
+mod http;
 mod mail;
 mod peers;
 mod process;

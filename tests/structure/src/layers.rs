@@ -25,6 +25,18 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "network/", may_import: &["error.rs", "observation/", "process/"], never: &[] },
         Layer { entry: "security/", may_import: &["error.rs", "exit.rs", "observation/", "process/", "network/"], never: &[] },
     ]),
+    ("crates/storaged", &[
+        Layer { entry: "basics/", may_import: &[], never: &["v1", "tonic"] },
+        Layer { entry: "mail/", may_import: &["basics/"], never: &["tonic"] },
+        Layer { entry: "store/", may_import: &["basics/", "mail/"], never: &["tonic"] },
+        Layer { entry: "control/", may_import: &["basics/", "mail/", "store/"], never: &[] },
+        Layer { entry: "peers/", may_import: &["basics/", "mail/", "store/"], never: &[] },
+        Layer { entry: "shard/", may_import: &["basics/", "mail/", "store/"], never: &["v1", "tonic", "tokio::net"] },
+        Layer { entry: "routing/", may_import: &["basics/", "mail/", "store/", "control/", "peers/"], never: &[] },
+        Layer { entry: "grpc/", may_import: &["basics/", "mail/", "store/", "peers/", "routing/"], never: &[] },
+        Layer { entry: "http/", may_import: &[], never: &["v1", "tonic"] },
+        Layer { entry: "process/", may_import: &["basics/", "mail/", "store/", "control/", "peers/", "shard/", "routing/", "grpc/", "http/"], never: &[] },
+    ]),
     ("crates/dhtctl", &[
         Layer { entry: "parsers.rs", may_import: &[], never: &["v1", "tonic"] },
         Layer { entry: "terminal/", may_import: &[], never: &["v1", "tonic"] },

@@ -19,7 +19,7 @@ use crate::control::node_certificate::{NodeCertificate, replace_when_expired};
 use crate::control::session::{NodeDescription, Session};
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
-use crate::front::grpc::leaders::KnownView;
+use crate::grpc::leaders::KnownView;
 use crate::mail::reports::Reports;
 use crate::peers::detours::{Detours, KnownServers};
 use crate::process::runtime::NodeRuntime;

@@ -2,13 +2,13 @@
 //! that it is not.
 
 use crate::basics::error::Error;
-use crate::front::grpc::held_answers::HeldAnswers;
-use crate::front::grpc::kv::KvService;
-use crate::front::grpc::leaders::KnownView;
-use crate::front::grpc::peer::{self, PeerService};
-use crate::front::grpc::scratch::ScratchMemory;
-use crate::front::grpc::verification::VerificationService;
-use crate::front::http;
+use crate::grpc::held_answers::HeldAnswers;
+use crate::grpc::kv::KvService;
+use crate::grpc::leaders::KnownView;
+use crate::grpc::peer::{self, PeerService};
+use crate::grpc::scratch::ScratchMemory;
+use crate::grpc::verification::VerificationService;
+use crate::http;
 use crate::peers::detours::KnownServers;
 use crate::routing::admission::Admission;
 use daemon::Examiner;

@@ -44,7 +44,7 @@ impl Shard {
         if asked_for.is_some() {
             // Entries without changes, such as a term's first, are not in the backlog, but they keep the log from being
             // trimmed.
-            replicas.iter_mut().for_each(|hosted| take(hosted));
+            replicas.iter_mut().for_each(take);
         }
         let any = !batches.is_empty();
         if any {

@@ -6,7 +6,6 @@ use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::outbox::client::ClientOutbox;
-use crate::mail::outbox::peer::PeerOutboxes;
 use crate::mail::portion::Portion;
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reports::Reports;
@@ -101,7 +100,6 @@ pub(super) struct Bench {
     pub(super) failure: Arc<NodeFailure>,
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Arc<ClientOutbox>,
-    pub(super) peers: Arc<PeerOutboxes>,
     pub(super) disk_space: watch::Sender<DiskSpace>,
 }
 
@@ -150,7 +148,6 @@ impl Bench {
         let (shard, inputs) = ShardHandle::channel();
         let disk_space = watch::Sender::new(DiskSpace::default());
         let memory = Arc::new(MemoryAccount::new(budget));
-        let peers = Arc::new(PeerOutboxes::default());
         let context = ShardContext {
             identity: AcceptedIdentity {
                 cluster: ClusterId(1),
@@ -171,7 +168,7 @@ impl Bench {
             scan_reader,
             log: log.clone(),
             shards: Shards::new(vec![shard.clone()]),
-            peers: peers.clone(),
+            peers: Arc::default(),
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
             reports: reports.clone(),
@@ -181,7 +178,7 @@ impl Bench {
         };
         let task = tokio::spawn(Shard::new(context, Vec::new()).run(inputs));
         let outbox = Arc::new(ClientOutbox::default());
-        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, peers, disk_space }
+        Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space }
     }
 
     /// Both followers of the first partition say the same.

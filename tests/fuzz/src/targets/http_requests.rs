@@ -9,12 +9,12 @@ use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 #[path = "../../../../crates/daemon/src/network/browser_guard.rs"]
 mod browser_guard;
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../../crates/storaged/src/front/http/conditions.rs"]
+#[path = "../../../../crates/storaged/src/http/conditions.rs"]
 mod conditions;
-#[path = "../../../../crates/storaged/src/front/http/watch/event_id.rs"]
+#[path = "../../../../crates/storaged/src/http/watch/event_id.rs"]
 mod event_id;
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../../crates/storaged/src/front/http/input.rs"]
+#[path = "../../../../crates/storaged/src/http/input.rs"]
 mod input;
 
 use browser_guard::HostNames;

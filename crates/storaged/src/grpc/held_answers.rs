@@ -2,8 +2,8 @@
 //!
 //! A handler is done when it returns its answer. The transport then keeps the answer for as long as the client likes.
 
-use crate::front::held_body::HeldBody;
 use daemon::connections::ConnectionHandle;
+use door::HeldBody;
 use door::memory::Held;
 use futures::future::BoxFuture;
 use std::convert::Infallible;

@@ -5,13 +5,13 @@ use http_body::{Body, Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-pub(crate) struct HeldBody<B, T> {
+pub struct HeldBody<B, T> {
     body: B,
     _kept: T,
 }
 
 impl<B, T> HeldBody<B, T> {
-    pub(crate) fn new(body: B, kept: T) -> HeldBody<B, T> {
+    pub fn new(body: B, kept: T) -> HeldBody<B, T> {
         HeldBody { body, _kept: kept }
     }
 }

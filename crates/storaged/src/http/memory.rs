@@ -2,12 +2,12 @@
 
 use super::BODY_BYTES_MAX;
 use super::answer::refusal;
-use crate::front::held_body::HeldBody;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use door::HeldBody;
 use door::memory::{CALLS, SMALL_BYTES, UPLOADS};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The `Kv` service: one stream per client, and single calls for other people's clients.
 
-use crate::front::grpc::{requests, watch};
+use crate::grpc::{requests, watch};
 use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::outbox::responses;
 use crate::mail::shard_inbox::ShardInput;
