@@ -4,7 +4,6 @@
 //!   one that a directory belongs to.
 //! - [`CachedEngine`] keeps recently read records in front of either.
 //! - [`MemoryEngine`] stores in memory, for the simulator and as a model for tests.
-//! - [`FaultyEngine`] wraps another engine and fails on demand.
 //!
 //! `tests/doubles/src/conformance.rs` tests that an engine keeps the rules below. Start there to add an engine.
 //!
@@ -29,7 +28,6 @@ mod cached_engine;
 mod engine_kind;
 mod engine_options;
 mod error;
-mod faulty_engine;
 mod keyspace;
 mod keyspace_header;
 mod memory_engine;
@@ -48,7 +46,6 @@ pub use crate::cached_engine::CachedEngine;
 pub use crate::engine_kind::EngineKind;
 pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
-pub use crate::faulty_engine::{EngineCall, EngineFault, FaultyEngine};
 pub use crate::memory_engine::MemoryEngine;
 pub use crate::open::open;
 pub use crate::redb::RedbEngine;

@@ -5,6 +5,7 @@
 //! - [`conformance::check`] tests that an engine keeps the rules of [`engine`]. Start there to add an engine.
 
 pub mod conformance;
+mod faulty_engine;
 pub mod simulated_disk;
 
-pub use engine::{EngineCall, EngineFault, FaultyEngine};
+pub use faulty_engine::{EngineCall, EngineFault, FaultyEngine};

@@ -3,7 +3,8 @@
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
 use crate::support::redis::{self, Redis};
-use engine::{FaultyEngine, Keyspace, MemoryEngine};
+use doubles::FaultyEngine;
+use engine::{Keyspace, MemoryEngine};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::StreamExt;

@@ -3,7 +3,8 @@
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
 use crate::support::nodes::{Asker, TestNode, config, metrics_of};
-use engine::{EngineCall, EngineFault, FaultyEngine, MemoryEngine};
+use doubles::{EngineCall, EngineFault, FaultyEngine};
+use engine::MemoryEngine;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;

@@ -313,7 +313,8 @@ fn to_batch(partition: PartitionId, apply: Apply) -> ApplyBatch {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use engine::{EngineCall, EngineFault, FaultyEngine, MemoryEngine};
+    use doubles::{EngineCall, EngineFault, FaultyEngine};
+    use engine::MemoryEngine;
     use tokio::sync::mpsc::unbounded_channel;
     use types::{Generation, Seq, Term};
 

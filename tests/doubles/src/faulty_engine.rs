@@ -1,7 +1,7 @@
 //! Wraps any engine and makes calls fail on demand. For tests.
 
-use crate::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use bytes::Bytes;
+use engine::{ApplyBatch, Engine, EngineError, Keyspace, Statistics};
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use types::{EntryId, Record, RecordKey, RecordKind};
@@ -213,7 +213,7 @@ impl<E: Engine> Engine for FaultyEngine<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::MemoryEngine;
+    use engine::MemoryEngine;
     use types::{Generation, PartitionId, Seq, Term};
 
     const GOOD: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };
