@@ -28,6 +28,7 @@
 //! answers.
 
 use super::Primary;
+use super::fence_records::Stage;
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::partition_data::PartitionData;
@@ -46,35 +47,6 @@ pub(super) enum TokenCheck {
     Current,
     /// Newer: it must be kept, whatever becomes of the write.
     Newer(Change),
-}
-
-/// What a primary knows about the number of its fence records.
-#[derive(Clone, Hash, Debug)]
-pub(super) struct FenceRecords {
-    stage: Stage,
-    /// The approximate number of records.
-    count: usize,
-    /// With more records, the primary asks which grants have ended.
-    count_max: usize,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Stage {
-    /// This term has not added a record yet, so it does not matter how many there are.
-    Uncounted,
-    /// Reads all records for the first time in this term.
-    Counting,
-    Counted,
-    /// Waits for [`Event::GrantsEnded`](crate::Event::GrantsEnded).
-    Asking,
-    /// Reads all records, because more grants are known to have ended.
-    Deleting,
-}
-
-impl FenceRecords {
-    pub(super) fn new(count_max: usize) -> FenceRecords {
-        FenceRecords { stage: Stage::Uncounted, count: 0, count_max }
-    }
 }
 
 fn record_of(lock: Bytes) -> RecordKey {

@@ -10,6 +10,7 @@
 //! - `snapshot_sender.rs`: fills replicas that need more than the log
 
 mod expired_keys;
+mod fence_records;
 pub(crate) mod fencing;
 mod follower_progress;
 mod key_expiry;
@@ -27,7 +28,7 @@ use crate::event::Event;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
 use crate::state::{State, StateDamaged};
-use fencing::FenceRecords;
+use fence_records::FenceRecords;
 use follower_progress::FollowerProgress;
 use key_expiry::KeyExpiry;
 use read_queue::{ReadKind, ReadQueue};

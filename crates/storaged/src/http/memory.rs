@@ -1,6 +1,5 @@
 //! Bounds the memory of all HTTP requests and answers. Small ones are not counted: the number of connections bounds them.
 
-use super::BODY_BYTES_MAX;
 use super::answer::refusal;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
@@ -10,7 +9,10 @@ use axum::response::Response;
 use door::HeldBody;
 use door::memory::{CALLS, SMALL_BYTES, UPLOADS};
 use std::time::Duration;
+use types::limits::VALUE_BYTES_MAX;
 
+/// JSON may write one byte as six.
+pub(super) const BODY_BYTES_MAX: usize = 6 * VALUE_BYTES_MAX + 1024;
 /// How long a large request waits for the bodies of others.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 

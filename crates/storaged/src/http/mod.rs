@@ -41,10 +41,6 @@ use daemon::gate::Gate;
 use door::Door;
 use gateway::Gateway;
 use std::sync::Arc;
-use types::limits::VALUE_BYTES_MAX;
-
-/// JSON may write one byte as six.
-const BODY_BYTES_MAX: usize = 6 * VALUE_BYTES_MAX + 1024;
 
 pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
     let gateway = Arc::new(Gateway::new(door));
@@ -61,7 +57,7 @@ pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
         .route("/kvs/keys", get(key_listing::list))
         .route("/kvs/watch", get(watch::watch))
         .layer(from_fn(gateway::refuse_body_of_get))
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(axum::extract::DefaultBodyLimit::max(memory::BODY_BYTES_MAX))
         .layer(from_fn(memory::bound))
         .layer(from_fn(answer::explain_refusals))
         .layer(from_fn_with_state(gate, visitors::identify))

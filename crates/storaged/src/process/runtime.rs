@@ -27,8 +27,8 @@ use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::engine_threads::store_progress::StoreProgress;
 use crate::store::log_trimmer::LogTrimmer;
 use crate::store::memory_account::MemoryAccount;
-use crate::store::scrub::Scrub;
 use crate::store::scrub::worker::ScrubWorker;
+use crate::store::scrub::{self, Scrub};
 use client::NodeStreams;
 use engine::Engine;
 use replcore::{Replica, ReplicaMeta, Settings};
@@ -233,7 +233,7 @@ impl NodeRuntime {
             disk::blocking(move || thread.join().map_err(panicked)).await?;
         }
         disk::blocking(move || {
-            self.scrub.close();
+            scrub::repair::close(&self.scrub);
             Ok(())
         })
         .await?;

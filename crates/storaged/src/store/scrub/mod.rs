@@ -12,7 +12,7 @@
 
 mod pass;
 pub(crate) mod record;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod worker;
 
 use crate::basics::config::Config;
@@ -67,14 +67,6 @@ impl Scrub {
     /// About how much a pass reads.
     pub(crate) fn total_bytes(&self) -> u64 {
         self.engine.statistics().disk_bytes + self.log.writer().counters().retained_bytes
-    }
-
-    /// The node is stopping, and nothing writes to the store any more. Blocks while a damaged store is rebuilt.
-    pub(crate) fn close(&self) {
-        repair::rebuild_store(self);
-        if self.record().running.is_some() {
-            self.save();
-        }
     }
 
     /// Blocks. A failure only means that work is repeated.

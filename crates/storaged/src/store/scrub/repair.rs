@@ -35,6 +35,14 @@ pub(crate) struct Repairer {
     calm_since: Option<Instant>,
 }
 
+/// The node is stopping, and nothing writes to the store any more. Blocks while a damaged store is rebuilt.
+pub(crate) fn close(scrub: &Scrub) {
+    rebuild_store(scrub);
+    if scrub.record().running.is_some() {
+        scrub.save();
+    }
+}
+
 impl Repairer {
     pub(super) fn new(
         node: NodeId,
@@ -107,7 +115,7 @@ fn partitions_that_need(view: &View, node: NodeId) -> usize {
 }
 
 /// Rebuilds the store if it is damaged, whatever the node stops for: the next start might discard all of it. Blocks.
-pub(super) fn rebuild_store(scrub: &Scrub) {
+fn rebuild_store(scrub: &Scrub) {
     let note = |repair| {
         if let Some(finding) = &mut scrub.record().finding {
             (finding.in_store, finding.repair) = (false, repair);
