@@ -69,16 +69,15 @@ impl Reports {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This node begins (`Some`) or ceases (`None`) to serve a partition.
-    pub(crate) fn serving(&self, partition: PartitionId, term: Option<Term>) {
+    /// This node begins (`Some`) or ceases (`None`) to serve a partition, while these followers are behind.
+    pub(crate) fn serving(&self, partition: PartitionId, term: Option<Term>, behind: Vec<NodeId>) {
         let mut pending = self.lock();
         if term.is_some() {
             pending.began_serving = Some(Instant::now());
         }
+        let behind_since = Some(Instant::now()).filter(|_| !behind.is_empty());
         match term {
-            Some(term) => pending
-                .serving
-                .insert(partition, Serving { term, behind: Vec::new(), behind_since: None, filled: None }),
+            Some(term) => pending.serving.insert(partition, Serving { term, behind, behind_since, filled: None }),
             None => pending.serving.remove(&partition),
         };
         pending.changed.insert(partition);
@@ -317,7 +316,7 @@ mod tests {
     #[test]
     fn a_new_session_gets_all_reports_again() {
         let reports = Reports::default();
-        reports.serving(PartitionId(3), Some(Term(7)));
+        reports.serving(PartitionId(3), Some(Term(7)), Vec::new());
         reports.followers(PartitionId(3), vec![NodeId(2)], Some(NodeId(4)));
         reports.suspect(NodeId(9));
         let expected = vec![v1::Serving { partition: 3, term: 7, behind: vec![2], filled: 4 }];
@@ -328,7 +327,7 @@ mod tests {
             assert!(reports.take_serving().is_empty() && reports.take_messages(usize::MAX).is_empty());
         }
         reports.trust(NodeId(9));
-        reports.serving(PartitionId(3), None);
+        reports.serving(PartitionId(3), None, Vec::new());
         assert_eq!(reports.take_serving(), [v1::Serving { partition: 3, term: 0, behind: vec![], filled: 0 }]);
         reports.begin_session();
         assert!(reports.take_serving().is_empty() && reports.take_messages(usize::MAX).is_empty());

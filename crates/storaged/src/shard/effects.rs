@@ -65,11 +65,13 @@ impl Shard {
     /// The replica begins or ceases to serve as primary.
     fn on_serving(&mut self, slot: usize, partition: PartitionId, term: Option<Term>) {
         tracing::debug!(%partition, ?term, "serving");
-        self.context.reports.serving(partition, term);
+        let mut behind = Vec::new();
         if let Some(hosted) = self.replicas.get_mut(slot) {
+            behind = hosted.replica.lagging_followers();
             hosted.serving = term;
-            hosted.reported = FollowerReport::default();
+            hosted.reported = FollowerReport { behind: behind.clone(), filled: None };
         }
+        self.context.reports.serving(partition, term, behind);
         if term.is_none() {
             self.feeds.end(slot, ErrorCode::NotPrimary);
             self.timers.end(slot);

@@ -158,6 +158,38 @@ async fn entries_that_wait_for_a_sync_are_applied_on_request() {
     assert_eq!(applied.await[&PartitionId(0)].1, Seq(2));
 }
 
+/// Guards against a cluster that calls itself whole while a replica lacks entries: an upgrade would stop the next node.
+#[tokio::test]
+async fn an_absent_follower_is_reported_as_behind() {
+    let bench = Bench::start(MemoryBudget { bytes: 1 << 30 }, vec![ME, NodeId(2), NodeId(3)]);
+    let say = async |from: NodeId, body: Body| {
+        let messages = vec![(PartitionId(0), replcore::Message { term: types::Term(5), body })];
+        bench.shard.send(ShardInput::PeerMessages { from, messages }).await;
+        bench.end_of_burst().await;
+    };
+    let next_report = async || {
+        for _ in 0..2000 {
+            if let Some(serving) = bench.reports.take_serving().pop() {
+                return serving.behind;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        panic!("nothing is reported");
+    };
+    bench.end_of_burst().await;
+    say(NodeId(2), Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
+    say(NodeId(2), Body::Prepared { seq: Seq(1) }).await;
+    assert_eq!(next_report().await, [3]);
+    say(NodeId(3), Body::Prepared { seq: Seq(1) }).await;
+    assert!(next_report().await.is_empty());
+
+    bench.shard.send(ShardInput::PeerStreamChanged(NodeId(3))).await;
+    bench.send(vec![put(1, 0, "key", "value")]).await;
+    bench.end_of_burst().await;
+    say(NodeId(2), Body::Prepared { seq: Seq(2) }).await;
+    assert_eq!(next_report().await, [3]);
+}
+
 /// Guards P29 (honest outcomes) against a request that waits forever, and against "not done" where an entry was appended.
 #[tokio::test]
 async fn a_deadline_after_the_append_makes_the_outcome_unknown() {

@@ -36,7 +36,8 @@ impl Shard {
             let Some(hosted) = self.replicas.get_mut(slot) else { continue };
             hosted.ticking = hosted.replica.needs_tick();
             let still_ticking = hosted.ticking;
-            if report || (!still_ticking && !hosted.reported.behind.is_empty()) {
+            // A follower that is down causes no ticks, so the last tick must report it.
+            if report || !still_ticking || !hosted.reported.behind.is_empty() {
                 self.report_followers(slot);
             }
             if still_ticking {
