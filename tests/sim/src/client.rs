@@ -28,6 +28,8 @@ pub(crate) struct Client {
     number: usize,
     skew_ms: i64,
     view: Option<Arc<View>>,
+    /// For reads with receipts. It lags behind `view`, so that such reads often meet a deposed primary.
+    lagging_view: Option<Arc<View>>,
     operations: u64,
     open: Option<PendingOperation>,
     /// The last known record of each key.
@@ -87,6 +89,7 @@ impl Client {
             number,
             skew_ms,
             view: None,
+            lagging_view: None,
             operations: 0,
             open: None,
             seen: BTreeMap::new(),
@@ -261,7 +264,10 @@ impl Client {
                 }
             },
             Action::Get => {
-                let view = self.view.as_ref().filter(|_| attempt == 0 && ctx.random.chance(400));
+                if self.lagging_view.is_none() || ctx.random.chance(100) {
+                    self.lagging_view.clone_from(&self.view);
+                }
+                let view = self.lagging_view.as_ref().filter(|_| attempt == 0 && ctx.random.chance(400));
                 match view.and_then(|view| self.receipts.ask(ctx, (self.number, number), view, partition)) {
                     Some(term) => RequestBody::VouchedGet(open.key.clone(), term),
                     None => RequestBody::Get(open.key.clone()),
@@ -278,7 +284,8 @@ impl Client {
                 },
             },
         };
-        let primary = self.view.as_ref().and_then(|view| view.configuration(partition)?.primary());
+        let view = if matches!(body, RequestBody::VouchedGet(..)) { &self.lagging_view } else { &self.view };
+        let primary = view.as_ref().and_then(|view| view.configuration(partition)?.primary());
         // Followers forward gets.
         let elsewhere_permille = if matches!(body, RequestBody::Get(_)) { 250 } else { 60 };
         let node = match primary.and_then(|id: NodeId| ctx.machine_of.get(&id).copied()) {
