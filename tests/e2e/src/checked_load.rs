@@ -76,10 +76,35 @@ impl Load {
     /// # Errors
     /// If a key has a wrong value, or a client saw one.
     pub async fn stop_and_check(self, client: &Client) -> Result<LoadReport> {
+        self.stop().await?.check(client).await
+    }
+
+    /// Ends the load, for a check at a later time.
+    ///
+    /// # Errors
+    /// If a client saw a wrong value.
+    pub async fn stop(self) -> Result<StoppedLoad> {
         self.stop.store(true, Ordering::Relaxed);
+        let mut writers = Vec::new();
+        for handle in self.writers {
+            writers.push(handle.await??);
+        }
+        Ok(StoppedLoad(writers))
+    }
+}
+
+/// What the writers of a load know.
+#[derive(Debug)]
+pub struct StoppedLoad(Vec<Written>);
+
+impl StoppedLoad {
+    /// The check of [`Load::stop_and_check`].
+    ///
+    /// # Errors
+    /// If a key has a wrong value.
+    pub async fn check(&self, client: &Client) -> Result<LoadReport> {
         let mut report = LoadReport { writes: 0, reads: 0, failed: 0, longest_gap: Duration::ZERO };
-        for (writer, handle) in self.writers.into_iter().enumerate() {
-            let written = handle.await??;
+        for (writer, written) in self.0.iter().enumerate() {
             report.reads += written.reads;
             report.failed += written.failed;
             report.longest_gap = report.longest_gap.max(written.longest_gap);

@@ -10,6 +10,7 @@ pub mod exit_code {
     pub const NOT_FOUND: i32 = 1;
     pub const USAGE: i32 = 2;
     pub const UNAVAILABLE: i32 = 3;
+    pub const UNKNOWN: i32 = 4;
     pub const DENIED: i32 = 5;
 }
 

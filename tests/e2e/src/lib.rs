@@ -7,6 +7,7 @@ pub mod http_client;
 pub mod openapi;
 pub mod playground;
 mod ports;
+mod server;
 pub mod storage_node;
 
 /// Whether to use more time and more data: `RINGLEADER_LONG_TESTS=1`.
@@ -22,3 +23,4 @@ pub fn bench_arguments() -> impl Iterator<Item = String> {
 pub use checked_load::{Load, await_health, insist};
 pub use playground::{Playground, Process, Role};
 pub use ports::free_address;
+pub use server::Server;

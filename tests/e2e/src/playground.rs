@@ -48,6 +48,7 @@ impl Process {
 pub struct Playground {
     child: Child,
     directory: tempfile::TempDir,
+    restarts: bool,
 }
 
 /// The `dhtctl` under test. Cargo builds it before the tests and benchmarks of this package.
@@ -93,7 +94,7 @@ impl Playground {
         std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
         let mut errors = child.stderr.take().context("stderr is piped")?;
         std::thread::spawn(move || std::io::copy(&mut errors, &mut std::io::sink()));
-        Ok(Playground { child, directory })
+        Ok(Playground { child, directory, restarts: arguments.contains(&"--restart") })
     }
 
     /// Contains the data and the logs.
@@ -143,8 +144,24 @@ impl Playground {
     /// # Errors
     /// If there is no such process, or it does not end.
     pub fn kill(&self, process: &Process) -> Result<()> {
+        // The playground would end with its last process, and other tests would take its ports.
+        if !self.restarts && self.processes()?.iter().all(|other| other.pid == process.pid || !other.is_running()) {
+            signal(self.child.id().cast_signed(), "STOP")?;
+        }
         signal(process.pid, "KILL")?;
         await_condition("the killed process is gone", || Ok(!alive(process.pid)))
+    }
+
+    /// Kills all processes of a role at one instant.
+    ///
+    /// # Errors
+    /// As [`Playground::kill`].
+    pub fn kill_all(&self, role: Role) -> Result<Vec<Process>> {
+        let processes = self.of(role)?;
+        let running = || processes.iter().filter(|process| process.is_running());
+        running().try_for_each(|process| signal(process.pid, "STOP"))?;
+        running().try_for_each(|process| self.kill(process))?;
+        Ok(processes)
     }
 
     /// Waits until a killed process runs again. Needs a playground with `--restart`.
@@ -177,7 +194,7 @@ impl Playground {
 impl Drop for Playground {
     fn drop(&mut self) {
         let pid = i32::try_from(self.child.id()).unwrap_or_default();
-        if signal(pid, "TERM").is_err() || self.child.wait().is_err() {
+        if signal(pid, "TERM").and_then(|()| signal(pid, "CONT")).is_err() || self.child.wait().is_err() {
             // The processes of the cluster end with the playground.
             drop(self.child.kill());
         }

@@ -1,57 +1,22 @@
 //! P32 (stale copies): storage nodes that are reverted or cloned, and the ways back.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use client::{Client, Options};
 use e2e::dhtctl_commands::exit_code::{DENIED, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
-use e2e::playground::{await_condition, dhtctl, signal};
-use e2e::{Playground, Process, Role, await_health, free_address, insist};
-use std::io::Read;
+use e2e::playground::{await_condition, signal};
+use e2e::{Playground, Process, Role, Server, await_health, free_address, insist};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 use types::Condition;
 
 const KEYS: usize = 20;
 const PARTITIONS: (&str, &str) = ("DHT_PARTITIONS", "4");
 
-/// Is killed when the test ends.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if self.0.kill().is_ok() {
-            // The process is gone either way.
-            let _status = self.0.wait();
-        }
-    }
-}
-
-impl Server {
-    /// Starts a server of the playground again, on this directory.
-    fn start(process: &Process, data_dir: &Path, leaders: &[String]) -> Result<Server> {
-        let (program, flag) = match process.role {
-            Role::Viewleader => ("viewleader", "--peers"),
-            Role::Storaged => ("storaged", "--leaders"),
-        };
-        let mut command = Command::new(dhtctl());
-        command.args([program, flag, &leaders.join(","), "--listen", &process.grpc, "--http", &process.http]);
-        command
-            .arg("--data-dir")
-            .arg(data_dir)
-            .envs([("DHT_LOG", "error"), PARTITIONS])
-            .stdin(Stdio::null())
-            .stderr(Stdio::piped());
-        Ok(Server(command.spawn()?))
-    }
-
-    fn ensure_refused(mut self, words: &str) -> Result<()> {
-        await_condition("the copy has ended", || Ok(self.0.try_wait()?.is_some()))?;
-        let mut said = String::new();
-        self.0.stderr.take().context("stderr is piped")?.read_to_string(&mut said)?;
-        ensure!(self.0.wait()?.code() == Some(DENIED) && said.contains("stale copy") && said.contains(words), "{said}");
-        Ok(())
-    }
+/// Starts a server of the playground again, on this directory.
+fn start(process: &Process, data_dir: &Path, leaders: &[String]) -> Result<Server> {
+    Server::start(&Process { data_dir: data_dir.to_owned(), ..process.clone() }, leaders, &[PARTITIONS])
 }
 
 /// Copies the data directory at one instant, like a snapshot of the machine.
@@ -115,19 +80,19 @@ async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Resu
 
     // Only the viewleader is left to tell, also after the start count of the copy has passed that of the original.
     for _ in 0..2 {
-        Server::start(&nodes[0], &copy, &leaders)?.ensure_refused("--stale-copy")?;
+        start(&nodes[0], &copy, &leaders)?.ensure_refused(DENIED, &["stale copy", "--stale-copy"])?;
     }
     let asks = || Ok(e2e::dhtctl_commands::command(&leaders, &recover).output()?.status.code() == Some(USAGE));
     await_condition("it wants a confirmation", asks)?;
     let accepted = json(&leaders, &format!("{recover} --yes"))?;
     ensure!(accepted["kept"].as_array().is_some_and(|kept| kept.len() == 4), "{accepted}");
-    let reverted = Server::start(&nodes[0], &copy, &leaders)?;
-    let _behind = Server::start(&nodes[2], &nodes[2].data_dir, &leaders)?;
+    let reverted = start(&nodes[0], &copy, &leaders)?;
+    let _behind = start(&nodes[2], &nodes[2].data_dir, &leaders)?;
     ensure_values(&client, "old").await?;
 
     // The node with the lost writes must not keep them, or the replicas would differ for good.
     write(&client, "newest").await?;
-    let _ahead = Server::start(&nodes[1], &nodes[1].data_dir, &leaders)?;
+    let _ahead = start(&nodes[1], &nodes[1].data_dir, &leaders)?;
     await_condition("all replicas are up to date", || Ok(json(&leaders, "status")?["whole"] == true))?;
     drop(reverted);
     ensure_values(&client, "newest").await
@@ -142,7 +107,7 @@ async fn a_clone_does_not_displace_its_original() -> Result<()> {
     // The node is idle, so the clone lacks nothing, or only a late record of the original.
     await_heartbeats(&client).await?;
     let elsewhere = Process { grpc: free_address()?, http: free_address()?, ..original.clone() };
-    Server::start(&elsewhere, &snapshot(&original)?, &leaders)?.ensure_refused("--data-dir")?;
+    start(&elsewhere, &snapshot(&original)?, &leaders)?.ensure_refused(DENIED, &["stale copy", "--data-dir"])?;
     write(&client, "new").await?;
     ensure!(original.is_running());
     Ok(())
@@ -157,7 +122,7 @@ async fn a_whole_cluster_returns_to_one_cold_copy() -> Result<()> {
     let copies = processes.iter().map(snapshot).collect::<Result<Vec<_>>>()?;
     let originals = processes.iter().map(|process| process.data_dir.clone()).collect();
     for directories in [originals, copies] {
-        let start = |(process, directory): (&Process, &PathBuf)| Server::start(process, directory, &leaders);
+        let start = |(process, directory): (&Process, &PathBuf)| start(process, directory, &leaders);
         let _servers = processes.iter().zip(&directories).map(start).collect::<Result<Vec<_>>>()?;
         let client = insist(|| Client::connect(&leaders, Options::default())).await?;
         await_health(&client).await?;
