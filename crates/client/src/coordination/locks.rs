@@ -95,7 +95,8 @@ impl Coordination {
     /// [`Error::Held`] if another client kept it for too long; [`Error::LeaseGone`]; [`Error::NoViewleader`],
     /// [`Error::Invalid`], [`Error::NotDone`]; [`Error::CoordinationUnknown`], after which the lock may be held until
     /// the lease ends.
-    pub async fn lock(&self, name: &str, lease: &Lease, request: LockRequest) -> Result<HeldLock, Error> {
+    pub async fn lock(&self, name: &str, lease: &Lease, request: impl Into<LockRequest>) -> Result<HeldLock, Error> {
+        let request = request.into();
         let wait = request.wait != Some(Duration::ZERO);
         let deadline = request.wait.and_then(|wait| tokio::time::Instant::now().checked_add(wait));
         loop {
