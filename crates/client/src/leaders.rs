@@ -317,11 +317,17 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn users(&self) -> Result<Users, Error> {
+        Ok(self.list_users(false).await?.0)
+    }
+
+    /// Also returns whether the users have the hashes of their tokens.
+    pub(crate) async fn list_users(&self, with_token_hashes: bool) -> Result<(Users, bool), Error> {
         self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::ListUsersRequest {});
+            let request = signed(&self.sender, v1::ListUsersRequest { with_token_hashes });
             let reply = client.list_users(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error)?;
-            Users::try_from(reply.users.unwrap_or_default()).map_err(|error| CallFailure::Failed(error.to_string()))
+            let users = Users::try_from(reply.users.unwrap_or_default());
+            Ok((users.map_err(|error| CallFailure::Failed(error.to_string()))?, reply.has_token_hashes))
         })
         .await
     }

@@ -27,18 +27,22 @@ impl Leaders {
     /// an attempt that may have taken effect. Otherwise as [`Leaders::view`], and the command may still be executed, but
     /// not after a later one.
     pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
+        self.order(&operation.into()).await
+    }
+
+    pub(crate) async fn order(&self, order: &v1::OperateRequest) -> Result<Epoch, Error> {
         let mut may_be_done = false;
-        match self.repeat_order(operation, &mut may_be_done).await {
+        match self.repeat_order(order, &mut may_be_done).await {
             Err(Error::NotDone { message, .. }) if may_be_done => Err(refused_after_lost_answer(&message)),
             outcome => outcome,
         }
     }
 
-    async fn repeat_order(&self, operation: &Operation, may_be_done: &mut bool) -> Result<Epoch, Error> {
+    async fn repeat_order(&self, order: &v1::OperateRequest, may_be_done: &mut bool) -> Result<Epoch, Error> {
         let (started, mut failures) = (Instant::now(), 0);
         loop {
             let (mut viewleader, ticket) = self.draw_ticket().await?;
-            let request = signed(self.sender(), v1::OperateRequest { ticket, ..operation.into() });
+            let request = signed(self.sender(), v1::OperateRequest { ticket, ..order.clone() });
             let reply = in_time(async { viewleader.operate(request).await.map_err(|status| (&status).into()) }).await;
             let outcome = match reply.map(tonic::Response::into_inner) {
                 Ok(reply) if is_overtaken(&reply) && started.elapsed() < OVERTAKEN_MAX => continue,

@@ -1,8 +1,9 @@
-//! Makes single storage nodes check the data on their disks.
+//! Makes single storage nodes check or compact the data on their disks.
 
 use crate::error::Error;
 use crate::leaders::Leaders;
 use std::time::Duration;
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use types::{ErrorCode, NodeInfo};
 use wire::connection::{endpoint, root_cause, status_text};
@@ -10,8 +11,8 @@ use wire::sender::signed;
 use wire::v1;
 use wire::v1::verification_client::VerificationClient;
 
-/// What a node says about its verification; see `proto/verification.proto`.
-pub use wire::v1::{Repair, VerifyProgress};
+/// What a node says about its verification and its store; see `proto/verification.proto`.
+pub use wire::v1::{CompactReply, Repair, VerifyProgress};
 
 /// A verification on one node. It goes on if this is dropped.
 #[derive(Debug)]
@@ -36,13 +37,30 @@ impl Leaders {
         timeout: Duration,
     ) -> Result<Verification, Error> {
         let asking = async {
-            let endpoint = endpoint(&node.address).map_err(Error::Usage)?;
-            let channel = self.connector().connect(&endpoint).await.map_err(|error| unavailable(root_cause(&error)))?;
             let request = signed(self.sender(), v1::VerifyRequest { node: node.id.0, bytes_per_second, pass });
-            let answer = VerificationClient::new(channel).verify(request).await.map_err(|status| failed(&status))?;
+            let answer = self.connect_to(node).await?.verify(request).await.map_err(|status| failed(&status))?;
             Ok(Verification { progress: answer.into_inner(), timeout })
         };
         tokio::time::timeout(timeout, asking).await.unwrap_or_else(|_| Err(late()))
+    }
+
+    /// Asks how much disk space the store of `node` takes. With `begin`, the node restarts to give unused space back. Needs the
+    /// permission `operate`.
+    ///
+    /// # Errors
+    /// As [`Leaders::verify`].
+    pub async fn compact(&self, node: &NodeInfo, begin: bool, timeout: Duration) -> Result<CompactReply, Error> {
+        let asking = async {
+            let request = signed(self.sender(), v1::CompactRequest { node: node.id.0, begin });
+            Ok(self.connect_to(node).await?.compact(request).await.map_err(|status| failed(&status))?.into_inner())
+        };
+        tokio::time::timeout(timeout, asking).await.unwrap_or_else(|_| Err(late()))
+    }
+
+    async fn connect_to(&self, node: &NodeInfo) -> Result<VerificationClient<Channel>, Error> {
+        let endpoint = endpoint(&node.address).map_err(Error::Usage)?;
+        let channel = self.connector().connect(&endpoint).await.map_err(|error| unavailable(root_cause(&error)))?;
+        Ok(VerificationClient::new(channel))
     }
 }
 
@@ -63,7 +81,7 @@ fn failed(status: &Status) -> Error {
             Error::NotDone { code: ErrorCode::Refused, message: status_text(status) }
         }
         Code::InvalidArgument => Error::Usage(status_text(status)),
-        Code::Unimplemented => unavailable("its version can't verify; upgrade it".to_owned()),
+        Code::Unimplemented => unavailable("its version can't do that; upgrade it".to_owned()),
         _ => unavailable(status_text(status)),
     }
 }

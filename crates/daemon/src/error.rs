@@ -36,7 +36,13 @@ pub enum Error {
     /// The header or the checksum of a small file is wrong.
     #[error("cannot use {}: {reason}; replace this server by one with an empty --data-dir, as docs/operations.md describes under \"A machine is lost\"", path.display())]
     Corrupt { path: PathBuf, reason: &'static str },
-    /// The address does not parse or resolve.
+    #[error("cannot use {}: a newer version has written it, in format {found}, but this program knows {known}; nothing was changed; start the newer version", path.display())]
+    NewerFormat { path: PathBuf, found: u32, known: u32 },
+    #[error(
+        "cannot listen on {address}: the look-up of its name failed ({source}); check the name and the name servers, and start again"
+    )]
+    LookUp { address: String, source: io::Error },
+    /// The address does not parse.
     #[error("cannot listen on {address}: {reason}; write {flag} as HOST:PORT")]
     BadAddress {
         address: String,
@@ -78,6 +84,7 @@ impl Error {
             | Error::SettingsMalformed { .. }
             | Error::SettingsUnknownKey { .. }
             | Error::LogFilter { .. }
+            | Error::NewerFormat { .. }
             | Error::BadAddress { .. }
             | Error::NotLoopback { .. }
             | Error::NoCertificate { .. }
@@ -87,6 +94,7 @@ impl Error {
             | Error::Io { .. }
             | Error::Corrupt { .. }
             | Error::Credentials { .. }
+            | Error::LookUp { .. }
             | Error::PortInUse { .. }
             | Error::Listen { .. } => Exit::Unavailable,
             Error::Metrics(_) => Exit::Bug,

@@ -32,6 +32,6 @@ pub use process::environment::Environment;
 pub use process::known_marks::KnownMarks;
 pub use process::main_function::{main_on, main_with};
 pub use process::settings::CommonFlags;
-pub use process::started_by::started_by;
+pub use process::started_by::{flags_to_repeat, started_by};
 pub use process::{calendar, data_directory, environment, settings, shutdown};
 pub use security::{gate, grpc_requests, identity_directory, new_authority};

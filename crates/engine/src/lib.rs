@@ -48,6 +48,7 @@ pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
 pub use crate::memory_engine::MemoryEngine;
 pub use crate::open::open;
+pub use crate::rebuild::{copy_files, remove_replaced};
 pub use crate::redb::RedbEngine;
 pub use crate::sled::SledEngine;
 pub use crate::store_directory::{quarantine, stored_engine};

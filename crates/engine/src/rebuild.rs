@@ -3,6 +3,8 @@
 //! Neither engine can repair a page or go on without it. But one bad page must not cost the node all of its replicas:
 //! another node may have a bad page too.
 //!
+//! Neither engine gives disk space back, either. So such a copy also compacts a store.
+//!
 //! ```text
 //! state.rebuilding   the copy, while it is written
 //! state.rebuilt      the complete copy. It takes the place of `state` when the store is opened
@@ -94,6 +96,39 @@ pub(crate) fn finish(directory: &Path) -> Result<(), EngineError> {
         rename(&rebuilt, directory)?;
     }
     remove(&unfinished)
+}
+
+/// Deletes the store that a copy has replaced.
+///
+/// # Errors
+/// [`EngineError::Io`].
+pub fn remove_replaced(directory: &Path) -> Result<(), EngineError> {
+    remove(&beside(directory, "replaced"))
+}
+
+/// Copies the files of a store that is not open into `target`, because opening a store changes it.
+///
+/// # Errors
+/// [`EngineError::Io`].
+pub fn copy_files(directory: &Path, target: &Path) -> Result<(), EngineError> {
+    match [beside(directory, "rebuilt"), directory.to_owned()].into_iter().find(|store| store.exists()) {
+        Some(store) => copy_tree(&store, target),
+        None => Ok(()),
+    }
+}
+
+fn copy_tree(from: &Path, to: &Path) -> Result<(), EngineError> {
+    if !from.is_dir() {
+        let mut source = fs::File::open(from).map_err(EngineError::io("open", from))?;
+        let copied = fs::File::create(to).and_then(|mut target| std::io::copy(&mut source, &mut target));
+        return copied.map(drop).map_err(EngineError::io("copy", from));
+    }
+    fs::create_dir(to).map_err(EngineError::io("create", to))?;
+    for entry in fs::read_dir(from).map_err(EngineError::io("list", from))? {
+        let name = entry.map_err(EngineError::io("list", from))?.file_name();
+        copy_tree(&from.join(&name), &to.join(&name))?;
+    }
+    Ok(())
 }
 
 fn beside(directory: &Path, suffix: &str) -> PathBuf {

@@ -9,7 +9,7 @@
 //!
 //! The *viewleaders* decide which nodes store a partition, and which of its replicas is the *primary*. Each such
 //! decision begins a new *term*. The replicas themselves only move data. `docs/protocol.md` explains the whole
-//! protocol; its rules, P1 to P32, are cited where the code keeps them.
+//! protocol; its rules, P1 to P34, are cited where the code keeps them.
 //!
 //! **A write** takes one round trip and one fsync. The primary checks the request against everything in its log,
 //! appends an entry, and sends it to the other replicas while its own disk is still busy. As soon as a majority has the
@@ -46,6 +46,8 @@
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
 //! | `starts.rs` | whether a node runs on a stale copy of its data directory |
+//! | `salvage.rs` | what the disks of a stopped cluster contain |
+//! | `version_offset.rs` | how versions begin anew after a restore |
 //! | `read_confirmation/` | the two rules by which a read is confirmed |
 //! | `event.rs`, `effect.rs`, `message.rs` | what goes in, what comes out, and what replicas say to each other |
 //!
@@ -75,6 +77,7 @@ mod recovery;
 mod remembered_requests;
 mod replica;
 mod request_list;
+mod salvage;
 mod settings;
 mod snapshot_receiver;
 mod stable_hash;
@@ -83,6 +86,7 @@ mod starts;
 mod state;
 mod takeover;
 mod transaction_message;
+mod version_offset;
 mod wal_record;
 
 #[cfg(test)]
@@ -98,9 +102,11 @@ pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
+pub use salvage::{AdoptedLog, has_all_committed};
 pub use settings::Settings;
 pub use stamp_window::{StampClock, StampWindow};
 pub use starts::Starts;
 pub use state::{State, StateDamaged};
 pub use transaction_message::{Age, PartResult, TransactionBody, TransactionMessage};
+pub use version_offset::VersionOffset;
 pub use wal_record::{MalformedRecord, Membership, PersistRecord, ReplicaMeta};

@@ -17,6 +17,7 @@
 //! | | |
 //! | --- | --- |
 //! | `process` | starts the node's parts in order, and ends them |
+//! | `stopped` | reads the directories of nodes that are not running, after a disaster |
 //! | `http` | a front, like the crate [`redis_front`]: [`door`] is all that they know of the node |
 //! | `grpc` | the services for clients and peers |
 //! | `routing` | permissions, and the way to each partition's primary |
@@ -56,6 +57,7 @@ mod peers;
 mod process;
 mod routing;
 mod shard;
+mod stopped;
 mod store;
 
 pub use basics::config::Config;
@@ -63,4 +65,6 @@ pub use basics::error::Error;
 pub use engine::EngineKind;
 pub use process::cli;
 pub use process::node::run;
+pub use stopped::keys::{StoredKey, StoredKeys};
+pub use stopped::{StoppedNode, StoppedReplica};
 pub use store::disk::stale_copy::StaleCopy;

@@ -65,3 +65,9 @@ pub const TRANSACTION_READ_BYTES_MAX: usize = 8 << 20;
 pub const TRANSACTION_RESULT_BYTES_MAX: usize = 64 << 10;
 /// How often a storage node sends a heartbeat to the leading viewleader. `--node-timeout` must be at least five times as long.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
+
+/// A number that no cluster has reached by this time, in milliseconds since 1970, with its versions, lease IDs or fencing tokens.
+/// It grows by about a million each second, and stays below 2^53 for more than two centuries.
+pub fn numbers_unused_at(time_ms: u64) -> u64 {
+    time_ms.saturating_mul(1 << 20) / 1000
+}

@@ -38,6 +38,8 @@ impl ClusterState {
             Command::NoteDamage { node, partition, term } => self.note_damage(&view, *node, *partition, *term),
             Command::Operate(operation) => self.operate(&view, operation),
             Command::Secure(order) => self.security.apply(order),
+            Command::OffsetVersions(offset) => self.offset_versions(*offset),
+            Command::AddUsers(users) => self.add_users(users),
             Command::Coordinate(_) => {
                 Err(Refusal::BadPlan("requests for leases and locks do not change the view".into()))
             }

@@ -44,6 +44,9 @@ pub struct ClusterState {
     /// Who may do what. Snapshots contain them separately, too.
     #[serde(skip)]
     pub users: Arc<Users>,
+    /// P34 (versions after a restore): what storage nodes add to the seqs that clients see. Also separate in snapshots.
+    #[serde(skip)]
+    pub version_offset: u64,
 }
 
 /// A replica that is moving: the partition's learner, and the replica that it will replace.

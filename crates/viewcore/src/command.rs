@@ -5,6 +5,7 @@
 use crate::coordination;
 use crate::security_order::SecurityOrder;
 use serde::{Deserialize, Serialize};
+use types::access::Users;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, NodeId, Operation, PartitionCount, PartitionId,
     Term,
@@ -50,6 +51,10 @@ pub enum Command {
     Halt(String),
     /// Changes the authorities, the tokens or the trust.
     Secure(SecurityOrder),
+    /// For a restore: raises [`ClusterState::version_offset`](crate::ClusterState::version_offset).
+    OffsetVersions(u64),
+    /// For a restore: adds the users whose names are free. One at a time, the first would lock the operator out.
+    AddUsers(Users),
 }
 
 /// The settings with which a cluster is created.
@@ -203,7 +208,8 @@ pub enum Refusal {
     /// The data directory belongs to another cluster.
     #[error(
         "the data directory belongs to cluster {theirs}, but this is cluster {ours}; \
-         point --leaders at the directory's own cluster, or start with an empty --data-dir to join this one as a new node"
+         keep the directory, which may hold the only copy of its keys, and point --leaders at its own viewleaders; \
+         if they have all lost their disks, found new ones with `dhtctl recover --new-viewleader`"
     )]
     WrongCluster {
         ours: ClusterId,

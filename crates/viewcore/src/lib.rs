@@ -13,6 +13,8 @@
 //!   about users (`user_changes.rs`). A part of it, [`Security`], has the cluster's certificate authority.
 //! - [`Coordination`] holds leases and locks. It changes hundreds of times per second and is independent of the view.
 //!
+//! If a whole group is lost, [`Refounding`] makes both values anew from the storage nodes' disks.
+//!
 //! # The leader
 //!
 //! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
@@ -49,6 +51,7 @@ mod order_tickets;
 pub mod partition_health;
 pub mod plan;
 pub mod rebalance_progress;
+mod refounding;
 mod registration;
 pub mod security;
 mod security_order;
@@ -66,6 +69,7 @@ pub use heartbeats::{Heartbeat, Heartbeats, Serving};
 pub use history::History;
 pub use leader::{Effect, Event, Leader, LeaderSettings};
 pub use order_tickets::OrderTickets;
+pub use refounding::{NodeSummary, Refounding, ReplicaSummary};
 pub use security::Security;
 pub use security_order::{AuthorityKeys, SecurityOrder, TokenHash};
 pub use traffic::Traffic;

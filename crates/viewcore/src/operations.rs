@@ -12,6 +12,8 @@ use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, View};
 const WEIGHT_MAX: u32 = 1_000_000;
 /// The highest limit for the moves that a node takes part in at the same time.
 const MOVES_PER_NODE_MAX: u32 = 256;
+/// Leaves room for more writes than a partition gets, below the largest integer of programs that use 64-bit floats.
+const VERSION_OFFSET_MAX: u64 = (1 << 53) - (1 << 46);
 
 impl ClusterState {
     pub(crate) fn operate(&mut self, view: &View, operation: &Operation) -> Outcome {
@@ -198,14 +200,30 @@ impl ClusterState {
         if self.halted.take().is_none() {
             return refuse("the viewleaders have lost no changes, so there is nothing to recover from".into());
         }
-        if let Some(view) = &mut self.view {
-            Arc::make_mut(view).epoch.0 += EPOCHS_LOST_MAX;
-        }
+        self.skip_lost_epochs();
         self.next_epoch(|view, term| {
             view.configurations.iter_mut().for_each(|configuration| begin_term(configuration, term, None));
         });
         self.renew_users();
         Ok(())
+    }
+
+    pub(crate) fn skip_lost_epochs(&mut self) {
+        if let Some(view) = &mut self.view {
+            Arc::make_mut(view).epoch.0 += EPOCHS_LOST_MAX;
+        }
+    }
+
+    /// P34 (versions after a restore). The new epoch lets storage nodes show that they know the offset.
+    pub(crate) fn offset_versions(&mut self, offset: u64) -> Outcome {
+        if offset > VERSION_OFFSET_MAX {
+            return refuse(format!("versions after {offset} could exceed 2^53; check the clock of your machine"));
+        }
+        if offset > self.version_offset {
+            self.version_offset = offset;
+            self.next_epoch(|_, _| {});
+        }
+        Ok(Done::Operated(self.epoch()))
     }
 }
 

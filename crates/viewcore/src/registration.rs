@@ -109,14 +109,16 @@ impl ClusterState {
         if seen > view.epoch.0 {
             if seen - view.epoch.0 > EPOCHS_LOST_MAX {
                 return Err(Refusal::Registration(format!(
-                    "the data directory of node {node} is damaged: it claims to have seen epoch {seen}, but the cluster \
-                     is at {}; start with an empty --data-dir to join as a new node",
+                    "node {node} has seen epoch {seen}, but these viewleaders are at {}; if `dhtctl recover` has replaced \
+                     them, stop them; otherwise the node's data directory is damaged: start with an empty --data-dir to \
+                     join as a new node",
                     view.epoch.0
                 )));
             }
             return Err(Refusal::SawLaterEpoch { node, seen: Epoch(seen), ours: view.epoch });
         }
-        if registration.incarnation > known.incarnation {
+        // P33 (a new group): it knows no nonces, so each node's first registration counts as a new start.
+        if registration.incarnation > known.incarnation || !self.nonces.contains_key(&node) {
             // P11 (one content per term and seq): the restarted process does not remember what it did in its terms. It
             // gets a new term wherever it is primary, and must ignore all terms up to the present epoch.
             let accepted_at = view.epoch;

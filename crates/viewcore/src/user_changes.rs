@@ -4,9 +4,9 @@
 //! and report the epoch that they have reached. So operators can see which nodes know a change.
 
 use crate::cluster_state::ClusterState;
-use crate::command::Refusal;
+use crate::command::{Done, Outcome, Refusal};
 use std::sync::Arc;
-use types::access::{UserChange, Users};
+use types::access::{Permission, User, UserChange, Users};
 
 impl ClusterState {
     pub(crate) fn change_user(&mut self, change: &UserChange) -> Result<(), Refusal> {
@@ -17,6 +17,19 @@ impl ClusterState {
             self.users = Arc::new(users);
         }
         Ok(())
+    }
+
+    pub(crate) fn add_users(&mut self, added: &Users) -> Outcome {
+        let new: Vec<&Arc<User>> = added.iter().filter(|user| self.users.get(&user.name).is_none()).collect();
+        if !new.is_empty() {
+            let all: Vec<User> = self.users.iter().chain(new).map(|user| User::clone(user)).collect();
+            if !all.iter().any(|user| user.permissions.allow(Permission::Operate, b"")) {
+                return Err(Refusal::Operation("none of these users could manage the cluster".to_owned()));
+            }
+            self.users = Arc::new(Users::new(self.epoch().next(), all).map_err(Refusal::Operation)?);
+            self.next_epoch(|_, _| {});
+        }
+        Ok(Done::Operated(self.epoch()))
     }
 
     /// After a loss of changes, storage nodes may have users of a later epoch than the group. They take those of the group

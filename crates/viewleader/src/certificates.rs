@@ -8,6 +8,7 @@ use crate::Error;
 use crate::identity::MemberId;
 use crate::raft::Group;
 use bytes::Bytes;
+use daemon::browser_guard::HostNames;
 use daemon::connections::ConnectionHandle;
 use daemon::{Calendar, DataDirectory};
 use std::sync::Arc;
@@ -26,6 +27,9 @@ const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The pause between two attempts to give the group its authority.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);
+/// Bounds the size of a certificate.
+const HOSTS_MAX: usize = 32;
+const HOST_BYTES_MAX: usize = 253;
 
 /// Whom to trust, and the holder's certificate with the one of the authority.
 pub(crate) type Issued = (Trust, Vec<Bytes>);
@@ -66,13 +70,12 @@ fn signed_by(authority: &Authority, holder: &Holder, dates: Dates) -> Result<Byt
     Ok(authority.sign(&Request { identity, public_key, hosts, valid }, dates.issued_s)?.into())
 }
 
-/// The names under which browsers and curl reach servers at these addresses, each `host:port`.
+/// The names under which browsers and curl reach servers at these addresses, each `host:port` or only a host.
 pub(crate) fn hosts<'a>(addresses: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    let host = |address: &'a str| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']));
     let mut hosts: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    for host in addresses.into_iter().filter_map(host) {
-        if !host.is_empty() && host.is_ascii() && !hosts.iter().any(|known| known == host) {
-            hosts.push(host.to_owned());
+    for host in HostNames::new(addresses.into_iter().take(HOSTS_MAX)).names() {
+        if (1..=HOST_BYTES_MAX).contains(&host.len()) && host.is_ascii() && !hosts.contains(host) {
+            hosts.push(host.clone());
         }
     }
     hosts
@@ -248,14 +251,14 @@ impl OwnCertificate {
     }
 }
 
+pub(crate) fn authority_keys(authority: &Authority) -> AuthorityKeys {
+    AuthorityKeys { certificate: authority.certificate().to_vec().into(), key: authority.key().pkcs8().to_vec().into() }
+}
+
 /// Whenever this member leads: gives the group the authority that this host was started with, unless it has one.
 pub(crate) async fn introduce_authority(group: Group, authority: Authority) {
-    let keys = AuthorityKeys {
-        certificate: authority.certificate().to_vec().into(),
-        key: authority.key().pkcs8().to_vec().into(),
-    };
     let mut state = group.state();
-    let order = Command::Secure(SecurityOrder::Begin { authority: keys, accepts_plain: false });
+    let order = Command::Secure(SecurityOrder::Begin { authority: authority_keys(&authority), accepts_plain: false });
     // An error means that this member is stopping.
     while state.wait_for(|state| state.view().is_some()).await.is_ok() {
         let now = state.borrow().clone();

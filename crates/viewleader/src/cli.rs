@@ -39,12 +39,19 @@ struct Flags {
     /// Members of a running group to join with an empty --data-dir
     #[arg(long, value_name = "A,B,C", value_delimiter = ',')]
     join: Vec<String>,
+    /// Continue with this --data-dir although the members have other addresses now; --peers or --join lists the new ones
+    #[arg(long)]
+    addresses_changed: bool,
     /// Address of the web console, and of /livez, /readyz, /metrics and /version
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:39080")]
     http: String,
     /// Partitions of a new cluster: a power of two up to 65536
     #[arg(long, default_value_t = PARTITIONS_DEFAULT)]
     partitions: u32,
+    /// In a new cluster, only the part of a key inside {…} decides where it is stored. Clients of version 0.1 need false
+    #[arg(long, value_name = "true|false", default_value_t = true, num_args = 0..=1, default_missing_value = "true")]
+    #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    hash_tags: bool,
     /// Replicas per partition in a new cluster
     #[arg(long, default_value_t = REPLICATION_DEFAULT)]
     replication: u8,
@@ -74,11 +81,17 @@ impl Flags {
             listen: self.listen,
             peers: self.peers,
             join: self.join,
+            addresses_changed: self.addresses_changed,
             advertise,
             http: Some(self.http),
             http_allow_hosts: self.common.http_allow_host,
             insecure: self.common.insecure,
-            cluster: ClusterSettings { partitions, replication: self.replication, expect_nodes: self.expect_nodes },
+            cluster: ClusterSettings {
+                partitions,
+                hash_tags: self.hash_tags,
+                replication: self.replication,
+                expect_nodes: self.expect_nodes,
+            },
             node_timeout: self.node_timeout,
             replace_after: self.replace_after,
             environment,
@@ -87,7 +100,8 @@ impl Flags {
 }
 
 async fn start(environment: Environment, arguments: Vec<OsString>) -> Result<Exit, Failure> {
-    let flags: Flags = parse(arguments)?;
+    let flags: Flags = parse(&arguments)?;
+    let environment = Environment { flags: daemon::flags_to_repeat::<Flags>(&arguments), ..environment };
     init_logging(&flags.common)?;
     daemon::traces::start("viewleader");
     let exit_with_parent = flags.common.exit_with_parent;

@@ -30,6 +30,8 @@ pub struct Config {
     pub peers: Vec<String>,
     /// Members of a running group that a new directory asks to be admitted to. Excludes `peers`.
     pub join: Vec<String>,
+    /// The directory's member has moved to `advertise`, and the others to `peers` or `join`.
+    pub addresses_changed: bool,
     /// The `host:port` of the web console and the admin paths; `None` serves no HTTP.
     pub http: Option<String>,
     /// Names under which people ask for HTTP, besides IP addresses, `localhost` and the names above.
@@ -53,6 +55,8 @@ pub struct Config {
 pub struct ClusterSettings {
     /// The number of partitions. It never changes.
     pub partitions: PartitionCount,
+    /// Whether only the part of a key inside `{…}` decides where it is stored. That never changes either.
+    pub hash_tags: bool,
     /// Replicas per partition.
     pub replication: u8,
     /// Storage nodes that must register before the first partition map.
@@ -95,7 +99,7 @@ impl Config {
             return wrong(format!("--peers contains {} twice; list every member once", twice[0]));
         }
         let founders = self.peers.len();
-        if founders > 0 && (founders.is_multiple_of(2) || founders > MEMBERS_MAX) {
+        if founders > 0 && !self.addresses_changed && (founders.is_multiple_of(2) || founders > MEMBERS_MAX) {
             return wrong(format!("--peers lists {founders} members; a new group has 1, 3, 5 or {MEMBERS_MAX}"));
         }
         let advertise = std::slice::from_ref(&self.advertise);

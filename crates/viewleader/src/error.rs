@@ -34,14 +34,14 @@ pub enum Error {
     /// The data directory was created with other `--peers`, or for another one of them.
     #[error(
         "the data directory {} belongs to member {member} of --peers {stored}; start without --peers, with the original --peers \
-         and --advertise, or with an empty --data-dir for a new group",
+         and --advertise, or with --addresses-changed if the members have moved",
         path.display()
     )]
     PeersChanged { path: PathBuf, stored: String, member: u64 },
     /// The other members know this one at another address.
     #[error(
-        "the data directory {} belongs to member {member} at {address}, not at {advertise}; start with --advertise {address}. \
-         To move the member, start with --join and an empty --data-dir, and remove the old one (dhtctl leaders remove {member})",
+        "the data directory {} belongs to member {member} at {address}, not at {advertise}; start with --advertise {address}, \
+         or with --addresses-changed if the member has moved",
         path.display()
     )]
     AddressChanged { path: PathBuf, member: u64, address: String, advertise: String },

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use types::ClusterId;
 
 const FILE: &str = "member.json";
+const FORMAT: u32 = 1;
 
 /// A member's ID within its group, counted from 1. Never reused.
 pub(crate) type MemberId = u64;
@@ -23,7 +24,7 @@ pub(crate) type MemberId = u64;
 pub(crate) type DirectoryId = u64;
 
 /// The content of the file. The names are part of the format.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Stored {
     format: u32,
     /// 0 until the group has admitted this directory.
@@ -35,7 +36,7 @@ struct Stored {
     begun: bool,
     /// The data directory of each other member at the first contact.
     met: BTreeMap<MemberId, DirectoryId>,
-    /// This member's address, if it joined later.
+    /// This member's address, if it joined later or has moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     address: Option<String>,
     /// The cluster's ID in hexadecimal, once it is known.
@@ -47,6 +48,12 @@ struct Stored {
     /// Whether the group has removed this member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
+    /// Addresses that members have told after `--addresses-changed`. They override all others.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    moved: BTreeMap<MemberId, String>,
+    /// The list of all members that came with `--addresses-changed`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    moved_peers: Vec<String>,
 }
 
 /// This member's identity. Clones share it.
@@ -84,21 +91,12 @@ pub(crate) fn open(directory: Arc<DataDirectory>, config: &Config) -> Result<Ope
     let before = directory.read_small(FILE)?;
     let stored = match &before {
         Some(bytes) => read(&directory, bytes)?,
-        None => Stored {
-            format: 1,
-            member: 0,
-            directory: random_directory_id()?,
-            peers: Vec::new(),
-            begun: false,
-            met: BTreeMap::new(),
-            address: None,
-            cluster: None,
-            members: BTreeMap::new(),
-            removed: false,
-        },
+        None => Stored::new()?,
     };
     let has_joined = stored.member != 0 && stored.peers.is_empty();
-    let stored = if has_joined || stored.begun || !stored.met.is_empty() {
+    let stored = if config.addresses_changed {
+        stored.moved(&directory, config)?
+    } else if has_joined || stored.begun || !stored.met.is_empty() {
         check_same(&directory, &stored, config)?;
         stored
     } else if !config.join.is_empty() {
@@ -137,6 +135,14 @@ pub(crate) fn of_stopped(directory: Arc<DataDirectory>) -> Result<Identity, Erro
 fn read(directory: &DataDirectory, bytes: &[u8]) -> Result<Stored, Error> {
     let damaged = |reason: String| Error::Identity { reason, path: directory.path().join(FILE) };
     let stored: Stored = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+    if stored.format > FORMAT {
+        return Err(daemon::Error::NewerFormat {
+            path: directory.path().join(FILE),
+            found: stored.format,
+            known: FORMAT,
+        }
+        .into());
+    }
     if stored.cluster.as_ref().is_some_and(|digits| u128::from_str_radix(digits, 16).is_err()) {
         return Err(damaged("invalid cluster ID".into()));
     }
@@ -157,10 +163,11 @@ fn founder_id(peers: &[String], advertise: &str) -> Result<MemberId, Error> {
 }
 
 /// A directory that has taken part in a group keeps its identity. It needs no `--peers` any more, but if there are
-/// some, they must be the original ones.
+/// some, they must be the original ones, or those of the last move.
 fn check_same(directory: &DataDirectory, stored: &Stored, config: &Config) -> Result<(), Error> {
-    let is_other_list = !config.peers.is_empty() && config.peers != stored.peers;
-    if is_other_list || (!config.peers.is_empty() && founder_id(&config.peers, &config.advertise)? != stored.member) {
+    let is_founders_list =
+        config.peers == stored.peers && founder_id(&config.peers, &config.advertise).ok() == Some(stored.member);
+    if !config.peers.is_empty() && !is_founders_list && config.peers != stored.moved_peers {
         return Err(Error::PeersChanged {
             path: directory.path().to_owned(),
             stored: stored.peers.join(","),
@@ -189,6 +196,24 @@ fn write(directory: &DataDirectory, before: Option<&[u8]>, stored: &Stored) -> R
 }
 
 impl Stored {
+    fn new() -> Result<Stored, Error> {
+        Ok(Stored { format: FORMAT, directory: random_directory_id()?, ..Stored::default() })
+    }
+
+    /// Takes the addresses in the settings for the right ones.
+    fn moved(mut self, directory: &DataDirectory, config: &Config) -> Result<Stored, Error> {
+        if !self.begun {
+            return Err(Error::Setting(format!(
+                "--addresses-changed is for a member of a group, but {} is new; check --data-dir, or leave the flag out",
+                directory.path().display()
+            )));
+        }
+        self.address = Some(config.advertise.clone());
+        self.moved.insert(self.member, config.advertise.clone());
+        self.moved_peers = [&config.peers[..], &config.join].concat();
+        Ok(self)
+    }
+
     fn own_address(&self) -> &str {
         let founders_address = || self.peers.get((self.member as usize).checked_sub(1)?).map(String::as_str);
         self.address.as_deref().or_else(founders_address).unwrap_or_default()
@@ -196,6 +221,11 @@ impl Stored {
 }
 
 impl Candidate {
+    /// A new identity for an empty directory. Nothing is written yet.
+    pub(crate) fn new(directory: Arc<DataDirectory>, address: &str) -> Result<Candidate, Error> {
+        Ok(Candidate { directory, stored: Stored { address: Some(address.to_owned()), ..Stored::new()? } })
+    }
+
     pub(crate) fn directory_id(&self) -> DirectoryId {
         self.stored.directory
     }
@@ -259,6 +289,20 @@ impl Identity {
 
     pub(crate) fn set_members(&self, members: BTreeMap<MemberId, String>) -> Result<(), Error> {
         self.change(|stored| stored.members = members)
+    }
+
+    /// The address that a member has told, if it has.
+    pub(crate) fn moved_to(&self, member: MemberId) -> Option<String> {
+        self.stored().moved.get(&member).cloned()
+    }
+
+    pub(crate) fn set_moved(&self, member: MemberId, address: String) -> Result<(), Error> {
+        self.change(|stored| drop(stored.moved.insert(member, address)))
+    }
+
+    /// Where to look for the other members after a move. May be empty.
+    pub(crate) fn moved_peers(&self) -> Vec<String> {
+        self.stored().moved_peers.clone()
     }
 
     /// The cluster; [`ClusterId::NONE`] until it is known.

@@ -1,7 +1,8 @@
-//! What the viewleaders say about themselves: for the status, to compare their clocks, and so that the web console finds the
-//! other members.
+//! What the viewleaders say about themselves: for the status, to compare their clocks, to know whether they are ready, and so
+//! that the web console finds the other members.
 
 use crate::identity::MemberId;
+use crate::leader_task::LeaderHandle;
 use crate::member_channels::MemberChannels;
 use crate::raft::Group;
 use daemon::Environment;
@@ -19,6 +20,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A member is missing when it was not heard for this long. A busy one may fail to answer once.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+const LEADER: &str = "leader";
 
 /// Another member, or this one.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +30,8 @@ pub(crate) struct KnownMember {
     /// The last one that was heard.
     pub(crate) introduction: v1::Introduction,
     heard: Option<Instant>,
+    /// What it had applied one answer earlier. A follower that keeps up has that by now.
+    applied_before: u64,
 }
 
 impl KnownMember {
@@ -45,6 +49,7 @@ impl KnownMember {
 #[derive(Clone)]
 pub(crate) struct Introductions {
     group: Group,
+    leader: watch::Receiver<Option<LeaderHandle>>,
     channels: MemberChannels,
     http_addresses: Arc<[String]>,
     started_by: StartedBy,
@@ -56,13 +61,14 @@ impl Introductions {
     /// `http_addresses` are those of this member.
     pub(crate) fn new(
         group: Group,
+        leader: watch::Receiver<Option<LeaderHandle>>,
         http_addresses: Vec<String>,
         started_by: StartedBy,
         environment: Environment,
     ) -> Introductions {
         let channels = MemberChannels::new(group.network().clone());
         let (http_addresses, known) = (http_addresses.into(), Arc::default());
-        Introductions { group, channels, http_addresses, started_by, environment, known }
+        Introductions { group, leader, channels, http_addresses, started_by, environment, known }
     }
 
     pub(crate) fn channels(&self) -> &MemberChannels {
@@ -72,13 +78,15 @@ impl Introductions {
     pub(crate) fn own(&self) -> v1::Introduction {
         let itself = self.group.describe_itself();
         let credentials = &self.environment.credentials;
+        let started_by = v1::StartedBy { flags: self.environment.flags.clone(), ..self.started_by.clone().into() };
         v1::Introduction {
+            lacks_majority: itself.role == LEADER && self.leader.borrow().is_none(),
             name: itself.name,
             role: itself.role,
             raft_term: itself.raft_term,
             last_applied: itself.last_applied,
             http_addresses: self.http_addresses.to_vec(),
-            started_by: Some(self.started_by.clone().into()),
+            started_by: Some(started_by),
             trust_generation: credentials.generation(),
             certificate_expires_s: credentials.certificate().map_or(0, |certificate| certificate.expires_s),
             time_ms: self.environment.wall_clock_ms(),
@@ -88,6 +96,24 @@ impl Introductions {
     /// All members. Empty until [`Introductions::collect`] has asked them for the first time.
     pub(crate) fn members(&self) -> BTreeMap<MemberId, KnownMember> {
         self.known.borrow().clone()
+    }
+
+    /// Checks that this member has caught up with a leader that has a majority. Only then may a rollout stop the next member.
+    pub(crate) fn check_leader(&self) -> Result<(), &'static str> {
+        if self.leader.borrow().is_some() {
+            return Ok(());
+        }
+        let (known, own) = (self.known.borrow(), self.group.describe_itself());
+        let leads = |it: &v1::Introduction| it.role == LEADER && !it.lacks_majority && it.raft_term >= own.raft_term;
+        let mut others =
+            known.values().filter(|member| member.address != self.group.address() && member.is_reachable());
+        match others.find(|member| leads(&member.introduction)) {
+            None => Err("the group has no leader with a majority"),
+            Some(leader) if own.last_applied < leader.applied_before => {
+                Err("this member has not caught up with the leader")
+            }
+            Some(_) => Ok(()),
+        }
     }
 
     /// Asks all members again and again.
@@ -105,6 +131,8 @@ impl Introductions {
                     let member = known.entry(member).or_default();
                     member.address = address;
                     if let Some(introduction) = answer {
+                        let has_led = member.is_reachable() && member.introduction.role == LEADER;
+                        member.applied_before = if has_led { &member.introduction } else { &introduction }.last_applied;
                         (member.introduction, member.heard) = (introduction, Some(Instant::now()));
                     }
                 }

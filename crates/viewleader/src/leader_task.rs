@@ -27,6 +27,9 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 /// Distinguishes several sessions of one node.
 pub(crate) type SessionNumber = u64;
 
+/// How a storage node was started, and with which flags.
+pub(crate) type Start = (StartedBy, Vec<String>);
+
 /// A message to the leader's task.
 pub(crate) enum LeaderInput {
     /// An event for [`Leader::step`].
@@ -35,7 +38,7 @@ pub(crate) enum LeaderInput {
     SessionBegan {
         node: NodeId,
         restarted: bool,
-        started_by: StartedBy,
+        started_by: Start,
         session: SessionNumber,
         superseded: CancellationToken,
     },
@@ -60,7 +63,7 @@ pub(crate) struct LeaderMemory {
     pub(crate) now_ms: u64,
     pub(crate) traffic: Traffic,
     /// How each node was started, if it has said so to this leader.
-    pub(crate) started_by: BTreeMap<NodeId, StartedBy>,
+    pub(crate) started_by: BTreeMap<NodeId, Start>,
 }
 
 /// The present leadership of this member. Clones share it.
@@ -143,14 +146,11 @@ async fn lead_once(
     tracing::info!(epoch = %task.state.borrow().epoch(), "leading the group");
     publish.send_replace(Some(LeaderHandle { inputs, ended, lease_expiry, low_space: low_space_seen }));
     metrics::gauge!("viewleader_leads").set(1.0);
-    for cause in [Cause::FirstMap, Cause::Failover, Cause::Balance, Cause::Rebalance] {
-        view_changes(cause).increment(0);
-    }
     task.run(waiting).await;
 }
 
 /// Counts changes of the view.
-fn view_changes(cause: Cause) -> metrics::Counter {
+pub(crate) fn view_changes(cause: Cause) -> metrics::Counter {
     let cause = match cause {
         Cause::FirstMap => "first_map",
         Cause::Failover => "failover",
@@ -173,7 +173,7 @@ struct Task {
     // For operators: none of this is needed for decisions.
     history: HistoryKeeper,
     traffic: Traffic,
-    started_by: BTreeMap<NodeId, StartedBy>,
+    started_by: BTreeMap<NodeId, Start>,
 }
 
 impl Task {

@@ -50,5 +50,6 @@ mod services;
 pub use config::{ClusterSettings, Config};
 pub use error::Error;
 pub use network::{HostNetwork, Network, endpoint};
-pub use raft::{LastMember, Remains};
+pub use raft::{LastMember, NewGroup, Remains};
 pub use server::{Connection, Listeners, run, run_in, run_on};
+pub use viewcore::{NodeSummary, Refounding, ReplicaSummary};

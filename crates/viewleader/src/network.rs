@@ -12,7 +12,6 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use wire::Connector;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -85,7 +84,6 @@ impl Network for HostNetwork {
 /// One line that names the invalid address.
 pub fn endpoint(address: &str) -> Result<Endpoint, String> {
     Ok(wire::connection::endpoint(address)?
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT))
 }

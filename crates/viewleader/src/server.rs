@@ -6,8 +6,8 @@ use crate::identity::{self, Opened};
 use crate::introductions::Introductions;
 use crate::network::{HostNetwork, Network};
 use crate::raft::{self, Group, GroupOptions};
-use crate::services::{CoordinationService, LeadersService};
-use crate::{Config, Error, console, join_group, leader_task};
+use crate::services::{CoordinationService, LeadersService, show_metrics};
+use crate::{ClusterSettings, Config, Error, console, join_group, leader_task};
 use daemon::admin::{Admin, Check};
 use daemon::browser_guard::HostNames;
 use daemon::gate::{AuditLog, Gate, Guarded};
@@ -121,6 +121,8 @@ async fn run_member(
     mut shutdown: Shutdown,
 ) -> Result<(), Error> {
     let config = config.validated()?;
+    daemon::admin::begin_metrics()?;
+    show_metrics();
     let directory = Arc::new(DataDirectory::open(&config.data_dir)?);
     let identity = match identity::open(directory.clone(), &config)? {
         Opened::Member(identity) => {
@@ -135,7 +137,8 @@ async fn run_member(
     let http_port = http.as_ref().and_then(|listener| listener.local_addr().ok()).map(|address| address.port());
     let http_addresses = http_port.map(|port| config.http_addresses(port)).unwrap_or_default();
     let credentials = config.environment.credentials.clone();
-    let addresses = std::iter::once(&config.advertise).chain(&http_addresses).map(String::as_str);
+    let addresses = [&config.advertise].into_iter().chain(http_addresses.first()).chain(&config.http_allow_hosts);
+    let addresses = addresses.map(String::as_str);
     let certificate = OwnCertificate {
         credentials: credentials.clone(),
         directory: directory.clone(),
@@ -163,7 +166,8 @@ async fn run_member(
     let lead = leader_task::lead(group.clone(), settings, history.clone(), publish, stopping.clone());
     let lead = tokio::spawn(lead);
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);
-    let introductions = Introductions::new(group.clone(), http_addresses, started_by, config.environment.clone());
+    let introductions =
+        Introductions::new(group.clone(), leader.clone(), http_addresses, started_by, config.environment.clone());
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
     let (marks, state) = (KnownMarks::open(&directory), group.state());
     let is_member = move |node| state.borrow().node(node).is_some();
@@ -180,8 +184,8 @@ async fn run_member(
     )?;
     let mut server = serve(&group, service.clone(), stopping.clone());
     let mut admin = http.map(|listener| {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.collect()));
-        serve_admin(listener, (config.host_names(), credentials), &group, service, stopping.clone())
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.clone().collect()));
+        serve_admin(listener, (config.host_names(), credentials), (&group, introductions), service, stopping.clone())
     });
     if let Some(authority) = authority {
         let introduction = certificates::introduce_authority(group.clone(), authority);
@@ -250,12 +254,13 @@ fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<Lea
     // Zero means "no cluster".
     let random = ClusterId((u128::from(high) << 64 | u128::from(low)).max(1));
     let cluster = authority.map_or(random, Authority::cluster);
+    let ClusterSettings { partitions, hash_tags, .. } = config.cluster;
     Ok(LeaderSettings {
         node_timeout_ms: config.node_timeout.as_millis() as u64,
         replace_after_ms: config.replace_after.as_millis() as u64,
         bootstrap: Bootstrap {
             cluster,
-            partition_count: config.cluster.partitions.with_hash_tags(),
+            partition_count: if hash_tags { partitions.with_hash_tags() } else { partitions },
             replication: config.cluster.replication,
             expected_nodes: config.cluster.expect_nodes,
         },
@@ -312,17 +317,16 @@ fn serve_grpc<C: Connection>(
 fn serve_admin(
     listener: TcpListener,
     (host_names, credentials): (HostNames, Credentials),
-    group: &Group,
+    (group, introductions): (&Group, Introductions),
     service: LeadersService,
     stopping: CancellationToken,
 ) -> JoinHandle<Result<(), Error>> {
-    let (state, leadership) = (group.state(), group.leadership());
+    let state = group.state();
     let readiness = Arc::new(move || {
-        let no_leader = leadership.borrow().leader_address.is_none();
         let halted = state.borrow().halted().map(str::to_owned);
         let no_cluster = state.borrow().view().is_none();
         vec![
-            Check { name: "leader", failing: no_leader.then(|| "the group has no leader".to_owned()) },
+            Check { name: "leader", failing: introductions.check_leader().err().map(str::to_owned) },
             Check { name: "cluster", failing: no_cluster.then(|| "the cluster is still being created".to_owned()) },
             Check { name: "changes", failing: halted },
         ]

@@ -20,13 +20,13 @@ impl Call {
             Call::IdentityEnrol | Call::IdentityFollow => Needs::Permissions,
             Call::IdentitySecure | Call::KvHoldWrites | Call::DiagnosisExamine => Needs::Operate,
             Call::LeadersOperate | Call::LeadersRemoveMember | Call::LeadersListUsers => Needs::Operate,
-            Call::VerificationVerify => Needs::Operate,
+            Call::VerificationVerify | Call::VerificationCompact => Needs::Operate,
             Call::PeerExchange | Call::RelayReach | Call::RelayTunnel => Needs::Node,
             Call::LeadersSession | Call::LeadersLastMark => Needs::NewNode,
             Call::RaftAppendEntries | Call::RaftPreVote | Call::RaftVote | Call::RaftInstallSnapshot => {
                 Needs::Viewleader
             }
-            Call::RaftHello | Call::ConsoleIntroduce | Call::ConsoleOverview => Needs::Viewleader,
+            Call::RaftHello | Call::RaftMoved | Call::ConsoleIntroduce | Call::ConsoleOverview => Needs::Viewleader,
             Call::LeadersJoin => Needs::NewViewleader,
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::{Endpoint, Server};
 
-/// Bounds the wait for a machine that is down. A running machine refuses immediately if nothing listens on the port.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// For all steps together. [`Connector`](crate::Connector) has shorter limits for each.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the other end disappears without closing the connection, it is given up after interval plus timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);

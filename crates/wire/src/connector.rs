@@ -2,18 +2,26 @@
 //!
 //! Everything that connects to a server of the cluster gets its connection here. [`Connector::connect`] and
 //! [`Connector::connect_lazy`] return channels for gRPC, and [`Connector::stream`] the bare connection.
+//!
+//! The look-up of the name, the connection and the TLS handshake each have their own time limit.
 
 use crate::link::Link;
+use crate::names::look_up;
 use crate::routes::Routes;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tls::{Credentials, Expected, Identity, Stream};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
+
+/// Bounds the wait for a machine that is down. A running machine refuses immediately if nothing listens on the port.
+const CONNECTION_MAX: Duration = Duration::from_millis(500);
+const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 
 /// How a process connects to others. Clones share the credentials.
 #[derive(Clone, Debug, Default)]
@@ -78,7 +86,7 @@ impl Connector {
         if !self.credentials.are_installed() {
             return Ok(self.credentials.plain(plain));
         }
-        match self.credentials.connect(plain, &self.expected).await {
+        match within(HANDSHAKE_MAX, "TLS handshake", self.credentials.connect(plain, &self.expected)).await {
             // While a cluster is moved to TLS, some of its servers have no certificate yet.
             Err(error) if self.credentials.connect_plain() => {
                 tracing::debug!(address, %error, "connecting without encryption");
@@ -105,8 +113,8 @@ impl Connector {
     /// If the server can't be reached.
     pub async fn dial_directly(&self, address: &str) -> io::Result<TcpStream> {
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for target in lookup_host(address).await? {
-            match self.dial_one(target).await {
+        for target in look_up(address).await? {
+            match within(CONNECTION_MAX, "connection", self.dial_one(target)).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return Ok(stream);
@@ -123,6 +131,11 @@ impl Connector {
         socket.bind(SocketAddr::new(local_address, 0))?;
         socket.connect(target).await
     }
+}
+
+async fn within<T>(limit: Duration, step: &str, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no {step} within {limit:?}")));
+    tokio::time::timeout(limit, work).await.unwrap_or_else(late)
 }
 
 impl Service<http::Uri> for Connector {

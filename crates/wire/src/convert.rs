@@ -53,8 +53,8 @@ impl From<StartedBy> for v1::StartedBy {
     fn from(started_by: StartedBy) -> Self {
         match started_by {
             StartedBy::Unknown => v1::StartedBy::default(),
-            StartedBy::Systemd => v1::StartedBy { systemd: true, data_dir: String::new() },
-            StartedBy::Command { data_dir } => v1::StartedBy { systemd: false, data_dir },
+            StartedBy::Systemd => v1::StartedBy { systemd: true, ..v1::StartedBy::default() },
+            StartedBy::Command { data_dir } => v1::StartedBy { data_dir, ..v1::StartedBy::default() },
         }
     }
 }
@@ -65,7 +65,7 @@ const PATH_BYTES_MAX: usize = 4096;
 /// What makes no sense counts as unknown: operators are then told less.
 impl From<v1::StartedBy> for StartedBy {
     fn from(started_by: v1::StartedBy) -> Self {
-        let v1::StartedBy { systemd, data_dir } = started_by;
+        let v1::StartedBy { systemd, data_dir, .. } = started_by;
         let is_path =
             data_dir.starts_with('/') && data_dir.len() <= PATH_BYTES_MAX && !data_dir.contains(char::is_control);
         match systemd {
@@ -73,6 +73,17 @@ impl From<v1::StartedBy> for StartedBy {
             false if is_path => StartedBy::Command { data_dir },
             false => StartedBy::Unknown,
         }
+    }
+}
+
+/// How a server was started, and with which flags. Flags that make no sense make all of it unknown, because a command
+/// without them would start another kind of server.
+pub fn start_from_wire(mut started_by: v1::StartedBy) -> (StartedBy, Vec<String>) {
+    let flags = std::mem::take(&mut started_by.flags);
+    let is_flag = |flag: &String| flag.starts_with("--") && !flag.contains(char::is_control);
+    match flags.iter().all(is_flag) && flags.iter().map(String::len).sum::<usize>() <= PATH_BYTES_MAX {
+        true => (started_by.into(), flags),
+        false => (StartedBy::Unknown, Vec::new()),
     }
 }
 

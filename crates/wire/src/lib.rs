@@ -23,6 +23,7 @@ pub mod credentials;
 mod edits;
 pub mod lifetimes;
 mod link;
+mod names;
 pub mod operations;
 pub mod pinger;
 pub mod requests;

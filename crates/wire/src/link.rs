@@ -16,6 +16,8 @@ use tokio_util::either::Either;
 
 /// A server that has not sent its first byte after this time is suspected.
 const FIRST_BYTE_MAX: Duration = Duration::from_millis(150);
+/// How long a relay may take to reach the server.
+const TUNNEL_MAX: Duration = Duration::from_secs(1);
 
 /// If it was opened with [`Routes`], it fails as soon as the way to its server changes.
 #[derive(Debug)]
@@ -42,7 +44,7 @@ impl Link {
         tokio::spawn(suspect_until(answered, routes.clone(), address.to_owned()));
         let opening = async {
             let Some(relay) = relay else { return direct.await.map(Either::Left) };
-            tunnel::open(relay.channel, address).boxed().await.map(Either::Right)
+            timeout(TUNNEL_MAX, tunnel::open(relay.channel, address).boxed()).await?.map(Either::Right)
         };
         let suspect_unless_refused = |error: &io::Error| {
             if error.kind() != io::ErrorKind::ConnectionRefused {

@@ -38,6 +38,7 @@ impl TryFrom<v1::OperateRequest> for Operation {
 
     fn try_from(request: v1::OperateRequest) -> Result<Self, Malformed> {
         Ok(match required(request.operation, "the operation")? {
+            Wire::NumbersAfter(_) | Wire::AddUsers(_) => return Err(Malformed("a step of a restore".to_owned())),
             Wire::SetDuty(v1::SetDuty { node, duty }) => {
                 let duty = Duty::from_number(duty).ok_or_else(|| Malformed(format!("unknown duty {duty}")))?;
                 Operation::SetDuty { node: NodeId(node), duty }

@@ -16,8 +16,6 @@ use tls::Identity;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Longer than usual, so that a slow handshake is finished instead of repeated.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// A connection is given up at this age. A healthy cluster then has none.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -100,6 +98,6 @@ impl Pinger {
 
 async fn connect(connector: Connector, address: String) -> Result<Channel, PingFailure> {
     let endpoint = endpoint(&address).map_err(|why| PingFailure { has_answered: false, why })?;
-    let channel = connector.connect(&endpoint.connect_timeout(CONNECT_MAX)).await;
+    let channel = connector.connect(&endpoint).await;
     channel.map_err(|error| PingFailure { has_answered: is_refused(&error), why: root_cause(&error) })
 }

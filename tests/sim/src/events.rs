@@ -377,6 +377,8 @@ pub(crate) enum Fault {
     Lag(Vec<(Endpoint, Endpoint)>, Micros),
     SlowDisk(usize, Micros),
     LoseLeader,
+    /// All viewleaders lose their disks, and an operator founds a new group.
+    LoseViewleaders,
     Damage(usize, PartitionId),
     Operate(Operation),
     Wipe(usize),

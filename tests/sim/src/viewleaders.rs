@@ -4,7 +4,7 @@
 
 use crate::context::Context;
 use crate::event_queue::{MS, Micros};
-use crate::events::{FromViewleaders, Proposer, ToViewleaders, ViewleaderEvent, WorldEvent};
+use crate::events::{Fault, FromViewleaders, Proposer, ToViewleaders, ViewleaderEvent, WorldEvent};
 use crate::network::Endpoint;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,6 +55,12 @@ impl Viewleaders {
         self.leader = None;
         self.sessions.clear();
         self.leadership += 1;
+    }
+
+    /// A new group takes the place of this one.
+    pub(crate) fn replace(&mut self, state: ClusterState) {
+        self.lose_leader();
+        self.state = state;
     }
 
     pub(crate) fn receive(&mut self, ctx: &mut Context, what: ToViewleaders) {
@@ -184,6 +190,10 @@ impl Viewleaders {
             (Proposer::Activating { node, start, partition, term }, outcome) => {
                 let accepted = matches!(outcome, Ok(Done::Activated(accepted)) if accepted == [true]);
                 ctx.tell(node, start, FromViewleaders::ActivationAnswered { partition, term, accepted });
+                // The worst moment: the primary may know of the activation, although no disk has its view.
+                if ctx.plan.faults.no_leader > 0 && ctx.now.is_multiple_of(8) {
+                    ctx.after(ctx.now / 8 % (20 * MS), WorldEvent::Fault(Fault::LoseViewleaders));
+                }
             }
             (Proposer::Damaged { node, start, partition }, Ok(Done::DamageNoted(epoch))) => {
                 ctx.tell(node, start, FromViewleaders::DamageNoted { partition, epoch });

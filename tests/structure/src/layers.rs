@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "routing/", may_import: &["basics/", "mail/", "store/", "control/", "peers/"], never: &[] },
         Layer { entry: "grpc/", may_import: &["basics/", "mail/", "store/", "peers/", "routing/"], never: &[] },
         Layer { entry: "http/", may_import: &[], never: &["v1", "tonic"] },
+        Layer { entry: "stopped/", may_import: &["basics/", "store/", "control/"], never: &["v1", "tonic"] },
         Layer { entry: "process/", may_import: &["basics/", "mail/", "store/", "control/", "peers/", "shard/", "routing/", "grpc/", "http/"], never: &[] },
     ]),
     ("crates/dhtctl", &[

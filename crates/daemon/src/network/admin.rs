@@ -22,7 +22,7 @@ use std::time::Duration;
 use tls::Credentials;
 use tokio::net::TcpListener;
 
-pub use crate::observation::metrics_page::Refresh;
+pub use crate::observation::metrics_page::{Refresh, begin_metrics, show_counter, show_gauge, show_histogram};
 
 /// The result of one readiness check.
 #[derive(Clone, PartialEq, Eq, Debug)]

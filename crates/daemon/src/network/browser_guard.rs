@@ -22,6 +22,11 @@ impl HostNames {
         HostNames(names.into_iter().map(|name| without_port(name.as_ref()).to_lowercase()).collect())
     }
 
+    /// The names, in small letters and without ports.
+    pub fn names(&self) -> &[String] {
+        &self.0
+    }
+
     fn has(&self, host: &str) -> bool {
         let name = without_port(host).trim_end_matches('.').to_lowercase();
         // An attacker's DNS server has no say about IP addresses or names below `localhost`.

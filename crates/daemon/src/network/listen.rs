@@ -10,11 +10,10 @@ use tokio::net::TcpListener;
 ///
 /// # Errors
 /// [`Error::NotLoopback`] if other machines could reach the address and it is not `open_to_all`; [`Error::PortInUse`],
-/// [`Error::BadAddress`] or [`Error::Listen`].
+/// [`Error::BadAddress`], [`Error::LookUp`] or [`Error::Listen`].
 pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Result<(TcpListener, SocketAddr), Error> {
     let bad = |reason: String| Error::BadAddress { address: address.to_owned(), flag, reason };
-    let resolved: Vec<SocketAddr> =
-        tokio::net::lookup_host(address).await.map_err(|error| bad(error.to_string()))?.collect();
+    let resolved = look_up(address).await?.map_err(bad)?;
     let first = *resolved.first().ok_or_else(|| bad("the name has no address".to_owned()))?;
     if !open_to_all && resolved.iter().any(|address| !address.ip().is_loopback()) {
         return Err(Error::NotLoopback { address: address.to_owned(), flag });
@@ -29,14 +28,25 @@ pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Resul
 }
 
 /// Whether only this machine can reach these addresses. Invalid ones count as such: [`bind`] reports them.
-pub(crate) async fn are_loopback(addresses: &[&str]) -> bool {
+///
+/// # Errors
+/// [`Error::LookUp`].
+pub(crate) async fn are_loopback(addresses: &[&str]) -> Result<bool, Error> {
     for address in addresses {
-        let resolved = tokio::net::lookup_host(address).await;
-        if resolved.is_ok_and(|mut resolved| resolved.any(|address| !address.ip().is_loopback())) {
-            return false;
+        if look_up(address).await?.is_ok_and(|resolved| resolved.iter().any(|address| !address.ip().is_loopback())) {
+            return Ok(false);
         }
     }
-    true
+    Ok(true)
+}
+
+/// The inner error says why `address` is no `HOST:PORT`. A failed look-up may succeed at the next start.
+async fn look_up(address: &str) -> Result<Result<Vec<SocketAddr>, String>, Error> {
+    match tokio::net::lookup_host(address).await {
+        Ok(resolved) => Ok(Ok(resolved.collect())),
+        Err(error) if wire::connection::check_address(address).is_err() => Ok(Err(error.to_string())),
+        Err(source) => Err(Error::LookUp { address: address.to_owned(), source }),
+    }
 }
 
 #[cfg(test)]

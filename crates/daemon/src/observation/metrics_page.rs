@@ -32,19 +32,7 @@ impl MetricsPage {
         refresh: Refresh,
     ) -> Result<MetricsPage, Error> {
         let recorder = recorder()?;
-        metrics::describe_gauge!("build_info", "Always 1; the labels name the program and its version");
         metrics::gauge!("build_info", "program" => program, "version" => version).set(1.0);
-        metrics::describe_histogram!("log_sync_duration_seconds", "How long the disk took to sync the write-ahead log");
-        metrics::describe_gauge!("certificate_expiry_timestamp_seconds", "When this server's certificate expires");
-        metrics::describe_gauge!("relayed_connections", "Connections that this server passes on for storage nodes");
-        metrics::describe_counter!("connections_refused_total", "Connections refused during the TLS handshake");
-        metrics::describe_counter!(
-            "connections_replaced_total",
-            "Idle connections closed because a listener had reached its limit"
-        );
-        metrics::describe_counter!("messages_refused_total", "gRPC requests refused because they were too large");
-        metrics::describe_counter!("http_refused_total", "HTTP requests refused because a web page may have sent them");
-        metrics::describe_counter!("audit_lines_lost_total", "Lines that could not be written to the audit log");
         Ok(MetricsPage { recorder, credentials, refresh })
     }
 
@@ -60,6 +48,42 @@ impl MetricsPage {
         }
         self.recorder.render() + &durations::render() + &process_metrics::render()
     }
+}
+
+/// Begins to record metrics. Whatever is counted earlier is lost, so a server calls this first.
+///
+/// # Errors
+/// [`Error::Metrics`].
+pub fn begin_metrics() -> Result<(), Error> {
+    recorder()?;
+    metrics::describe_gauge!("build_info", "Always 1; the labels name the program and its version");
+    metrics::describe_gauge!("certificate_expiry_timestamp_seconds", "When this server's certificate expires");
+    show_histogram("log_sync_duration_seconds", "How long the disk took to sync the write-ahead log");
+    show_gauge("relayed_connections", "Connections that this server passes on for storage nodes");
+    show_counter("connections_refused_total", "Connections refused during the TLS handshake");
+    show_counter("connections_replaced_total", "Idle connections closed because a listener had reached its limit");
+    show_counter("messages_refused_total", "gRPC requests refused because they were too large");
+    show_counter("http_refused_total", "HTTP requests refused because a web page may have sent them");
+    show_counter("audit_lines_lost_total", "Lines that could not be written to the audit log");
+    Ok(())
+}
+
+/// Describes a counter without labels, and shows it from now on. Alerts can't tell a missing metric from a missing server.
+pub fn show_counter(name: &'static str, help: &'static str) {
+    metrics::describe_counter!(name, help);
+    metrics::counter!(name).increment(0);
+}
+
+/// As [`show_counter`].
+pub fn show_gauge(name: &'static str, help: &'static str) {
+    metrics::describe_gauge!(name, help);
+    metrics::gauge!(name).increment(0.0);
+}
+
+/// As [`show_counter`].
+pub fn show_histogram(name: &'static str, help: &'static str) {
+    metrics::describe_histogram!(name, help);
+    let _registered = metrics::histogram!(name);
 }
 
 /// The metrics recorder of this process, installed by the first call.

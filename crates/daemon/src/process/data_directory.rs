@@ -10,6 +10,9 @@
 //! ringleader 1 crc32c 9ae2c1f0
 //! (content)
 //! ```
+//!
+//! The file `FORMAT` contains a number. Without it, the directory has format 1. A version that is about to write something that
+//! earlier ones would misread must raise the number first. They then refuse the directory, instead of calling it damaged.
 
 use crate::Error;
 use rustix::fs::{FlockOperation, Mode, flock};
@@ -20,6 +23,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const LOCK_FILE: &str = "LOCK";
+const FORMAT_FILE: &str = "FORMAT";
+const FORMAT: u32 = 1;
 const HEADER: &str = "ringleader 1 crc32c ";
 const HEADER_BYTES: usize = HEADER.len() + 8 + 1;
 
@@ -27,16 +32,17 @@ const HEADER_BYTES: usize = HEADER.len() + 8 + 1;
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
-    _lock: File,
+    _lock: Option<File>,
 }
 
 impl DataDirectory {
     /// Creates the directory if necessary and locks it. Its name and the names in it are then durable.
     ///
     /// # Errors
-    /// [`Error::DirectoryInUse`] if another process has locked it.
+    /// [`Error::DirectoryInUse`] if another process has locked it; [`Error::NewerFormat`].
     pub fn open(path: impl Into<PathBuf>) -> Result<DataDirectory, Error> {
         let path = path.into();
+        check_format(&path)?;
         // For everything that this process creates, because the log and the storage engine open their files by themselves.
         umask(Mode::from_raw_mode(0o077));
         create_durably(&path)?;
@@ -50,22 +56,41 @@ impl DataDirectory {
             .open(&lock_path)
             .map_err(|source| Error::Io { action: "open", path: lock_path.clone(), source })?;
         let failed = |source| Error::Io { action: "lock", path: lock_path.clone(), source };
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
-                let mut holder = String::new();
-                // The process ID only improves the error message.
-                let pid = lock.read_to_string(&mut holder).ok().and_then(|_| holder.trim().parse().ok());
-                return Err(Error::DirectoryInUse { path, pid });
-            }
-            Err(errno) => return Err(failed(errno.into())),
-        }
+        take_lock(&path, &mut lock, FlockOperation::NonBlockingLockExclusive)?;
         lock.set_len(0).map_err(failed)?;
         lock.write_all(format!("{}\n", std::process::id()).as_bytes()).map_err(failed)?;
         // The last process may have been killed between a rename and its sync, and this one will rely on what it reads.
         sync_directory(&path)?;
         sync_own_name(&path)?;
-        Ok(DataDirectory { path, _lock: lock })
+        Ok(DataDirectory { path, _lock: Some(lock) })
+    }
+
+    /// Opens the directory of a server that is not running, and keeps servers out. Changes nothing, so the disk may be
+    /// read-only.
+    ///
+    /// # Errors
+    /// As [`DataDirectory::open`].
+    pub fn open_to_read(path: impl Into<PathBuf>) -> Result<DataDirectory, Error> {
+        let path = path.into();
+        check_format(&path)?;
+        let mut lock = match File::open(path.join(LOCK_FILE)) {
+            Ok(lock) => lock,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataDirectory { path, _lock: None }),
+            Err(source) => return Err(Error::Io { action: "open", path: path.join(LOCK_FILE), source }),
+        };
+        take_lock(&path, &mut lock, FlockOperation::NonBlockingLockShared)?;
+        Ok(DataDirectory { path, _lock: Some(lock) })
+    }
+
+    /// Whether nothing was stored in it yet.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn is_empty(&self) -> Result<bool, Error> {
+        let failed = |source| Error::Io { action: "list", path: self.path.clone(), source };
+        let entries =
+            std::fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)?;
+        Ok(entries.iter().all(|entry| entry.file_name() == LOCK_FILE || entry.file_name() == "lost+found"))
     }
 
     pub fn path(&self) -> &Path {
@@ -88,6 +113,33 @@ impl DataDirectory {
     /// [`Error::Corrupt`] if the header or the checksum is wrong.
     pub fn read_small(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         read_small(&self.path.join(name))
+    }
+}
+
+fn take_lock(directory: &Path, lock: &mut File, operation: FlockOperation) -> Result<(), Error> {
+    match flock(&*lock, operation) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            let mut holder = String::new();
+            // The process ID only improves the error message.
+            let pid = lock.read_to_string(&mut holder).ok().and_then(|_| holder.trim().parse().ok());
+            Err(Error::DirectoryInUse { path: directory.to_owned(), pid })
+        }
+        Err(errno) => Err(Error::Io { action: "lock", path: directory.join(LOCK_FILE), source: errno.into() }),
+    }
+}
+
+/// Refuses a directory that a newer version has written.
+pub(crate) fn check_format(directory: &Path) -> Result<(), Error> {
+    let path = directory.join(FORMAT_FILE);
+    if !path.exists() {
+        return Ok(());
+    }
+    let text = std::fs::read(&path).map_err(|source| Error::Io { action: "read", path: path.clone(), source })?;
+    match String::from_utf8_lossy(&text).trim().parse() {
+        Ok(..=FORMAT) => Ok(()),
+        Ok(found) => Err(Error::NewerFormat { path: directory.to_owned(), found, known: FORMAT }),
+        Err(_) => Err(Error::Corrupt { path, reason: "it contains no number" }),
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Environment {
     pub host_identity: HostIdentity,
     /// The server's certificate, and whom it trusts. Empty in a cluster without encryption.
     pub credentials: Credentials,
+    /// The flags that another start of this server needs: see [`flags_to_repeat`](crate::flags_to_repeat).
+    pub flags: Vec<String>,
 }
 
 /// What the flags say about this host's identity.
@@ -65,6 +67,7 @@ impl Default for Environment {
             local_address: None,
             host_identity: HostIdentity::default(),
             credentials: Credentials::default(),
+            flags: Vec::new(),
         }
     }
 }

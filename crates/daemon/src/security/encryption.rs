@@ -9,7 +9,7 @@
 
 use crate::Error;
 use crate::network::listen;
-use crate::process::data_directory::{DataDirectory, read_small};
+use crate::process::data_directory::{DataDirectory, check_format, read_small};
 use crate::process::environment::{Environment, HostIdentity};
 use crate::security::identity_directory::{Holder, IdentityDirectory};
 use bytes::Bytes;
@@ -54,6 +54,7 @@ pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), 
         let cut_off_s = calendar.is_cut_off().then(now_s);
         tls::KnownTime { possible_s: agreed_s.min(other_s)..=agreed_s.max(other_s), cut_off_s }
     });
+    check_format(server.data_dir)?;
     let path = server.data_dir.join(FILE);
     let stored: Option<CredentialsFile> = match read_small(&path)? {
         Some(content) => Some(serde_json::from_slice(&content).map_err(|error| unusable(&path, &error))?),
@@ -83,7 +84,7 @@ pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), 
     let host = &environment.host_identity;
     let token = token(host)?;
     let is_wanted = stored.is_some() || host.directory.is_some() || token.is_some();
-    if !is_wanted && listen::are_loopback(server.listen).await {
+    if !is_wanted && listen::are_loopback(server.listen).await? {
         return Ok(());
     }
     let directory = IdentityDirectory::new(host.directory.clone()).ok_or(Error::NoIdentityDirectory)?;
@@ -120,6 +121,11 @@ pub fn replace(
     let content = serde_json::to_vec_pretty(&file).map_err(|error| unusable(&path, &error))?;
     directory.write_small(FILE, &content)?;
     credentials.install(trust, key, chain).map_err(|error| unusable(&path, &error))
+}
+
+/// Whether the server of this directory belongs to an encrypted cluster.
+pub fn has_credentials(directory: &DataDirectory) -> bool {
+    directory.path().join(FILE).exists()
 }
 
 fn unusable(path: &Path, error: &dyn std::error::Error) -> Error {

@@ -12,4 +12,4 @@ pub mod identity_directory;
 mod message_limits;
 pub mod new_authority;
 
-pub use encryption::{Server, begin, keep_host_valid, replace};
+pub use encryption::{Server, begin, has_credentials, keep_host_valid, replace};

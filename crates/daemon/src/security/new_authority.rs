@@ -14,23 +14,38 @@ const VALID: Duration = Duration::from_secs(90 * 24 * 3600);
 /// # Errors
 /// If the directory has an authority already, or can't be written.
 pub async fn create(directory: &IdentityDirectory) -> Result<(), Failure> {
-    let broken = |error: tls::Error| Failure::unavailable(format!("can't create an authority: {error}"));
+    let cluster = random()?.iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte));
+    create_for(directory, ClusterId(cluster), "admin").await.map(drop)
+}
+
+/// As [`create`], for a cluster that exists and has lost its authority. Replaces what the directory has of the old one.
+///
+/// # Errors
+/// If the directory has the authority of another cluster, or can't be written.
+pub async fn create_for(directory: &IdentityDirectory, cluster: ClusterId, user: &str) -> Result<Authority, Failure> {
     let _lock = directory.lock().await?;
-    if directory.authority()?.is_some() {
+    if directory.authority()?.is_some_and(|authority| authority.cluster() != cluster) {
         return Err(Failure::usage(format!(
             "{} has the authority of another cluster; choose another --identity-dir, or replace that authority: dhtctl cert \
              rotate",
             directory.path().display()
         )));
     }
-    let random = tls::fingerprint(PrivateKey::generate().map_err(broken)?.public_key());
-    let cluster = random.iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte));
-    let authority = Authority::create(ClusterId(cluster), now_s()).map_err(broken)?;
-    let host = random.iter().skip(16).take(8).map(|byte| format!("{byte:02x}")).collect();
-    let holders = [(Holder::Host, Identity::Host(host)), (Holder::User, Identity::User("admin".to_owned()))];
-    for (holder, identity) in holders {
-        directory.write(holder, &authority.credentials(&identity, VALID, now_s()).map_err(broken)?)?;
+    let authority = Authority::create(cluster, now_s()).map_err(|error| broken(&error))?;
+    let host = random()?.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    for (holder, identity) in [(Holder::Host, Identity::Host(host)), (Holder::User, Identity::User(user.to_owned()))] {
+        let credentials = authority.credentials(&identity, VALID, now_s()).map_err(|error| broken(&error))?;
+        directory.write(holder, &credentials)?;
     }
     // Last, because it tells that everything is there.
-    Ok(directory.write_authority(&authority)?)
+    directory.write_authority(&authority)?;
+    Ok(authority)
+}
+
+fn random() -> Result<[u8; 32], Failure> {
+    Ok(tls::fingerprint(PrivateKey::generate().map_err(|error| broken(&error))?.public_key()))
+}
+
+fn broken(error: &tls::Error) -> Failure {
+    Failure::unavailable(format!("can't create an authority: {error}"))
 }

@@ -43,7 +43,19 @@ impl Admin {
     }
 
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Epoch, Failure> {
-        match tokio::time::timeout(self.timeout, self.leaders.operate(operation)).await {
+        self.order_in_time(self.leaders.operate(operation)).await
+    }
+
+    pub(crate) async fn restore_users(&self, users: &Users) -> Result<Epoch, Failure> {
+        self.order_in_time(self.leaders.restore_users(users)).await
+    }
+
+    pub(crate) async fn users_for_backup(&self) -> Result<Option<Users>, Failure> {
+        self.in_time(self.leaders.users_for_backup()).await
+    }
+
+    async fn order_in_time(&self, order: impl Future<Output = Result<Epoch, client::Error>>) -> Result<Epoch, Failure> {
+        match tokio::time::timeout(self.timeout, order).await {
             Ok(answer) => answer.map_err(to_failure),
             Err(_) => Err(Failure::new(
                 Exit::Unknown,

@@ -25,6 +25,9 @@ pub enum Error {
     /// The data directory holds parts of different nodes, or of different times.
     #[error("cannot use the data directory {}: {reason}; keep it for inspection, and start with an empty --data-dir to join as a new node", path.display())]
     MixedDirectory { path: PathBuf, reason: String },
+    /// Somebody wants to read the directory of a node that is not running.
+    #[error("cannot read {}: {reason}; nothing was changed; leave this directory out", path.display())]
+    Unreadable { path: PathBuf, reason: String },
     /// The viewleaders refuse this node for good.
     #[error("the viewleaders refuse this node: {0}")]
     Refused(String),
@@ -55,6 +58,7 @@ impl Error {
             | Error::Engine(_)
             | Error::Identity { .. }
             | Error::Users { .. }
+            | Error::Unreadable { .. }
             | Error::MixedDirectory { .. }
             | Error::System { .. }
             | Error::Serve { .. } => Exit::Unavailable,

@@ -1,61 +1,71 @@
 //! What a node counts, for `/metrics`.
 
+use crate::basics::config::Config;
+use daemon::admin::{show_counter, show_gauge, show_histogram};
 use door::memory;
-use metrics::{
-    Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
-};
+use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, gauge, histogram};
 use replcore::{MemoryBudget, MemoryUse};
 use types::ErrorCode;
 
-/// Registers the help text of each metric.
-pub(crate) fn describe() {
-    describe_counter!("storaged_requests_total", "Clients' requests given to replicas on this node");
+/// Shows all metrics of a node from now on, with their help texts.
+pub(crate) fn show_all(config: &Config) {
+    show_memory(config.memory(), MemoryUse::default());
+    (0..config.shards).for_each(|index| drop(ShardMetrics::new(index)));
+    show_counter("storaged_requests_total", "Clients' requests given to replicas on this node");
     describe_counter!("storaged_request_errors_total", "Requests that were not carried out, by the reason");
-    describe_counter!("storaged_forwarded_total", "Requests forwarded to another node");
-    describe_counter!("storaged_messages_sent_total", "Replication messages sent to peers");
-    describe_counter!("storaged_messages_received_total", "Replication messages received from peers");
-    describe_counter!("storaged_peer_batches_total", "Batches of messages received from peers");
-    describe_counter!("storaged_log_records_total", "Records written to the write-ahead log");
-    describe_counter!("storaged_log_syncs_total", "Syncs of the write-ahead log; one serves all that wait");
-    describe_counter!("storaged_log_bytes_total", "Bytes written to the write-ahead log");
-    describe_gauge!("storaged_log_retained_bytes", "Bytes of the write-ahead log that are still needed");
-    describe_gauge!("storaged_disk_free_bytes", "Free space of the file system with the data directory");
-    describe_gauge!("storaged_disk_reserve_bytes", "With less free space than this, the node takes no new values");
-    describe_gauge!("storaged_verified_timestamp_seconds", "When the last verification of the data ended; 0: never");
-    describe_counter!("storaged_verified_bytes_total", "Bytes read from the disk to verify them");
-    describe_gauge!("storaged_damage_found_timestamp_seconds", "When a verification last found damage; 0: never");
-    describe_gauge!("storaged_damaged", "1 while damage that a verification has found is not repaired");
-    describe_gauge!("storaged_memory_budget_bytes", "The node's memory budget, --memory");
+    show_counter("storaged_forwarded_total", "Requests forwarded to another node");
+    show_counter("storaged_messages_sent_total", "Replication messages sent to peers");
+    show_counter("storaged_messages_received_total", "Replication messages received from peers");
+    show_counter("storaged_peer_batches_total", "Batches of messages received from peers");
+    show_counter("storaged_log_records_total", "Records written to the write-ahead log");
+    show_counter("storaged_log_syncs_total", "Syncs of the write-ahead log; one serves all that wait");
+    show_counter("storaged_log_bytes_total", "Bytes written to the write-ahead log");
+    show_gauge("storaged_log_retained_bytes", "Bytes of the write-ahead log that are still needed");
+    show_gauge("storaged_disk_free_bytes", "Free space of the file system with the data directory");
+    show_gauge("storaged_disk_reserve_bytes", "With less free space than this, the node takes no new values");
+    show_gauge("storaged_verified_timestamp_seconds", "When the last verification of the data ended; 0: never");
+    show_counter("storaged_verified_bytes_total", "Bytes read from the disk to verify them");
+    show_gauge("storaged_damage_found_timestamp_seconds", "When a verification last found damage; 0: never");
+    show_gauge("storaged_damaged", "1 while damage that a verification has found is not repaired");
+    show_gauge("storaged_memory_budget_bytes", "The node's memory budget, --memory");
     describe_gauge!(
         "storaged_memory_bytes",
         "Memory in use, by part: requests remembered for retries, the log, history for watchers, traffic of clients and \
          peers; for the cache, its limit"
     );
-    describe_counter!("storaged_applied_changes_total", "Changes given to the engine, rewrites of a key merged");
+    show_counter("storaged_applied_changes_total", "Changes given to the engine, rewrites of a key merged");
     describe_gauge!("storaged_unapplied_bytes", "Bytes that the engine does not have yet, by shard");
-    describe_counter!(
-        "storaged_paced_writes_total",
-        "Writes that waited because the engine is slower than the clients"
-    );
-    describe_counter!("storaged_scanned_records_total", "Records read from the engine for clients' scans");
-    describe_counter!("storaged_snapshot_read_bytes_total", "Bytes read from the engine to fill other nodes");
-    describe_counter!(
+    show_counter("storaged_paced_writes_total", "Writes that waited because the engine is slower than the clients");
+    show_counter("storaged_scanned_records_total", "Records read from the engine for clients' scans");
+    show_counter("storaged_snapshot_read_bytes_total", "Bytes read from the engine to fill other nodes");
+    show_counter(
         "storaged_transaction_messages_dropped_total",
-        "Transaction messages between shards dropped because a queue was full; they are repeated"
+        "Transaction messages between shards dropped because a queue was full; they are repeated",
     );
     describe_gauge!("storaged_transactions_in_doubt", "Transactions undecided for more than a second, by shard");
     describe_gauge!("storaged_pending_requests", "Requests that wait for their answer, by shard");
     describe_gauge!("storaged_expiring_keys", "Keys with a lifetime that this node serves, by shard");
-    describe_gauge!("storaged_serving_partitions", "Partitions that this node serves as primary");
-    describe_gauge!(
+    show_gauge("storaged_serving_partitions", "Partitions that this node serves as primary");
+    show_gauge(
         "storaged_lagging_replicas",
-        "Replicas on other nodes that lack changes, of the partitions that this node serves"
+        "Replicas on other nodes that lack changes, of the partitions that this node serves",
     );
-    describe_gauge!("storaged_replication_lag_seconds", "For how long the first of them has lacked changes");
-    describe_gauge!("storaged_epoch", "The epoch of the node's view");
-    describe_gauge!("storaged_viewleader_connected", "1 while the node has a session with a viewleader");
-    describe_gauge!("storaged_detours", "Servers that this node reaches only through another server");
-    describe_histogram!("storaged_log_records_per_burst", "Log records that a shard writes together");
+    show_gauge("storaged_replication_lag_seconds", "For how long the first of them has lacked changes");
+    show_gauge("storaged_epoch", "The epoch of the node's view");
+    show_gauge("storaged_viewleader_connected", "1 while the node has a session with a viewleader");
+    show_gauge("storaged_detours", "Servers that this node reaches only through another server");
+    show_histogram("storaged_log_records_per_burst", "Log records that a shard writes together");
+    show_counter("storaged_impossible_messages_total", "Messages dropped because no correct node sends them");
+    show_counter("storaged_prefetches_total", "Requests whose records another thread read first");
+    show_counter("storaged_unconfirmed_tokens_total", "Writes refused because their fencing token was not confirmed");
+    show_gauge("storaged_leader_session", "The name of storaged_viewleader_connected in version 0.1");
+    show_histogram("storaged_burst_records", "The name of storaged_log_records_per_burst in version 0.1");
+    show_counter("storaged_fill_bytes_total", "The name of storaged_snapshot_read_bytes_total in version 0.1");
+    show_counter(
+        "storaged_partition_messages_dropped_total",
+        "The name of storaged_transaction_messages_dropped_total in version 0.1",
+    );
+    describe_gauge!("storaged_open_requests", "The name of storaged_pending_requests in version 0.1");
 }
 
 /// Shows what each part of the memory budget uses.
@@ -69,6 +79,13 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
         ("cache", budget.cache()),
     ] {
         gauge!("storaged_memory_bytes", "part" => part).set(bytes as f64);
+    }
+}
+
+/// Shows whether the node has a session with a viewleader.
+pub(crate) fn show_session(is_open: bool) {
+    for name in ["storaged_viewleader_connected", "storaged_leader_session"] {
+        gauge!(name).set(f64::from(u8::from(is_open)));
     }
 }
 
@@ -90,9 +107,10 @@ pub(crate) struct ShardMetrics {
     applied_changes: Counter,
     unapplied_bytes: Gauge,
     transactions_in_doubt: Gauge,
-    pending_requests: Gauge,
+    /// Under its name, and under that of version 0.1. So is the histogram.
+    pending_requests: [Gauge; 2],
     expiring_keys: Gauge,
-    log_records_per_burst: Histogram,
+    log_records_per_burst: [Histogram; 2],
 }
 
 impl ShardMetrics {
@@ -108,9 +126,11 @@ impl ShardMetrics {
             applied_changes: counter!("storaged_applied_changes_total"),
             unapplied_bytes: gauge!("storaged_unapplied_bytes", "shard" => shard.clone()),
             transactions_in_doubt: gauge!("storaged_transactions_in_doubt", "shard" => shard.clone()),
-            pending_requests: gauge!("storaged_pending_requests", "shard" => shard.clone()),
+            pending_requests: ["storaged_pending_requests", "storaged_open_requests"]
+                .map(|name| gauge!(name, "shard" => shard.clone())),
             expiring_keys: gauge!("storaged_expiring_keys", "shard" => shard),
-            log_records_per_burst: histogram!("storaged_log_records_per_burst"),
+            log_records_per_burst: ["storaged_log_records_per_burst", "storaged_burst_records"]
+                .map(|name| histogram!(name)),
         }
     }
 
@@ -142,10 +162,10 @@ impl ShardMetrics {
         self.messages_sent.increment(sent.peer_messages as u64);
         if sent.log_records > 0 {
             self.log_records.increment(sent.log_records as u64);
-            self.log_records_per_burst.record(sent.log_records as f64);
+            self.log_records_per_burst.iter().for_each(|histogram| histogram.record(sent.log_records as f64));
         }
         self.unapplied_bytes.set(unapplied_bytes as f64);
-        self.pending_requests.set(pending as f64);
+        self.pending_requests.iter().for_each(|gauge| gauge.set(pending as f64));
         self.expiring_keys.set(expiring as f64);
     }
 }

@@ -5,12 +5,13 @@
 //! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
 //! - [`clock_exchange`] compares the clocks.
 //! - [`silence`] measures for how long the viewleader has said nothing.
-//! - [`user_table`] and [`node_certificate`] keep the users and the certificate that the viewleader sends.
+//! - [`user_table`], [`node_certificate`] and [`first_numbers`] keep what else the viewleader sends.
 //! - [`storage_report`] counts the data on this node for the heartbeats.
 //! - [`view_installer`] brings views to the disk, then to the shards.
 
 pub(crate) mod addresses;
 pub(crate) mod clock_exchange;
+pub(crate) mod first_numbers;
 pub(crate) mod inquiry;
 pub(crate) mod node_certificate;
 pub(crate) mod session;

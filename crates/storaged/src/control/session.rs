@@ -6,9 +6,11 @@
 //! A node whose state store hangs keeps no session. The viewleader then counts it as dead and moves its partitions.
 
 use crate::basics::identity::Identity;
+use crate::basics::node_metrics;
 use crate::control::ViewleaderEvent;
 use crate::control::addresses::ViewleaderAddresses;
 use crate::control::clock_exchange::ClockExchange;
+use crate::control::first_numbers::{FirstNumbers, FirstNumbersFile};
 use crate::control::inquiry::{Inquiry, Stale};
 use crate::control::node_certificate::NodeCertificate;
 use crate::control::silence::Silence;
@@ -16,7 +18,7 @@ use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::mail::reports::Reports;
 use crate::store::disk_space::{DiskSpace, Room};
-use replcore::Event;
+use replcore::{Event, VersionOffset};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,7 +44,7 @@ const PATIENT_SILENCE_MAX: Duration = Duration::from_millis(1000);
 const PATIENT_FOR: Duration = Duration::from_secs(10);
 const _: () =
     assert!(3 * HEARTBEAT_EVERY.as_millis() <= SILENCE_MAX.as_millis(), "one late heartbeat would end the session");
-/// How long a connection may take before the next address is tried.
+/// How long a connection may take before the next address is tried, unless every address has failed.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// How long a registration may take: the viewleaders must agree on it. The second value holds once every address failed.
 const REGISTRATION_MAX: Duration = Duration::from_millis(700);
@@ -60,12 +62,15 @@ pub(crate) struct NodeDescription {
     /// Where others reach this node.
     pub(crate) address: String,
     pub(crate) http_address: String,
+    /// `--http-allow-host`.
+    pub(crate) http_names: Vec<String>,
     pub(crate) zone: String,
     pub(crate) weight: u32,
     pub(crate) preferred_primary: bool,
     /// The highest term that any replica on disk has promised.
     pub(crate) highest_promised: Term,
     pub(crate) started_by: StartedBy,
+    pub(crate) flags: Vec<String>,
 }
 
 /// The task that keeps a session.
@@ -80,6 +85,7 @@ pub(crate) struct Session {
     /// The newest view that the node has heard of.
     pub(crate) view: Option<Arc<View>>,
     pub(crate) users: UserTable,
+    pub(crate) first_numbers: FirstNumbersFile,
     pub(crate) reports: Arc<Reports>,
     pub(crate) storage_report: Arc<StorageReport>,
     /// This node tells how much room it has, and hears which other nodes have little.
@@ -123,7 +129,7 @@ impl Session {
                 // Only the way to it has changed.
                 self.viewleaders.set_leader(&address);
             }
-            metrics::gauge!("storaged_viewleader_connected").set(0.0);
+            node_metrics::show_session(false);
             let count = self.viewleaders.count();
             match end {
                 SessionEnd::ForGood => return,
@@ -155,7 +161,9 @@ impl Session {
     async fn hold(&mut self, address: &str, failed_attempts: &mut usize) -> Result<Infallible, SessionEnd> {
         let endpoint = connection::endpoint(address)?;
         let connector = self.certificate.connector.following(self.routes.clone()).expecting_viewleader();
-        let channel = tokio::time::timeout(CONNECT_MAX, connector.connect(&endpoint))
+        let all_failed = *failed_attempts > self.viewleaders.count();
+        let connect_max = if all_failed { Duration::MAX } else { CONNECT_MAX };
+        let channel = tokio::time::timeout(connect_max, connector.connect(&endpoint))
             .await
             .map_err(|_| "no connection in time".to_owned())?
             .map_err(|error| connection::root_cause(&error))?;
@@ -171,7 +179,6 @@ impl Session {
             let first = next_message(&mut down).await?;
             Ok::<_, String>((down, first))
         };
-        let all_failed = *failed_attempts > self.viewleaders.count();
         let registration_max = if all_failed { PATIENT_REGISTRATION_MAX } else { REGISTRATION_MAX };
         let Ok(registered) = tokio::time::timeout(registration_max, registering).await else {
             self.viewleaders.is_silent(address);
@@ -192,7 +199,7 @@ impl Session {
         *failed_attempts = 0;
         self.inquiry.on_registered();
         tracing::info!(address, "a viewleader has accepted this node");
-        metrics::gauge!("storaged_viewleader_connected").set(1.0);
+        node_metrics::show_session(true);
         self.reports.begin_session();
         self.talk(address, &up, &mut down).await
     }
@@ -258,8 +265,17 @@ impl Session {
     }
 
     fn registration(&self) -> v1::Register {
-        let NodeDescription { address, http_address, zone, weight, highest_promised, started_by, .. } =
-            self.description.clone();
+        let NodeDescription {
+            address,
+            http_address,
+            http_names,
+            zone,
+            weight,
+            highest_promised,
+            started_by,
+            flags,
+            ..
+        } = self.description.clone();
         v1::Register {
             cluster: match self.identity.has_joined() {
                 true => cluster_to_wire(self.identity.cluster),
@@ -270,12 +286,13 @@ impl Session {
             boot_nonce: self.identity.boot_nonce.0,
             address,
             http_address,
+            http_names,
             zone,
             weight,
             highest_epoch: self.epoch().0,
             highest_promised: highest_promised.0,
             directory_key: self.identity.key.0,
-            started_by: Some(started_by.into()),
+            started_by: Some(v1::StartedBy { flags, ..started_by.into() }),
             public_key: self.certificate.public_key(),
             clock_question: self.clocks.ask(),
         }
@@ -336,6 +353,7 @@ impl Session {
         if let Some(users) = registered.users {
             self.learn_users(users).await?;
         }
+        self.learn_version_offset(registered.version_offset).await;
         let accepted_at = Epoch(registered.accepted_at);
         self.tell(ViewleaderEvent::Accepted { cluster, node, accepted_at }).await?;
         self.learn(view).await
@@ -346,6 +364,12 @@ impl Session {
         let users = Users::try_from(users).map_err(|error| format!("malformed users: {error}"))?;
         self.users.learn(users).await;
         Ok(())
+    }
+
+    /// P34 (versions after a restore): before the node answers anybody, or reports the epoch of a new offset.
+    async fn learn_version_offset(&mut self, version_offset: u64) {
+        self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
+        self.reports.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
     }
 
     /// P5 (views move forward): an older view changes nothing.
@@ -371,6 +395,10 @@ impl Session {
                 self.learn(view).await
             }
             Down::Users(users) => self.learn_users(users).await,
+            Down::VersionOffset(offset) => {
+                self.learn_version_offset(offset).await;
+                Ok(())
+            }
             Down::Activated(v1::ActivatedReply { partition, term, accepted }) => {
                 self.tell_replica(partition, Event::ActivationAnswered { term: Term(term), accepted }).await
             }
@@ -392,6 +420,7 @@ impl Session {
                 self.disk_space
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
                 let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
+                self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
                 if self.reports.learn_tokens_issued(retired, newest) {
                     self.tell(ViewleaderEvent::TokensIssued).await?;
                 }

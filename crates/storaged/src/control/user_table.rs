@@ -16,6 +16,17 @@ use wire::v1;
 /// Contains a `v1::Users`.
 const FILE: &str = "users";
 
+/// The users on disk.
+///
+/// # Errors
+/// As [`UserTable::open`].
+pub(crate) fn read(directory: &DataDirectory) -> Result<Users, Error> {
+    let Some(content) = directory.read_small(FILE)? else { return Ok(Users::default()) };
+    let wrong = |reason: String| Error::Users { path: directory.path().join(FILE), reason };
+    let users = v1::Users::decode(&content[..]).map_err(|error| wrong(error.to_string()))?;
+    Users::try_from(users).map_err(|error| wrong(error.to_string()))
+}
+
 pub(crate) struct UserTable {
     directory: Arc<DataDirectory>,
     failure: Arc<NodeFailure>,
@@ -26,14 +37,7 @@ impl UserTable {
     /// # Errors
     /// [`Error::Daemon`] or [`Error::Users`] if the file is damaged. Starting without it could let everyone in.
     pub(crate) fn open(directory: Arc<DataDirectory>, failure: Arc<NodeFailure>) -> Result<UserTable, Error> {
-        let wrong = |reason: String| Error::Users { path: directory.path().join(FILE), reason };
-        let users = match directory.read_small(FILE)? {
-            None => Users::default(),
-            Some(content) => {
-                let users = v1::Users::decode(&content[..]).map_err(|error| wrong(error.to_string()))?;
-                Users::try_from(users).map_err(|error| wrong(error.to_string()))?
-            }
-        };
+        let users = read(&directory)?;
         Ok(UserTable { directory, failure, users: watch::Sender::new(Arc::new(users)) })
     }
 

@@ -132,7 +132,7 @@ impl Leaders for KnownView {
     }
 
     async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
-        Ok(Response::new(v1::ListUsersReply { error: self.only_viewleaders(), users: None }))
+        Ok(Response::new(v1::ListUsersReply { error: self.only_viewleaders(), ..Default::default() }))
     }
 
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {

@@ -1,7 +1,7 @@
-//! Begins a pass of the scrub for `dhtctl verify`, and tells its progress.
+//! Begins a pass of the scrub for `dhtctl verify`, or a compaction for `dhtctl node compact`, and tells the progress.
 
-use crate::routing::admission::Admission;
-use crate::store::scrub::record::{Repair, ScrubRecord};
+use crate::routing::admission::{AcceptedNode, Admission};
+use crate::store::scrub::record::{Repair, ScrubRecord, Stage};
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,25 @@ const TELL_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) struct VerificationService(pub(crate) Arc<Admission>);
 
+impl VerificationService {
+    fn node(&self, expected: NodeId) -> Result<&AcceptedNode, Status> {
+        let node = self.0.node().filter(|_| !self.0.is_stopping());
+        let node = node.ok_or_else(|| Status::unavailable("the node is starting or stopping; try again"))?;
+        if node.identity.node != expected {
+            let message = format!("{} answers at this address, not {expected}", node.identity.node);
+            return Err(Status::failed_precondition(message));
+        }
+        Ok(node)
+    }
+}
+
 #[tonic::async_trait]
 impl Verification for VerificationService {
     type VerifyStream = BoxStream<'static, Result<v1::VerifyProgress, Status>>;
 
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
         let v1::VerifyRequest { node: expected, bytes_per_second, pass } = request.into_inner();
-        let node = self.0.node().filter(|_| !self.0.is_stopping());
-        let node = node.ok_or_else(|| Status::unavailable("the node is starting or stopping; try again"))?;
-        if node.identity.node != NodeId(expected) {
-            let message = format!("{} answers at this address, not {}", node.identity.node, NodeId(expected));
-            return Err(Status::failed_precondition(message));
-        }
+        let node = self.node(NodeId(expected))?;
         if bytes_per_second != 0 && bytes_per_second < crate::basics::config::VERIFY_BYTES_PER_SECOND_MIN {
             return Err(Status::invalid_argument("the rate is too low; give at least 64KiB"));
         }
@@ -39,6 +46,23 @@ impl Verification for VerificationService {
         let admission = self.0.clone();
         let ticks = ticks.take_while(move |()| std::future::ready(!admission.is_stopping()));
         Ok(Response::new(ticks.map(move |()| Ok(progress(&scrub.record(), pass, total_bytes))).boxed()))
+    }
+
+    async fn compact(&self, request: Request<v1::CompactRequest>) -> Result<Response<v1::CompactReply>, Status> {
+        let node = self.node(NodeId(request.get_ref().node))?;
+        if request.get_ref().begin {
+            node.scrub.request_compaction();
+        }
+        let (store, compaction) = (node.engine.statistics(), node.scrub.record().compaction.clone());
+        Ok(Response::new(v1::CompactReply {
+            store_bytes: store.disk_bytes,
+            content_bytes: store.keyspaces.values().map(|keyspace| keyspace.user_bytes).sum(),
+            keys: store.keyspaces.values().map(|keyspace| keyspace.user_records).sum(),
+            number: compaction.number,
+            running: compaction.is_running(),
+            problem: if let Stage::Failed(why) = compaction.stage { why } else { String::new() },
+            caught_up: node.reports.has_caught_up(node.shards.count()),
+        }))
     }
 }
 

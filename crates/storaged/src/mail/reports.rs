@@ -4,8 +4,9 @@
 //! nodes, and no report is lost, however long no viewleader can be reached.
 
 use crate::mail::request_counts::RequestCounts;
+use replcore::VersionOffset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -26,6 +27,9 @@ pub(crate) struct Reports {
     /// The newest fencing token that the viewleaders are known to have issued.
     tokens_issued: AtomicU64,
     tokens_retired: AtomicU64,
+    version_offset: AtomicU64,
+    /// Shards whose replicas have caught up since the start.
+    shards_caught_up: AtomicUsize,
     pub(crate) requests: RequestCounts,
 }
 
@@ -190,6 +194,24 @@ impl Reports {
     pub(crate) fn learn_tokens_issued(&self, retired: FencingToken, newest: FencingToken) -> bool {
         self.tokens_retired.fetch_max(retired.0, Ordering::AcqRel);
         self.tokens_issued.fetch_max(newest.0, Ordering::AcqRel) < newest.0
+    }
+
+    pub(crate) fn set_version_offset(&self, offset: VersionOffset) {
+        self.version_offset.store(offset.0, Ordering::Release);
+    }
+
+    pub(crate) fn version_offset(&self) -> VersionOffset {
+        VersionOffset(self.version_offset.load(Ordering::Acquire))
+    }
+
+    /// Each shard says this once.
+    pub(crate) fn shard_has_caught_up(&self) {
+        self.shards_caught_up.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Whether all replicas have caught up since the node's start. It stays true.
+    pub(crate) fn has_caught_up(&self, shards: usize) -> bool {
+        self.shards_caught_up.load(Ordering::Acquire) >= shards
     }
 
     /// A write has a newer token. The answer to the next heartbeat may confirm it, so that one leaves at once.

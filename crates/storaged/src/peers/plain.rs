@@ -26,9 +26,7 @@ use wire::{Connector, Link, v1};
 /// The first bytes of both sides. The last one is the version.
 pub(crate) const PREAMBLE: [u8; 8] = *b"RLpeers\x01";
 
-/// How long connecting may take. A running machine refuses at once if nothing listens.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// How long the other side may take for the handshake, and for its preamble.
+/// How long the other side may take for its preamble.
 const PREAMBLE_MAX: Duration = Duration::from_secs(2);
 /// Until a peer has greeted, its messages may have this many bytes.
 const GREETING_BYTES_MAX: usize = 1 << 10;
@@ -48,8 +46,7 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 /// # Errors
 /// If nothing answers at this address.
 pub(crate) async fn connect(address: &str, connector: &Connector) -> io::Result<Option<Stream<Link>>> {
-    let stream = timeout(CONNECT_MAX, connector.dial(address)).await??;
-    let mut stream = timeout(PREAMBLE_MAX, connector.encrypt(stream, address)).await??;
+    let mut stream = connector.stream(address).await?;
     stream.write_all(&PREAMBLE).await?;
     stream.flush().await?;
     let mut answer = PREAMBLE.map(|_| 0);

@@ -163,7 +163,7 @@ pub fn main_in(environment: Environment, arguments: Vec<OsString>) -> ExitCode {
             return several_nodes::run(&flags.several_nodes(arguments)?).await;
         }
         daemon::traces::start("storaged");
-        let config = flags.config(environment);
+        let config = flags.config(Environment { flags: daemon::flags_to_repeat::<Flags>(&arguments), ..environment });
         config.validate()?;
         let exit_with_parent = flags.common.exit_with_parent;
         let (told_to_stop, restart) = (CancellationToken::new(), config.restart.clone());

@@ -14,6 +14,7 @@ use crate::basics::node_metrics;
 use crate::control::ViewleaderEvent;
 use crate::control::addresses::ViewleaderAddresses;
 use crate::control::clock_exchange::ClockExchange;
+use crate::control::first_numbers::FirstNumbersFile;
 use crate::control::inquiry::Inquiry;
 use crate::control::node_certificate::{NodeCertificate, replace_when_expired};
 use crate::control::session::{NodeDescription, Session};
@@ -68,6 +69,8 @@ pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
 /// The node's life, until `stop`.
 async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToken) -> Result<(), Error> {
     config.validate()?;
+    daemon::admin::begin_metrics()?;
+    node_metrics::show_all(config);
     let directory = DataDirectory::open(&config.data_dir)?;
     let (data_dir, insecure, viewleaders) = (&config.data_dir, config.insecure, &config.leaders);
     let listen: Vec<&str> =
@@ -103,7 +106,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let progress = StoreProgress::default();
     let disk_space = Arc::new(watch::Sender::new(DiskSpace::default()));
     let disk_monitor = DiskMonitor::begin(config, disk_space.clone()).await?;
-    let admission = Arc::new(Admission::closed());
+    let (admission, reports) = (Arc::new(Admission::closed()), Arc::new(Reports::default()));
     let known_view = KnownView {
         view: view.subscribe(),
         viewleaders: viewleaders.subscribe(),
@@ -124,7 +127,9 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));
     let description = NodeDescription {
         started_by: daemon::started_by(&config.data_dir, &address),
+        flags: config.environment.flags.clone(),
         address,
+        http_names: config.http_allow_hosts.clone(),
         http_address: config.advertised_http(http_address),
         zone: config.zone.clone(),
         weight: config.weight,
@@ -139,7 +144,6 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         "waiting for a viewleader to accept this node"
     );
     let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
-    let reports = Arc::new(Reports::default());
     let storage_report = Arc::new(StorageReport::default());
     let session = Session {
         description,
@@ -151,6 +155,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         clocks: ClockExchange::new(config.environment.calendar()),
         view: known,
         users,
+        first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,
         reports: reports.clone(),
         storage_report: storage_report.clone(),
         disk_space,
@@ -174,8 +179,6 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
             return not_accepted.map_or(Ok(()), |outcome| outcome.map(|_| ()));
         }
     };
-    // The HTTP server has installed the metrics recorder by now.
-    node_metrics::describe();
     let joined = disk.join(&directory, &identity, first_view).await?;
     view.send_replace(joined.view.clone());
     let members = view.subscribe();

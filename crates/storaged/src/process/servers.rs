@@ -179,11 +179,14 @@ fn readiness(admission: Arc<Admission>, store_stalled: watch::Receiver<bool>) ->
             Some(node) if node.view.borrow().has_map() => (None, None),
             Some(_) => (None, Some("too few storage nodes have registered for a partition map".to_owned())),
         };
+        let is_behind = admission.node().is_some_and(|node| !node.reports.has_caught_up(node.shards.count()));
+        let behind = is_behind.then(|| "some replicas have not caught up since the start".to_owned());
         let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
         let stalled = store_stalled.borrow().then(|| "a call to the state store hangs".to_owned());
         vec![
             Check { name: "accepted", failing: accepted },
             Check { name: "partition-map", failing: has_map },
+            Check { name: "caught-up", failing: behind },
             Check { name: "state-store", failing: stalled },
             Check { name: "not-stopping", failing: stopping },
         ]

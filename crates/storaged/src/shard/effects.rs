@@ -1,5 +1,6 @@
 //! Carries out what replicas ask for: at once, or collected until the burst ends.
 
+use super::watch_feeds::LogReader;
 use super::worker::Shard;
 use crate::mail::shard_inbox::Completion;
 use crate::shard::hosted_replica::FollowerReport;
@@ -89,7 +90,11 @@ impl Shard {
             self.settle(slot);
         }
         self.replicas.end_burst();
-        self.feeds.catch_up(&self.context.clock, |slot| Some(&self.replicas.get(slot)?.replica));
+        if self.catch_up.take_news() {
+            self.context.reports.shard_has_caught_up();
+        }
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.reports.version_offset() };
+        self.feeds.catch_up(reader, |slot| Some(&self.replicas.get(slot)?.replica));
         if self.feeds.wants_to_wake() {
             // This shard holds the receiver.
             let _sent = self.completions.send(Completion::CatchUpWatchers);
@@ -123,7 +128,9 @@ impl Shard {
     fn settle(&mut self, slot: usize) {
         let now = self.now;
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
-        self.feeds.feed(slot, &hosted.replica, &self.context.clock);
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.reports.version_offset() };
+        self.feeds.feed(slot, &hosted.replica, reader);
+        self.catch_up.look_at(slot, &hosted.replica);
         // The viewleader waits for a learner to catch up, so this is reported at once.
         let report = hosted.serving.is_some() && hosted.reported.filled != hosted.replica.caught_up_learner();
         if !hosted.ticking && hosted.replica.needs_tick() {

@@ -41,7 +41,12 @@ impl Shard {
         if self.replicas.get(slot).is_none() && !self.create(slot, partition) {
             return;
         }
+        let prepare =
+            if let Body::Prepare { committed, .. } = message.body { Some((message.term, committed)) } else { None };
         self.step(slot, Event::Message { from, message });
+        if let Some(((term, committed), hosted)) = prepare.zip(self.replicas.get(slot)) {
+            self.catch_up.on_entries(slot, &hosted.replica, term, committed);
+        }
     }
 
     /// A replica sends a message to a peer.

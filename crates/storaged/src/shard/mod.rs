@@ -31,6 +31,7 @@
 
 mod apply_backlog;
 mod burst_output;
+mod catch_up;
 mod checkpoints;
 mod disk_room;
 mod effects;

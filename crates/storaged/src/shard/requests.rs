@@ -152,10 +152,11 @@ impl Shard {
     /// A backup begins, continues or ends its hold, and learns how far each partition is that this shard serves.
     pub(super) fn hold_writes(&mut self, backup: u64, release: bool) -> HeldWrites {
         let held_since = self.waiting.holder(self.now) == Some(backup);
+        let offset = self.context.reports.version_offset();
         let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
             let RoleSummary::Serving(term) = replica.role() else { return None };
             let (partition, in_transaction) = (replica.partition(), !replica.in_doubt().is_empty());
-            Some(HeldPartition { partition, term, through: replica.serves_through()?, in_transaction })
+            Some(HeldPartition { partition, term, through: offset.serves_through(replica)?, in_transaction })
         });
         let reply = HeldWrites { held_since, partitions: partitions.collect() };
         let begins = !release && !held_since && self.stops_at.is_none();
@@ -178,16 +179,19 @@ impl Shard {
             reads: ReadKeys::of(&operation),
             no_room: Cell::new(false),
         });
+        let offset = self.context.reports.version_offset();
         let event = match operation {
             ClientOperation::Get(key) => Event::read(token, key, vouched_term),
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
-            ClientOperation::Transact(transaction, id, stamp) => {
+            ClientOperation::Transact(mut transaction, id, stamp) => {
+                offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
                 let proposal = TransactionProposal { id, stamp, parts, forget_before };
                 Event::Transact { token, proposal: Box::new(proposal) }
             }
-            ClientOperation::Mutate(mutation, id, stamp) => {
+            ClientOperation::Mutate(mut mutation, id, stamp) => {
+                offset.take_condition(&mut mutation.condition);
                 self.output.bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
                 Event::Mutate { token, proposal: Proposal { id, stamp, mutation, forget_before } }
             }
@@ -207,6 +211,7 @@ impl Shard {
             }
             _ => {}
         }
+        self.context.reports.version_offset().show(&mut answer);
         self.output.answered.push(request.arrived);
         self.output.answer(request.reply_to, Response { node: self.context.identity.node, result: Ok(answer) });
     }

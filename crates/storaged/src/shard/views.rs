@@ -2,6 +2,7 @@
 
 use super::worker::Shard;
 use crate::basics::identity::AcceptedIdentity;
+use crate::shard::catch_up::CatchUp;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{Event, Replica};
@@ -16,6 +17,9 @@ impl Shard {
         self.output.set_peers(self.context.peers.all());
         let slots = view.configurations.len().saturating_sub(self.context.index).div_ceil(self.context.count);
         self.tell_replicas(&view, 0..slots);
+        let node = self.context.identity.node;
+        let votes = |slot: &usize| view.configuration(self.partition_at(*slot)).is_some_and(|it| it.votes(node));
+        self.catch_up = CatchUp::begin((0..slots).filter(votes));
     }
 
     /// Replicas whose configuration has not changed hear nothing, so most views of a large cluster cost next to nothing.

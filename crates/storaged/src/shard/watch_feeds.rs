@@ -10,7 +10,7 @@
 use crate::basics::clock::Clock;
 use crate::mail::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox};
 use bytes::Bytes;
-use replcore::{ChangedKey, CommittedChanges, FeedError, Replica};
+use replcore::{ChangedKey, CommittedChanges, FeedError, Replica, VersionOffset};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -136,13 +136,13 @@ impl WatchFeeds {
     }
 
     /// Gives what was committed since the last call to the subscribers that are up to date.
-    pub(crate) fn feed(&mut self, slot: usize, replica: &Replica, clock: &Clock) {
+    pub(crate) fn feed(&mut self, slot: usize, replica: &Replica, reader: LogReader<'_>) {
         let Some(feed) = self.slots.get_mut(&slot) else { return };
         if feed.keys.is_empty() && feed.prefixes.is_empty() {
             return;
         }
-        while replica.serves_through().is_some_and(|committed| committed > feed.fed) {
-            match read(replica, feed.fed, clock) {
+        while reader.offset.serves_through(replica).is_some_and(|committed| committed > feed.fed) {
+            match reader.read(replica, feed.fed) {
                 Ok(fed) => feed.give(&fed),
                 Err(not_fed) => {
                     // The log was trimmed within this burst, or the replica is not the primary any more.
@@ -156,13 +156,13 @@ impl WatchFeeds {
     }
 
     /// Gives each subscriber that is behind and has room a piece of the log. `replica_of` finds a slot's replica.
-    pub(crate) fn catch_up<'a>(&mut self, clock: &Clock, replica_of: impl Fn(usize) -> Option<&'a Replica>) {
+    pub(crate) fn catch_up<'a>(&mut self, reader: LogReader<'_>, replica_of: impl Fn(usize) -> Option<&'a Replica>) {
         let mut behind = std::mem::take(&mut self.behind);
         behind.sort_unstable();
         behind.dedup();
         for slot in behind {
             let (Some(feed), Some(replica)) = (self.slots.get_mut(&slot), replica_of(slot)) else { continue };
-            if feed.catch_up(replica, clock) {
+            if feed.catch_up(replica, reader) {
                 self.behind.push(slot);
             }
             if feed.is_empty() {
@@ -235,14 +235,14 @@ impl Feed {
     }
 
     /// Gives each subscriber that is behind and has room a piece of the log. Returns whether there is more to read.
-    fn catch_up(&mut self, replica: &Replica, clock: &Clock) -> bool {
+    fn catch_up(&mut self, replica: &Replica, reader: LogReader<'_>) -> bool {
         let mut again = false;
         for mut subscriber in std::mem::take(&mut self.lagging) {
             if subscriber.full {
                 self.lagging.push(subscriber);
                 continue;
             }
-            let fed = match read(replica, subscriber.told, clock) {
+            let fed = match reader.read(replica, subscriber.told) {
                 Ok(fed) => fed,
                 Err(not_fed) => {
                     subscriber.not_fed(self.partition, not_fed);
@@ -258,7 +258,9 @@ impl Feed {
                     subscriber.full = true;
                     self.lagging.push(subscriber);
                 }
-                Push::Taken if replica.serves_through() == Some(fed.through) => self.up_to_date(subscriber),
+                Push::Taken if reader.offset.serves_through(replica) == Some(fed.through) => {
+                    self.up_to_date(subscriber);
+                }
                 Push::Taken => {
                     again = true;
                     self.lagging.push(subscriber);
@@ -278,11 +280,19 @@ impl Feed {
     }
 }
 
-/// A piece of the log, with what is left of each TTL by the agreed time.
-fn read(replica: &Replica, after: Seq, clock: &Clock) -> Result<CommittedChanges, FeedError> {
-    let (mut fed, now_ms) = (replica.committed_after(after, READ_BYTES)?, clock.calendar_ms());
-    fed.changes.iter_mut().for_each(|change| change.lifetime = change.lifetime.map(|it| it.left_at(now_ms)));
-    Ok(fed)
+/// Reads logs as clients see them: with their versions, and with what is left of each TTL by the agreed time.
+#[derive(Clone, Copy)]
+pub(crate) struct LogReader<'a> {
+    pub(crate) clock: &'a Clock,
+    pub(crate) offset: VersionOffset,
+}
+
+impl LogReader<'_> {
+    fn read(self, replica: &Replica, after: Seq) -> Result<CommittedChanges, FeedError> {
+        let (mut fed, now_ms) = (self.offset.committed_after(replica, after, READ_BYTES)?, self.clock.calendar_ms());
+        fed.changes.iter_mut().for_each(|change| change.lifetime = change.lifetime.map(|it| it.left_at(now_ms)));
+        Ok(fed)
+    }
 }
 
 /// Gives each subscriber the changes that it `wanted`. One without room is moved to `lagging`, one that has gone is dropped.

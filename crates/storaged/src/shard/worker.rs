@@ -13,6 +13,7 @@ use crate::mail::shard_inbox::{AppliedPositions, Completion, PersistedRecords, S
 use crate::mail::voucher::Voucher;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
+use crate::shard::catch_up::CatchUp;
 use crate::shard::disk_room::DiskRoom;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
@@ -100,6 +101,7 @@ pub(crate) struct Shard {
     pub(super) output: BurstOutput,
     pub(super) submissions: Submissions,
     pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
+    pub(super) catch_up: CatchUp,
     pub(super) feeds: WatchFeeds,
     pub(super) timers: ExpiryTimers,
     pub(super) ticker: Ticker,
@@ -131,6 +133,7 @@ impl Shard {
             output: BurstOutput::default(),
             submissions: Submissions::default(),
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
+            catch_up: CatchUp::default(),
             feeds: WatchFeeds::default(),
             timers: ExpiryTimers::default(),
             ticker: Ticker::default(),

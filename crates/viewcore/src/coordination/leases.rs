@@ -152,6 +152,11 @@ impl Leases {
         self.minted = self.minted.saturating_add(count.into());
     }
 
+    /// Issues only IDs after `through` from now on.
+    pub(super) fn retire(&mut self, through: u64) {
+        self.minted = self.minted.max(through);
+    }
+
     pub(super) fn grant(
         &mut self,
         request: RequestId,

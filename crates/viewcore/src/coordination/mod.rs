@@ -125,6 +125,10 @@ impl Coordination {
                 Ok(self.locks.abandon(&mut self.leases, name, *lease, *number, touched))
             }
             Request::RetireTokens(through) => Ok(Done::TokensRetired(self.locks.retire_tokens(*through))),
+            Request::RetireLeases(through) => {
+                self.leases.retire(*through);
+                Ok(Done::TokensRetired(self.locks.tokens_issued()))
+            }
             Request::SkipNumbers(count) => {
                 self.leases.skip(*count);
                 Ok(Done::TokensRetired(self.locks.skip_tokens(*count)))

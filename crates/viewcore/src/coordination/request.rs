@@ -65,6 +65,8 @@ pub enum Request {
     RetireTokens(FencingToken),
     /// The end of the group's log may be lost, with newer leases and locks. Skips as many numbers, so that none is issued twice.
     SkipNumbers(u32),
+    /// Issue only lease IDs after this one, so that no client of an earlier cluster or group renews the lease of another.
+    RetireLeases(u64),
 }
 
 impl Request {
@@ -84,7 +86,10 @@ impl Request {
             Request::RetireTokens(through) if *through > RETIRED_TOKENS_MAX => {
                 Err(Refusal::Invalid(format!("no cluster has issued the fencing token {}", through.0)))
             }
-            Request::RetireTokens(_) | Request::SkipNumbers(_) => Ok(()),
+            Request::RetireLeases(through) if *through > RETIRED_TOKENS_MAX.0 => {
+                Err(Refusal::Invalid(format!("no cluster has issued the lease ID {through}")))
+            }
+            Request::RetireTokens(_) | Request::SkipNumbers(_) | Request::RetireLeases(_) => Ok(()),
             Request::Acquire { name, claim, .. } => {
                 check_lock_name(name)?;
                 check_name("client", &claim.client)?;

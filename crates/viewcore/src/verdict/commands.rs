@@ -14,12 +14,8 @@ pub(super) fn host(facts: &Facts, address: &str) -> String {
 pub(super) fn restart_node(facts: &Facts, node: &Node) -> Option<String> {
     match &node.started_by {
         StartedBy::Command { data_dir } => {
-            let mut command = format!("dhtctl storaged --data-dir={}", quoted(data_dir));
-            let flags = [("listen", &node.address), ("http", &node.http_address), ("zone", &node.zone)];
-            for (flag, value) in flags.into_iter().filter(|(_, value)| !value.is_empty()) {
-                command.push_str(&format!(" --{flag}={}", quoted(value)));
-            }
-            Some(format!("{command} --leaders={}", leaders(facts)))
+            let known = [("listen", &node.address), ("http", &node.http_address), ("zone", &node.zone)];
+            Some(format!("{} --leaders={}", command("storaged", data_dir, known, &node.flags), leaders(facts)))
         }
         StartedBy::Systemd => Some("sudo systemctl restart storaged".to_owned()),
         // It died before the present leader was elected. The others were probably started in the same way.
@@ -31,18 +27,21 @@ pub(super) fn restart_node(facts: &Facts, node: &Node) -> Option<String> {
 pub(super) fn restart_viewleader(facts: &Facts, viewleader: &Viewleader) -> Option<String> {
     match &viewleader.started_by {
         StartedBy::Command { data_dir } => {
-            let mut command = format!("dhtctl viewleader --data-dir={}", quoted(data_dir));
-            let Viewleader { name, address, http_address, .. } = viewleader;
-            for (flag, value) in [("name", name), ("listen", address), ("http", http_address)] {
-                if !value.is_empty() {
-                    command.push_str(&format!(" --{flag}={}", quoted(value)));
-                }
-            }
-            Some(command)
+            let Viewleader { name, address, http_address, flags, .. } = viewleader;
+            Some(command("viewleader", data_dir, [("name", name), ("listen", address), ("http", http_address)], flags))
         }
         StartedBy::Systemd => Some("sudo systemctl restart viewleader".to_owned()),
         StartedBy::Unknown => uses_systemd(facts).then(|| "sudo systemctl restart viewleader".to_owned()),
     }
+}
+
+/// `known` is what the viewleaders know of a server, and `flags` what it was started with. The flags win.
+fn command(program: &str, data_dir: &str, known: [(&str, &String); 3], flags: &[String]) -> String {
+    let is_given = |name: &str| flags.iter().any(|flag| flag.starts_with(&format!("--{name}=")));
+    let known = known.into_iter().filter(|(name, value)| !value.is_empty() && !is_given(name));
+    let known = known.map(|(name, value)| format!(" --{name}={}", quoted(value)));
+    let given = flags.iter().map(|flag| format!(" {}", quoted(flag)));
+    format!("dhtctl {program} --data-dir={}{}", quoted(data_dir), known.chain(given).collect::<String>())
 }
 
 /// Starts a new storage node.

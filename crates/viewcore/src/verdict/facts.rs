@@ -38,6 +38,8 @@ pub struct Viewleader {
     pub http_address: String,
     pub is_reachable: bool,
     pub started_by: StartedBy,
+    /// The other flags of the command that has started it.
+    pub flags: Vec<String>,
 }
 
 impl Viewleader {
@@ -66,6 +68,8 @@ pub struct Node {
     pub replicas: u32,
     pub arriving: u32,
     pub started_by: StartedBy,
+    /// The other flags of the command that has started it.
+    pub flags: Vec<String>,
 }
 
 /// Numbers of partitions.

@@ -12,6 +12,7 @@ mod placement;
 mod primaries;
 mod random_commands;
 mod rebalance_progress;
+mod refounding;
 mod support;
 mod verdict;
 mod view_rules;

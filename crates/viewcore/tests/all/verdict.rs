@@ -13,6 +13,7 @@ fn healthy() -> Facts {
         http_address: format!("10.0.{id}.1:39080"),
         is_reachable: true,
         started_by: StartedBy::Systemd,
+        flags: Vec::new(),
     };
     Facts {
         viewleaders: (1..=3).map(viewleader).collect(),
@@ -211,12 +212,14 @@ fn on_a_single_machine_the_command_starts_the_same_server_again() {
     facts.nodes[2].http_address = here(13802);
     facts.nodes[2].zone = "$(reboot)".into();
     facts.nodes[2].started_by = StartedBy::Command { data_dir: "/tmp/s3".into() };
+    facts.nodes[2].flags =
+        ["--http=0.0.0.0:13802", "--redis=127.0.0.1:6379", "--config=/tmp/a b"].map(String::from).into();
     let about_node = verdict(&facts);
     assert_eq!(about_node.advice, "Start n3 again:");
     assert_eq!(
         about_node.command,
-        "dhtctl storaged --data-dir=/tmp/s3 --listen=127.0.0.1:38002 --http=127.0.0.1:13802 --zone='$(reboot)' \
-         --leaders=127.0.0.1:39000,127.0.0.1:39001,127.0.0.1:39002"
+        "dhtctl storaged --data-dir=/tmp/s3 --listen=127.0.0.1:38002 --zone='$(reboot)' --http=0.0.0.0:13802 \
+         --redis=127.0.0.1:6379 '--config=/tmp/a b' --leaders=127.0.0.1:39000,127.0.0.1:39001,127.0.0.1:39002"
     );
     facts.nodes[2] = node(3);
     facts.viewleaders[1].is_reachable = false;

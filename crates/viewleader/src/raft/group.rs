@@ -236,7 +236,7 @@ impl Group {
 
     /// The addresses of all members, as far as this one knows.
     pub(crate) fn addresses(&self) -> BTreeMap<MemberId, String> {
-        let known = addresses(&self.raft.metrics().borrow().membership_config);
+        let known = addresses(&self.raft.metrics().borrow().membership_config, &self.identity);
         if known.is_empty() { self.identity.members() } else { known }
     }
 
@@ -344,7 +344,7 @@ async fn follow_leadership(raft: Raft, identity: Identity, publish: watch::Sende
         let now = {
             let metrics = metrics.borrow_and_update();
             let has_quorum = metrics.millis_since_quorum_ack.is_none_or(|silence| silence < QUORUM_SILENCE_MAX_MS);
-            let known = addresses(&metrics.membership_config);
+            let known = addresses(&metrics.membership_config, &identity);
             let address = |leader: MemberId| known.get(&leader).cloned().or_else(|| identity.members().remove(&leader));
             Leadership {
                 raft_term: metrics.current_term,
@@ -363,6 +363,6 @@ async fn follow_leadership(raft: Raft, identity: Identity, publish: watch::Sende
     }
 }
 
-fn addresses(membership: &Membership) -> BTreeMap<MemberId, String> {
-    membership.nodes().map(|(id, node)| (*id, node.address.clone())).collect()
+fn addresses(membership: &Membership, identity: &Identity) -> BTreeMap<MemberId, String> {
+    membership.nodes().map(|(id, node)| (*id, identity.moved_to(*id).unwrap_or_else(|| node.address.clone()))).collect()
 }

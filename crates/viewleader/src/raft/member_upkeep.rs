@@ -1,8 +1,8 @@
 //! Work that keeps the members up to date: the leader promotes learners and finishes interrupted changes, and every
 //! member writes down who the others are and checks that it still belongs to the group.
 
-use super::Group;
 use super::membership_change::NotChanged;
+use super::{Group, new_addresses};
 use crate::Error;
 use crate::identity::MemberId;
 use openraft::ChangeMembers;
@@ -34,6 +34,12 @@ pub(super) async fn promote_learners(group: Group) {
 async fn promote_one(group: &Group) -> Result<(), NotChanged> {
     let Ok(_one_at_a_time) = group.changing_members.try_lock() else { return Ok(()) };
     let (_, list) = group.settled_members().await?;
+    let moved = new_addresses::corrections(group, &list);
+    if !moved.is_empty() {
+        tracing::info!(?moved, "recording new addresses of viewleaders");
+        // Every message names its sender and receiver, so a wrong address can't make one member vote for two.
+        return group.change_members(ChangeMembers::SetNodes(moved)).await.map(drop);
+    }
     for (learner, node) in list.learners() {
         if !has_caught_up(group, learner) || !group.answers(&list, learner).await {
             continue;

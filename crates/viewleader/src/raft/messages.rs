@@ -61,6 +61,15 @@ pub(crate) struct HelloReply {
     pub(crate) last_applied: u64,
 }
 
+/// The present address of the sender. It is also the answer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Moved {
+    pub(super) address: String,
+}
+
+/// The receiver of a message to whichever member has an address.
+pub(super) const ANY_MEMBER: MemberId = 0;
+
 /// Asks a member whether it would vote for the sender.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct PreVote {

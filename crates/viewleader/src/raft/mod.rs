@@ -10,6 +10,7 @@
 //! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
 //! - [`last_member`]: how the last one continues if the others are lost for good.
+//! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
 
 mod bootstrap;
 mod codec;
@@ -27,6 +28,8 @@ mod member_upkeep;
 mod membership_change;
 mod message_checks;
 mod messages;
+mod new_addresses;
+mod new_group;
 mod peer_client;
 mod peer_service;
 mod pre_vote;
@@ -40,6 +43,7 @@ mod storage_tests;
 pub(crate) use bootstrap::found_or_join;
 pub(crate) use last_member::NUMBERS_LOST_MAX;
 pub use last_member::{LastMember, Remains};
+pub use new_group::NewGroup;
 
 pub(crate) use group::{Group, GroupOptions, Leadership, MemberStatus, NotDone};
 pub(crate) use lock_table::LockTable;
@@ -53,6 +57,7 @@ use crate::Error;
 pub(crate) async fn start(options: GroupOptions) -> Result<Group, Error> {
     let group = Group::open(options).await?;
     tokio::spawn(member_upkeep::promote_learners(group.clone()));
+    tokio::spawn(new_addresses::announce(group.clone()));
     tokio::spawn(elections::run_elections(group.clone()));
     tokio::spawn(heartbeats::send_heartbeats(group.raft.clone()));
     Ok(group)

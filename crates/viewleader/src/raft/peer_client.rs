@@ -3,7 +3,7 @@
 use super::group_types::GroupTypes;
 use super::heartbeats::HEARTBEAT_TIMEOUT;
 use super::member_list::MemberNode;
-use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};
+use super::messages::{ANY_MEMBER, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
@@ -77,11 +77,23 @@ enum Method {
     Vote,
     InstallSnapshot,
     Hello,
+    Moved,
 }
 
 impl PeerClients {
     pub(super) fn client(&self, target: MemberId, address: &str) -> PeerClient {
         PeerClient { clients: self.clone(), target, address: address.to_owned(), answers: true }
+    }
+
+    /// Exchanges addresses with the member at `address`, and returns its ID.
+    pub(super) async fn tell_address(&self, address: &str, timeout: Duration) -> Result<MemberId, NoAnswer> {
+        let own = Moved { address: self.identity.address().to_owned() };
+        let mut client = self.client(ANY_MEMBER, address);
+        let reply: Envelope<Moved> = client.ask(Method::Moved, own, timeout).await?;
+        let member = reply.from;
+        let theirs = client.check_directory(reply)?;
+        self.identity.set_moved(member, theirs.address).map_err(|error| NoAnswer::Refused(error.to_string()))?;
+        Ok(member)
     }
 }
 
@@ -93,6 +105,9 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<Envelope<A>, NoAnswer> {
         let identity = &self.clients.identity;
+        if let Some(address) = identity.moved_to(self.target) {
+            self.address = address;
+        }
         let envelope =
             Envelope { from: identity.member(), directory: identity.directory_id(), to: self.target, content };
         let mut request = tonic::Request::new(envelope.to_wire(identity.cluster())?);
@@ -109,6 +124,7 @@ impl PeerClient {
                 Method::Vote => client.vote(request).await,
                 Method::InstallSnapshot => client.install_snapshot(request).await,
                 Method::Hello => client.hello(request).await,
+                Method::Moved => client.moved(request).await,
             }
         });
         let reply = answered.await.map_err(|_| NoAnswer::Timeout)?;
@@ -120,7 +136,7 @@ impl PeerClient {
         }
         let reply: RaftBody = reply?.into_inner();
         let reply: Envelope<A> = Envelope::from_wire(&reply)?;
-        if reply.from != self.target || reply.to != identity.member() {
+        if ![reply.from, ANY_MEMBER].contains(&self.target) || reply.to != identity.member() {
             return Err(NoAnswer::Refused(format!("member {} answered instead of {}", reply.from, self.target)));
         }
         Ok(reply)
@@ -176,7 +192,7 @@ impl PeerClient {
                     NoAnswer::Timeout => {
                         let action = match method {
                             Method::Vote | Method::PreVote => RPCTypes::Vote,
-                            Method::AppendEntries | Method::Hello => RPCTypes::AppendEntries,
+                            Method::AppendEntries | Method::Hello | Method::Moved => RPCTypes::AppendEntries,
                             Method::InstallSnapshot => RPCTypes::InstallSnapshot,
                         };
                         let id = self.clients.identity.member();

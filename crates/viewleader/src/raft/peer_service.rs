@@ -5,7 +5,7 @@ use super::group_types::{GroupTypes, Raft};
 use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
-use super::messages::{Envelope, Hello, HelloReply, PreVote, PreVoteReply};
+use super::messages::{Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
 use super::peer_client::REMOVED;
 use super::pre_vote::PreVoteState;
 use super::snapshot_assembly::{ChunkRefused, SnapshotAssembly};
@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, watch};
 use tonic::{Request, Response, Status};
 use types::{Caller, ClusterId};
+use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
 use wire::v1::RaftBody;
 use wire::v1::raft_server::Raft as RaftMethods;
@@ -208,6 +209,22 @@ impl RaftMethods for PeerService {
         };
         self.note_begun()?;
         self.reply(&envelope, answer)
+    }
+
+    async fn moved(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
+        let body = request.get_ref();
+        let (envelope, moved) = Envelope::<Moved>::from_wire(body).map_err(|error| malformed(&error))?.split();
+        let envelope = Envelope { to: self.identity.member(), ..envelope };
+        check_caller(&request, envelope.from)?;
+        self.check(body, &envelope)?;
+        check_address(&moved.address).map_err(|why| refused(&why))?;
+        if cluster_from_wire(&body.cluster).ok() != Some(self.identity.cluster()) || !self.identity.has_begun() {
+            return Err(Status::failed_precondition("this member does not belong to the sender's cluster yet"));
+        }
+        let noted = self.identity.meet(envelope.from, envelope.directory);
+        let noted = noted.and_then(|()| self.identity.set_moved(envelope.from, moved.address));
+        noted.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.reply(&envelope, Moved { address: self.identity.address().to_owned() })
     }
 
     async fn hello(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {

@@ -58,6 +58,9 @@ pub(super) struct SnapshotContent {
     /// Also has the ages of the leases, as the owner of [`NO_LEASE`]. Members of version 0.2 would refuse another field.
     pub(super) lease_owners: BTreeMap<LeaseId, String>,
     pub(super) retired_tokens: FencingToken,
+    /// Follows the rest unless it is 0, so that members of version 0.2 can read all other snapshots.
+    #[serde(skip)]
+    pub(super) version_offset: u64,
 }
 
 /// The format of versions before backups.
@@ -114,6 +117,14 @@ impl SnapshotContent {
             users: state.users.clone(),
             lease_owners,
             retired_tokens: coordination.retired_tokens(),
+            version_offset: state.version_offset,
+        }
+    }
+
+    pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        match self.version_offset {
+            0 => codec::encode(self),
+            offset => codec::encode(&(self, offset)),
         }
     }
 
@@ -128,7 +139,9 @@ impl SnapshotContent {
             users,
             mut lease_owners,
             retired_tokens,
+            version_offset,
         } = self;
+        state.version_offset = version_offset;
         // Without ages, leases only last longer.
         let ages = lease_owners.remove(&NO_LEASE).and_then(|ages| serde_json::from_str(&ages).ok());
         coordination.set_lease_ages(ages.unwrap_or_default());
@@ -141,7 +154,11 @@ impl SnapshotContent {
     /// Decodes a snapshot, also one of an earlier version. The first versions stored only the cluster state. Their
     /// groups could not change their members yet, so the membership contains the highest member ID.
     pub(super) fn decode(data: &[u8]) -> Result<SnapshotContent, CodecError> {
-        let without_backups = |_| {
+        let with_offset = |_: CodecError| {
+            let (content, version_offset) = codec::decode(data)?;
+            Ok(SnapshotContent { version_offset, ..content })
+        };
+        let without_backups = |_: CodecError| {
             let older: WithoutBackups = codec::decode(data)?;
             Ok(SnapshotContent {
                 state: older.state,
@@ -151,7 +168,7 @@ impl SnapshotContent {
                 security: older.security,
                 users: older.users,
                 lease_owners: older.lease_owners,
-                retired_tokens: FencingToken(0),
+                ..SnapshotContent::default()
             })
         };
         let without_security = |_: CodecError| {
@@ -169,6 +186,7 @@ impl SnapshotContent {
         let state_only =
             |_: CodecError| Ok(SnapshotContent { state: codec::decode(data)?, ..SnapshotContent::default() });
         let content: SnapshotContent = codec::decode(data)
+            .or_else(with_offset)
             .or_else(without_backups)
             .or_else(without_security)
             .or_else(without_keys)

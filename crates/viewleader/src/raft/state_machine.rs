@@ -2,7 +2,6 @@
 //!
 //! The state is kept in memory. After a restart it is rebuilt from the last snapshot and the log after it.
 
-use super::codec;
 use super::group_types::{Entry, GroupTypes, LogId, Membership, StorageError};
 use super::lock_table::LockTable;
 use super::member_list::MemberList;
@@ -197,7 +196,7 @@ pub(super) struct Builder {
 
 impl RaftSnapshotBuilder<GroupTypes> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<GroupTypes>, StorageError> {
-        let data = codec::encode(&self.content).map_err(|error| {
+        let data = self.content.encode().map_err(|error| {
             StorageError::from(StorageIOError::write_snapshot(Some(self.meta.signature()), AnyError::new(&error)))
         })?;
         self.snapshots.store(self.meta.clone(), data.clone()).await?;

@@ -4,13 +4,13 @@
 
 use super::LeadersService;
 use super::status::known_members;
-use crate::leader_task::LeaderMemory;
+use crate::leader_task::{LeaderMemory, view_changes};
+use daemon::admin::{show_counter, show_gauge};
 use metrics::{describe_counter, describe_gauge, gauge};
 use std::collections::BTreeMap;
-use std::sync::Once;
 use tls::Certificate;
 use types::PartitionId;
-use viewcore::{ClusterState, partition_health, rebalance_progress};
+use viewcore::{Cause, ClusterState, partition_health, rebalance_progress};
 
 /// A partition is counted in the worst state that applies to it. These are the others, the worst first.
 const PARTITION_STATES: [&str; 5] = ["without_quorum", "not_serving", "under_replicated", "catching_up", "healthy"];
@@ -18,8 +18,6 @@ const PARTITION_STATES: [&str; 5] = ["without_quorum", "not_serving", "under_rep
 impl LeadersService {
     /// Brings the metrics up to date.
     pub(crate) async fn refresh_metrics(&self) {
-        static DESCRIBED: Once = Once::new();
-        DESCRIBED.call_once(describe);
         let memory = self.leader_memory_now().await;
         let state = self.group.state().borrow().clone();
         let reachable = known_members(&self.introductions).iter().filter(|member| member.role != "unreachable").count();
@@ -74,12 +72,16 @@ fn partitions(state: &ClusterState, memory: Option<&LeaderMemory>) -> BTreeMap<&
     counts
 }
 
-fn describe() {
-    describe_gauge!("viewleader_leads", "1 while this viewleader leads the others");
+/// Shows all metrics of a viewleader from now on.
+pub(crate) fn show_metrics() {
+    for cause in [Cause::FirstMap, Cause::Failover, Cause::Balance, Cause::Rebalance] {
+        view_changes(cause).increment(0);
+    }
+    show_gauge("viewleader_leads", "1 while this viewleader leads the others");
     describe_gauge!("viewleader_members", "Viewleaders in the group");
     describe_gauge!("viewleader_reachable_members", "Viewleaders that this one reaches, including itself");
-    describe_gauge!("viewleader_epoch", "The epoch of the newest view");
-    describe_gauge!("viewleader_sessions", "Storage nodes that are connected to this viewleader");
+    show_gauge("viewleader_epoch", "The epoch of the newest view");
+    show_gauge("viewleader_sessions", "Storage nodes that are connected to this viewleader");
     describe_gauge!("viewleader_nodes", "Storage nodes of the cluster, by state");
     describe_gauge!("viewleader_partitions", "Partitions, each in the worst state that applies to it");
     describe_gauge!("viewleader_moves", "Replicas that are moving to another node, or will");
@@ -91,8 +93,8 @@ fn describe() {
     describe_gauge!("viewleader_leases", "Leases that have not ended");
     describe_gauge!("viewleader_authority_expiry_timestamp_seconds", "When the cluster's authority expires");
     describe_counter!("viewleader_view_changes_total", "Changes of who stores what, by cause");
-    describe_counter!("viewleader_changes_proposed_total", "Changes of the view that this viewleader has proposed");
-    describe_counter!("viewleader_probes_total", "Connections tried to storage nodes that were silent");
-    describe_counter!("viewleader_invalid_requests_total", "Requests refused because they were malformed");
-    describe_counter!("viewleader_invalid_messages_total", "Messages of other viewleaders refused as malformed");
+    show_counter("viewleader_changes_proposed_total", "Changes of the view that this viewleader has proposed");
+    show_counter("viewleader_probes_total", "Connections tried to storage nodes that were silent");
+    show_counter("viewleader_invalid_requests_total", "Requests refused because they were malformed");
+    show_counter("viewleader_invalid_messages_total", "Messages of other viewleaders refused as malformed");
 }

@@ -7,6 +7,7 @@ use types::{NodeId, PartitionId};
 use viewcore::partition_health::PartitionHealth;
 use viewcore::verdict::{Facts, Node, Partitions, Viewleader};
 use viewcore::{ClusterState, rebalance_progress};
+use wire::convert::start_from_wire;
 use wire::v1;
 
 /// A partition that is served again within this time is not worth a word.
@@ -60,13 +61,15 @@ impl LeadersService {
         let introductions = self.introductions.members();
         let viewleader = |member: &v1::Member| {
             let known = introductions.get(&member.id).map(|known| known.introduction.clone()).unwrap_or_default();
+            let (started_by, flags) = start_from_wire(known.started_by.unwrap_or_default());
             Viewleader {
                 id: member.id,
                 name: if member.name.is_empty() { known.name } else { member.name.clone() },
                 address: member.address.clone(),
                 http_address: member.http_address.clone(),
                 is_reachable: member.role != "unreachable",
-                started_by: known.started_by.unwrap_or_default().into(),
+                started_by,
+                flags,
             }
         };
         members.iter().map(viewleader).collect()
@@ -79,6 +82,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<Node> {
     let low_space = memory.map(|memory| memory.leader.heartbeats().low_space()).unwrap_or_default();
     let preferred = memory.map(|memory| memory.leader.heartbeats().preferred()).unwrap_or_default();
     let gone = memory.map(|memory| memory.leader.gone(memory.now_ms, state)).unwrap_or_default();
+    let start = |node| memory.and_then(|memory| memory.started_by.get(&node).cloned()).unwrap_or_default();
     let node = |info: &types::NodeInfo| Node {
         id: info.id,
         address: info.address.clone(),
@@ -94,7 +98,8 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<Node> {
         is_preferred: preferred.contains(&info.id),
         replicas: loads.get(&info.id).copied().unwrap_or_default().replicas,
         arriving: arriving.get(&info.id).copied().unwrap_or(0),
-        started_by: memory.and_then(|memory| memory.started_by.get(&info.id).cloned()).unwrap_or_default(),
+        started_by: start(info.id).0,
+        flags: start(info.id).1,
     };
     state.nodes().map(node).collect()
 }

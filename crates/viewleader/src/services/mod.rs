@@ -36,6 +36,7 @@ mod trust_steps;
 mod users;
 mod views;
 
+pub(crate) use cluster_metrics::show_metrics;
 pub(crate) use coordination::CoordinationService;
 pub(crate) use overview::Overview;
 pub(crate) use status::known_members;

@@ -12,7 +12,7 @@ use super::node_messages::{self, existing};
 use super::trust_generations::TrustGenerations;
 use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
-use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber};
+use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber, Start};
 use crate::raft::{Group, MemberList};
 use daemon::gate::Visitor;
 use daemon::{Calendar, KnownMarks};
@@ -28,12 +28,10 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
-use types::{
-    Caller, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, StartedBy, Term, View,
-};
+use types::{Caller, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, Term, View};
 use viewcore::leader::NewStart;
 use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
-use wire::convert::{Malformed, cluster_to_wire, error, required};
+use wire::convert::{Malformed, cluster_to_wire, error, required, start_from_wire};
 use wire::v1;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::node_message::Message as FromNode;
@@ -144,7 +142,8 @@ impl LeadersService {
         }
         let key = DirectoryKey(register.directory_key);
         let public_key = register.public_key.clone();
-        let hosts = certificates::hosts([&*register.address, &*register.http_address]);
+        let hosts = [&register.address, &register.http_address].into_iter().chain(&register.http_names);
+        let hosts = certificates::hosts(hosts.map(String::as_str));
         let issuance = |state, node| {
             Issuance::new(
                 state,
@@ -154,7 +153,7 @@ impl LeadersService {
             )
         };
         let clock_question = register.clock_question;
-        let started_by = register.started_by.clone().unwrap_or_default().into();
+        let started_by = start_from_wire(register.started_by.clone().unwrap_or_default());
         let registration = node_messages::registration(register)?;
         if let Err(refusal) = registration.check() {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
@@ -178,7 +177,7 @@ impl LeadersService {
         &self,
         registration: Registration,
         key: DirectoryKey,
-        started_by: StartedBy,
+        started_by: Start,
         leader: LeaderHandle,
         issuance: impl FnOnce(watch::Receiver<Arc<ClusterState>>, NodeId) -> Issuance,
         out: Out,
@@ -221,9 +220,9 @@ impl LeadersService {
         if leader.inputs.send(began).await.is_err() {
             return Err(End::not_leader(None));
         }
-        let (users, view) = {
+        let (users, version_offset, view) = {
             let state = state.borrow_and_update();
-            (state.users.clone(), state.view().cloned())
+            (state.users.clone(), state.version_offset, state.view().cloned())
         };
         let view = view.ok_or_else(|| End::refused(ErrorCode::NotBootstrapped, "there is no view yet"))?;
         let mut members = self.group.member_list();
@@ -237,6 +236,7 @@ impl LeadersService {
             clock_answer: None,
             last_mark: self.marks.of(node).map(Into::into),
             users: (users.changed_at() > Epoch(0)).then(|| users.as_ref().into()),
+            version_offset,
         };
         let session = Session {
             key_leases: KeyLeases::default(),
@@ -257,6 +257,7 @@ impl LeadersService {
             members,
             sent: view,
             users_sent: users.changed_at(),
+            version_offset_sent: version_offset,
             out,
             read_timeout: self.node_timeout,
         };
@@ -310,6 +311,7 @@ struct Session {
     sent: Arc<View>,
     /// The epoch of the users that the node was sent.
     users_sent: Epoch,
+    version_offset_sent: u64,
     out: Out,
     read_timeout: Duration,
 }
@@ -360,13 +362,16 @@ impl Session {
         }
     }
 
-    /// Sends the users if they have changed, and the difference to the last view, which may contain several changes. The
-    /// users come first: a node that reports an epoch knows the users of that epoch.
+    /// Sends the version offset and the users if they have changed, and the difference to the last view, which may contain
+    /// several changes. The view comes last: a node that reports an epoch knows the rest of that epoch.
     async fn push_changes(&mut self) -> Result<(), End> {
-        let (users, view) = {
+        let (users, version_offset, view) = {
             let state = self.state.borrow_and_update();
-            (state.users.clone(), state.view().cloned())
+            (state.users.clone(), state.version_offset, state.view().cloned())
         };
+        if std::mem::replace(&mut self.version_offset_sent, version_offset) < version_offset {
+            self.send(ToNode::VersionOffset(version_offset)).await?;
+        }
         if users.changed_at() > self.users_sent {
             self.send(ToNode::Users(users.as_ref().into())).await?;
             self.users_sent = users.changed_at();

@@ -13,6 +13,7 @@ use types::{Caller, Duty, ErrorCode, NodeId, Operation};
 use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
 use wire::convert::error;
 use wire::v1;
+use wire::v1::operate_request::Operation as Wire;
 
 const OPERATE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long a removal waits until the leader has declared the silent node dead.
@@ -35,7 +36,7 @@ impl LeadersService {
         caller: Option<Caller>,
     ) -> Result<v1::OperateReply, v1::Error> {
         let ticket = request.ticket;
-        let operation = operation(request)?;
+        let command = command(request)?;
         // Orders must reach the log in the sequence in which their tickets were checked.
         let _turn = self.order_turn.lock().await;
         // An order without a ticket counts as the newest.
@@ -44,21 +45,16 @@ impl LeadersService {
             let why = "this attempt came after a newer command or a change of leader; repeat the command";
             return Err(error(ErrorCode::Conflict, why));
         }
-        if let (Operation::ChangeUser(UserChange::Add { name, .. }), Some(Caller::User(operator))) =
-            (&operation, caller)
-            && *name != operator
+        if let Some(Caller::User(operator)) = caller
+            && adds_only_others(&command, &operator)
             && self.group.users().borrow().is_open()
         {
             // The first user closes the cluster. Whoever adds it with a certificate must not be locked out.
             let permissions = Permissions::all();
-            self.carry_out_operation(Operation::ChangeUser(UserChange::Add {
-                name: operator,
-                permissions,
-                token: None,
-            }))
-            .await?;
+            let add = UserChange::Add { name: operator, permissions, token: None };
+            self.carry_out_order(Command::Operate(Operation::ChangeUser(add))).await?;
         }
-        self.carry_out_operation(operation).await
+        self.carry_out_order(command).await
     }
 
     pub(super) fn issue_ticket(&self) -> u64 {
@@ -73,20 +69,24 @@ impl LeadersService {
         self.group.leadership().borrow().raft_term
     }
 
-    async fn carry_out_operation(&self, operation: Operation) -> Result<v1::OperateReply, v1::Error> {
-        tracing::info!(?operation, "an operator changes the cluster");
-        if let Operation::SetDuty { node, duty: Duty::Removed } = operation {
+    async fn carry_out_order(&self, command: Command) -> Result<v1::OperateReply, v1::Error> {
+        tracing::info!(operation = words(&command), "an operator changes the cluster");
+        if let Command::Operate(Operation::SetDuty { node, duty: Duty::Removed }) = command {
             self.vouch_for_death(node).await;
         }
-        let command = Command::Operate(operation);
         // An order that would be refused does not go into the log, however long it is.
         let mut tried_out = self.group.state().borrow().as_ref().clone();
         tried_out.apply(&command).map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
-        let lost_changes = matches!(command, Command::Operate(Operation::ContinueAfterLoss));
+        let skip = match command {
+            Command::Operate(Operation::ContinueAfterLoss) => {
+                Some(coordination::Request::SkipNumbers(NUMBERS_LOST_MAX))
+            }
+            Command::OffsetVersions(after) => Some(coordination::Request::RetireLeases(after)),
+            _ => None,
+        };
         let outcome = propose(&self.group, command, OPERATE_WAIT_MAX).await?;
-        if lost_changes {
-            let skip = Command::Coordinate(vec![coordination::Request::SkipNumbers(NUMBERS_LOST_MAX)]);
-            propose(&self.group, skip, OPERATE_WAIT_MAX).await?;
+        if let Some(skip) = skip {
+            propose(&self.group, Command::Coordinate(vec![skip]), OPERATE_WAIT_MAX).await?;
         }
         match outcome {
             Done::Operated(epoch) => Ok(v1::OperateReply { error: None, epoch: epoch.0 }),
@@ -123,7 +123,7 @@ impl LeadersService {
         let memory = self.leader_memory().await.ok_or_else(no_leader)?;
         let mut state = self.group.state().borrow().as_ref().clone();
         if let Some(if_done) = request.if_done {
-            let outcome = state.apply(&Command::Operate(operation(if_done)?));
+            let outcome = state.apply(&command(if_done)?);
             outcome.map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
         }
         Ok(memory.leader.moves(memory.now_ms, &state).into())
@@ -132,17 +132,35 @@ impl LeadersService {
 
 /// An order in the words of the audit log.
 pub(super) fn describe(request: &v1::OperateRequest) -> String {
-    match Operation::try_from(request.clone()) {
-        Ok(Operation::ChangeUser(change)) => change.to_string(),
-        Ok(operation) => format!("{operation:?}"),
-        Err(_) => "an invalid order".to_owned(),
+    command(request.clone()).map_or_else(|_| "an invalid order".to_owned(), |command| words(&command))
+}
+
+fn words(command: &Command) -> String {
+    match command {
+        Command::Operate(Operation::ChangeUser(change)) => change.to_string(),
+        Command::Operate(operation) => format!("{operation:?}"),
+        Command::AddUsers(users) => format!("restore {} users", users.iter().len()),
+        command => format!("{command:?}"),
     }
 }
 
 pub(super) fn changes_user(request: &v1::OperateRequest) -> bool {
-    matches!(Operation::try_from(request.clone()), Ok(Operation::ChangeUser(_)))
+    matches!(request.operation, Some(Wire::ChangeUser(_) | Wire::AddUsers(_)))
 }
 
-fn operation(request: v1::OperateRequest) -> Result<Operation, v1::Error> {
-    Operation::try_from(request).map_err(|malformed| error(ErrorCode::Invalid, malformed.to_string()))
+fn adds_only_others(command: &Command, operator: &str) -> bool {
+    match command {
+        Command::Operate(Operation::ChangeUser(UserChange::Add { name, .. })) => name != operator,
+        Command::AddUsers(users) => !users.is_open() && users.get(operator).is_none(),
+        _ => false,
+    }
+}
+
+fn command(request: v1::OperateRequest) -> Result<Command, v1::Error> {
+    let command = match request.operation {
+        Some(Wire::NumbersAfter(after)) => Ok(Command::OffsetVersions(after)),
+        Some(Wire::AddUsers(users)) => users.try_into().map(Command::AddUsers),
+        _ => request.try_into().map(Command::Operate),
+    };
+    command.map_err(|malformed| error(ErrorCode::Invalid, malformed.to_string()))
 }

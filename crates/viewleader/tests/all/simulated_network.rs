@@ -233,10 +233,16 @@ fn config(place: usize, directory: &Path) -> Config {
         advertise: address(MEMBERS[place]),
         peers: MEMBERS.iter().map(|member| address(member)).collect(),
         join: Vec::new(),
+        addresses_changed: false,
         http: None,
         http_allow_hosts: Vec::new(),
         insecure: true,
-        cluster: ClusterSettings { partitions: PartitionCount::new(16).unwrap(), replication: 3, expect_nodes: 3 },
+        cluster: ClusterSettings {
+            partitions: PartitionCount::new(16).unwrap(),
+            replication: 3,
+            expect_nodes: 3,
+            hash_tags: true,
+        },
         // The node sends no heartbeats, so it must not time out.
         node_timeout: Duration::from_secs(100_000),
         replace_after: Duration::from_secs(100_000),

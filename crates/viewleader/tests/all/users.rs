@@ -186,14 +186,15 @@ async fn only_operators_give_orders_and_each_is_logged() {
         ] {
             let refused = operate(member, &sender, &Operation::PauseMoves).await.unwrap_err();
             assert!(refused.contains(why), "{sender:?}: {refused}");
-            let status = member.client().list_users(signed(&sender, v1::ListUsersRequest {})).await.unwrap_err();
+            let status =
+                member.client().list_users(signed(&sender, v1::ListUsersRequest::default())).await.unwrap_err();
             assert_eq!(status.code(), Code::PermissionDenied);
             let if_done = Some((&Operation::ChangeUser(UserChange::Remove { name: "bob".into() })).into());
             let status = member.client().moves(signed(&sender, v1::MovesRequest { if_done })).await.unwrap_err();
             assert_eq!(status.code(), Code::PermissionDenied, "a dry run tells whether a user exists");
         }
         operate(member, &as_user(1), &Operation::PauseMoves).await.unwrap();
-        let list = member.client().list_users(signed(&as_user(1), v1::ListUsersRequest {})).await.unwrap();
+        let list = member.client().list_users(signed(&as_user(1), v1::ListUsersRequest::default())).await.unwrap();
         let users = list.into_inner().users.unwrap().users;
         assert!(users.len() == 2 && users.iter().all(|user| user.token_hashes.is_empty()), "{users:?}");
     }

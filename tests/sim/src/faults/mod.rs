@@ -1,6 +1,7 @@
 //! Chooses faults at random intervals, carries them out, and ends them.
 
 mod members;
+mod new_group;
 
 pub(crate) use members::tidy_up;
 
@@ -63,6 +64,7 @@ impl Fault {
                 let slower = ctx.between(MS, 400 * MS);
                 (vec![Fault::SlowDisk(node, slower)], vec![Fault::SlowDisk(node, 0)])
             }
+            Some(7) if long && node == 0 => (vec![Fault::LoseViewleaders], vec![]),
             Some(7) => {
                 ctx.after(lasts, WorldEvent::Viewleaders(ViewleaderEvent::NewLeader));
                 (vec![Fault::LoseLeader], vec![])
@@ -120,6 +122,7 @@ impl Fault {
             Fault::Lag(links, lag) => links.iter().for_each(|(from, to)| ctx.network.lag(*from, *to, lag)),
             Fault::SlowDisk(node, slower) => nodes[node].slow_disk = slower,
             Fault::LoseLeader => viewleaders.lose_leader(),
+            Fault::LoseViewleaders => new_group::found(ctx, nodes, viewleaders),
             Fault::Damage(node, partition) => damage(ctx, nodes, viewleaders, node, partition),
             Fault::Operate(operation) => {
                 ctx.after(0, WorldEvent::ToViewleaders(ToViewleaders::Operate(operation)));

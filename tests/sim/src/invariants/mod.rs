@@ -181,6 +181,12 @@ impl Invariants {
         }
     }
 
+    /// A new group of viewleaders begins with this view.
+    pub(crate) fn refounded(&mut self, view: &View) {
+        self.terms.refounded(view);
+        self.published(view);
+    }
+
     /// A process died and has forgotten everything that is not on its disk.
     pub(crate) fn crashed(&mut self, node: usize, disk: &Disk) {
         self.committed_logs.crashed(node);

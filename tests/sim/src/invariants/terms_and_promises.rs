@@ -61,6 +61,19 @@ impl Terms {
         }
     }
 
+    /// P33 (a new group): its first view need not follow from the last one of the lost group.
+    pub(super) fn refounded(&mut self, view: &View) {
+        self.epoch.0 = view.epoch.0 - 1;
+        for (activated, configuration) in self.activated.iter_mut().zip(&view.configurations) {
+            activated.clone_from(if configuration.is_activated() {
+                &configuration.replicas
+            } else {
+                &configuration.prior
+            });
+            activated.sort_unstable();
+        }
+    }
+
     pub(super) fn published(&mut self, view: &View) -> Verdict {
         if view.epoch != self.epoch.next() {
             return Err(format!("the epoch jumps from {} to {}", self.epoch, view.epoch));

@@ -1,6 +1,7 @@
 //! Commands that change a cluster's storage nodes and settings, and move or recover its data.
 
 pub(crate) mod cluster_settings;
+mod compact;
 pub(crate) mod node;
 pub(crate) mod rebalance;
 pub(crate) mod recover;

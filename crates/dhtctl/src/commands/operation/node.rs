@@ -1,6 +1,7 @@
 //! `node drain|remove|cordon|uncordon|weight`: changes what one storage node is used for.
 
 use crate::commands::inspection::nodes::duty_name;
+use crate::commands::operation::compact;
 use crate::commands::operation::rebalance::plan;
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -33,6 +34,9 @@ pub(crate) enum NodeAction {
     Uncordon(NodeFlags),
     /// Change how much data a node gets, relative to the others.
     Weight(WeightFlags),
+    /// Give the disk space of deleted keys back.
+    #[command(after_help = compact::HELP)]
+    Compact(NodeFlags),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -92,6 +96,7 @@ pub(crate) async fn run(globals: &GlobalFlags, action: NodeAction) -> Result<Exi
             let admin = Admin::new(globals, &flags.cluster)?;
             set_duty(globals, &admin, admin.node_id(&flags.node).await?, Duty::Active, false).await
         }
+        NodeAction::Compact(flags) => compact::run(globals, &flags.node, &flags.cluster).await,
         NodeAction::Weight(flags) => {
             let admin = Admin::new(globals, &flags.node.cluster)?;
             let (node, weight) = (admin.node_id(&flags.node.node).await?, flags.weight);

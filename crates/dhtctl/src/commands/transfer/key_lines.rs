@@ -99,7 +99,10 @@ impl KeyLine {
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err("it is not a JSON object like {\"key\":\"k\",\"value\":\"v\"}".to_owned());
         }
-        let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+        let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| match error.to_string() {
+            why if why.starts_with("unknown field") => format!("{why}; if a newer dhtctl has written it, use that one"),
+            why => why,
+        })?;
         let (key, value) = (fields.key.into_bytes()?, fields.value.map(Text::into_bytes).transpose()?);
         if fields.ttl_ms != 0 && fields.lease != 0 {
             return Err("a value can have ttl_ms or a lease, not both".to_owned());

@@ -8,17 +8,20 @@
 //! cluster must not issue a token that the old one has issued, and the old one may have issued more of them since the backup.
 //! Nobody knows how many. Therefore the new cluster continues far behind the backup's newest token, and also behind a number
 //! that grows with time. That keeps tokens growing if the same backup is restored a second time.
+//!
+//! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
 
 use super::backup::manifest::{Manifest, Partition};
 use crate::commands::transfer::key_lines::KeyLine;
 use crate::commands::transfer::key_writer::KeyWriter;
+use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted};
 use crate::terminal::progress::Progress;
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, ScanOptions};
+use client::{Client, Leaders, ScanOptions};
 use daemon::{Exit, Failure};
 use futures::stream::{StreamExt, TryStreamExt};
 use serde_json::json;
@@ -26,25 +29,27 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
-use types::{Condition, FencingToken, Seq};
+use types::limits::numbers_unused_at;
+use types::{Condition, ErrorCode, FencingToken, Seq};
 
 /// Partitions that are restored at the same time.
 const PARTITIONS_AT_ONCE: usize = 8;
 /// Lines that are read ahead in each of them.
 const LINES_WAITING_MAX: usize = 16;
-/// More tokens than a cluster issues between two backups.
-const TOKENS_BETWEEN_BACKUPS: u64 = 1 << 32;
-/// More tokens than a cluster issues in a second.
-const TOKENS_PER_SECOND: u64 = 1 << 20;
+/// More tokens or versions than a cluster issues between two backups.
+const NUMBERS_BETWEEN_BACKUPS: u64 = 1 << 32;
+/// The pause before the storage nodes are asked again whether their versions have begun anew.
+const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "The cluster must have no keys, so that nothing is overwritten. It may have another number of nodes and partitions than \
     the old one. Don't let clients in before the command has ended.\n\n\
     A key with a TTL gets the time that it had left. Keys that depended on a lease are left out, because it has ended. \
-    All fencing tokens of the new cluster are greater than those of the old one."
+    All fencing tokens of the new cluster are greater than those of the old one, and no old version matches a key.\n\n\
+    The users come last. From then on, commands need a token of the old cluster."
 )]
 pub(crate) struct RestoreFlags {
     /// The directory that dhtctl backup has written.
@@ -52,12 +57,15 @@ pub(crate) struct RestoreFlags {
     /// Only check that the backup is complete and undamaged.
     #[arg(long)]
     check: bool,
+    /// Leave out the users and the settings.
+    #[arg(long, conflicts_with = "check")]
+    keys_only: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Exit, Failure> {
-    let RestoreFlags { directory, check, cluster } = flags;
+    let RestoreFlags { directory, check, keys_only, cluster } = flags;
     let manifest = Manifest::read(&directory)?;
     check_files(&directory, &manifest).await?;
     if check {
@@ -78,6 +86,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     }
     let retired = retired_tokens(manifest.tokens_issued, SystemTime::now());
     globals.coordination(&cluster)?.retire_tokens(retired).await.map_err(to_failure)?;
+    let highest = manifest.partitions.iter().map(|partition| partition.through).max().unwrap_or_default();
+    let offset = version_offset(highest, SystemTime::now());
+    begin_versions_after(offset, &globals.leaders(&cluster)?, &client, globals.timeout).await?;
 
     let progress = Progress::of_bytes(manifest.bytes());
     let restored = futures::stream::iter(&manifest.partitions)
@@ -93,18 +104,65 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     if of_leases > 0 {
         output::note(&format!("left out {} that depended on leases", counted(of_leases as usize, "key")));
     }
+    let users = match manifest.setup.as_ref().filter(|_| !keys_only) {
+        None => 0,
+        Some(setup) => setup.restore(&Admin::new(globals, &cluster)?).await.map_err(|Failure { exit, message }| {
+            Failure::new(exit, format!("all keys are restored, but perhaps not the settings and the users: {message}"))
+        })?,
+    };
+    let and_users =
+        if users == 0 { String::new() } else { format!(" and {}, with their old tokens", counted(users, "user")) };
     output::print(
         globals.output,
-        || format!("restored {}", counted(keys as usize, "key")),
-        || json!({ "restored": keys, "left_out": of_leases }),
+        || format!("restored {}{and_users}", counted(keys as usize, "key")),
+        || json!({ "restored": keys, "left_out": of_leases, "users": users }),
         || vec![keys.to_string()],
     )
 }
 
 /// The last token that the new cluster does not issue.
 fn retired_tokens(issued: u64, now: SystemTime) -> FencingToken {
-    let seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    FencingToken((issued + TOKENS_BETWEEN_BACKUPS).max(seconds * TOKENS_PER_SECOND))
+    FencingToken((issued + NUMBERS_BETWEEN_BACKUPS).max(unused_at(now)))
+}
+
+/// Two restores of one backup get different numbers, even if this clock is behind that of the old cluster.
+fn version_offset(highest: u64, now: SystemTime) -> u64 {
+    let unused = unused_at(now);
+    if unused > highest.max(NUMBERS_BETWEEN_BACKUPS) {
+        unused
+    } else {
+        highest + NUMBERS_BETWEEN_BACKUPS + unused % NUMBERS_BETWEEN_BACKUPS
+    }
+}
+
+fn unused_at(time: SystemTime) -> u64 {
+    numbers_unused_at(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64)
+}
+
+/// Returns when all primaries use the offset. Later ones get it before the view that names them.
+async fn begin_versions_after(
+    offset: u64,
+    leaders: &Leaders,
+    client: &Client,
+    patience: Duration,
+) -> Result<(), Failure> {
+    match leaders.begin_numbers_after(offset).await {
+        Err(client::Error::NotDone { code: ErrorCode::Invalid, .. }) => {
+            output::note("the viewleaders are of an earlier version: old versions of keys may match new values");
+            return Ok(());
+        }
+        begun => begun.map_err(to_failure)?,
+    };
+    let started = Instant::now();
+    while client.one_instant().await.map_err(to_failure)?.positions.values().any(|position| position.0 < offset) {
+        if started.elapsed() > patience {
+            return Err(Failure::unavailable(
+                "some storage nodes keep their old versions; upgrade them, and try again",
+            ));
+        }
+        tokio::time::sleep(ASK_PAUSE).await;
+    }
+    Ok(())
 }
 
 async fn check_files(directory: &Path, manifest: &Manifest) -> Result<(), Failure> {

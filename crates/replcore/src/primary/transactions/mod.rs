@@ -64,6 +64,7 @@ mod lock_table;
 mod participant;
 mod recent_deletes;
 mod routing;
+pub(crate) mod settlement;
 mod sums;
 mod table;
 

@@ -41,6 +41,9 @@ const UNREAD_MAX: Duration = Duration::from_secs(15);
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
 /// Events that are ready together leave together, up to about this size.
 const BURST_BYTES: usize = 64 << 10;
+const EVENT_STREAM: &str = "text/event-stream";
+/// When a browser should ask again.
+const RETRY_MS: u32 = 1000;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -54,9 +57,30 @@ pub(super) struct Wanted {
 
 pub(super) async fn watch(
     State(gateway): State<Arc<Gateway>>,
-    Extension(mut visitor): Extension<Visitor>,
+    Extension(visitor): Extension<Visitor>,
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: HeaderMap,
+) -> Response {
+    let response = begin(&gateway, visitor, wanted, &headers).await;
+    let is_temporary = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&response.status());
+    let accepted = headers.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
+    if is_temporary && accepted.is_some_and(|accepted| accepted.contains(EVENT_STREAM)) {
+        // An `EventSource` gives up for good after any status but 200, and connects again after a stream has ended. An empty
+        // line would make it forget its last ID.
+        return events(format!(": {}\nretry: {RETRY_MS}\n", response.status()).into());
+    }
+    response
+}
+
+fn events(body: Body) -> Response {
+    ([(header::CONTENT_TYPE, EVENT_STREAM), (header::CACHE_CONTROL, "no-store")], body).into_response()
+}
+
+async fn begin(
+    gateway: &Gateway,
+    mut visitor: Visitor,
+    wanted: Result<Query<Wanted>, QueryRejection>,
+    headers: &HeaderMap,
 ) -> Response {
     let (target, with_current) = match wanted {
         Ok(Query(Wanted { key: Some(key), prefix: None, with_current })) => {
@@ -105,7 +129,7 @@ pub(super) async fn watch(
         Err(Error::Invalid(error)) => return bad_request("GET", &error),
         Err(error) => return refusal(StatusCode::SERVICE_UNAVAILABLE, "GET", &error.to_string()),
     };
-    let (sender, events) = mpsc::channel(1);
+    let (sender, bursts) = mpsc::channel(1);
     let feed = Feed { client, target, with_current, watched, sender };
     tokio::spawn(async move {
         let watching = Action::Watch(&names);
@@ -115,9 +139,7 @@ pub(super) async fn watch(
         }
         drop(turn);
     });
-    let body = Body::from_stream(ReceiverStream::new(events).map(Ok::<Bytes, Infallible>));
-    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
-    (headers, body).into_response()
+    events(Body::from_stream(ReceiverStream::new(bursts).map(Ok::<Bytes, Infallible>)))
 }
 
 /// Sends the events of one watch.

@@ -1,14 +1,15 @@
 //! What a storage node keeps in its data directory. A start opens all of it, and checks that the parts fit together.
 //!
 //! ```text
-//! LOCK      held while the node runs
-//! identity  cluster, node id, number of starts
-//! starts    where the log ended at the latest starts
-//! marks     how far the other nodes have confirmed their logs
-//! wal/      the write-ahead log
-//! state/    the engine
-//! users     the cluster's users
-//! audit.…   the audit log
+//! LOCK           held while the node runs
+//! identity       cluster, node id, number of starts
+//! starts         where the log ended at the latest starts
+//! marks          how far the other nodes have confirmed their logs
+//! wal/           the write-ahead log
+//! state/         the engine
+//! users          the cluster's users
+//! first-numbers  where versions and fencing tokens began, after a restore
+//! audit.…        the audit log
 //! ```
 
 pub(crate) mod own_history;
@@ -151,7 +152,7 @@ pub(crate) async fn close(log: Arc<WalSharedLog>, engine: Arc<dyn Engine>) -> Re
 }
 
 /// P1 (committed state only): a node must not start from parts of different directories, because it would forget promises.
-fn check(path: &Path, identity: &Identity, replayed: &ReplayedLog) -> Result<(), Error> {
+pub(crate) fn check(path: &Path, identity: &Identity, replayed: &ReplayedLog) -> Result<(), Error> {
     let mixed = |reason: &str| Err(Error::MixedDirectory { path: path.to_owned(), reason: reason.to_owned() });
     match (identity.has_joined(), replayed.view.newest()) {
         (true, None) if replayed.view.gap().is_none() => {

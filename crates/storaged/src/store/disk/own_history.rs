@@ -90,6 +90,14 @@ impl OwnHistory {
     }
 }
 
+/// Whether a start has found out that the directory is a stale copy.
+///
+/// # Errors
+/// [`Error::Daemon`].
+pub(crate) fn is_known_as_stale(directory: &DataDirectory) -> Result<bool, Error> {
+    Ok(StartsFile::read(directory)?.stale_says.is_some())
+}
+
 /// Gives up everything that the node has confirmed before this start.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ use replcore::{Membership, PersistRecord, Recovered, Recovery, ReplicaMeta};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use types::{EntryId, PartitionId, RecordKind, Term};
+use types::{EntryId, PartitionId, Record, RecordKind, Term};
 use wal::{Files, SegmentNumber, Wal, Writer};
 
 /// Remembered requests are read from the engine in pages.
@@ -84,6 +84,13 @@ impl ReplayedLog {
         self.partitions.get(&partition).map(|(recovery, _)| *recovery.meta()).unwrap_or_default()
     }
 
+    /// Each partition's metadata, and the end of its log.
+    pub(crate) fn log_ends(&self) -> impl Iterator<Item = (PartitionId, &ReplicaMeta, EntryId)> {
+        self.partitions.iter().map(|(partition, (recovery, _))| {
+            (*partition, recovery.meta(), recovery.log().last().map_or(recovery.meta().trim, |entry| entry.id))
+        })
+    }
+
     /// The highest term that any replica has promised.
     pub(crate) fn highest_promised(&self) -> Term {
         self.partitions.values().map(|(recovery, _)| recovery.meta().promised).max().unwrap_or_default()
@@ -122,15 +129,27 @@ pub(crate) fn without_data(meta: ReplicaMeta) -> Recovered {
 }
 
 fn read_state(engine: &dyn Engine, keyspace: Keyspace) -> Result<(EntryId, Vec<(Bytes, Bytes)>), EngineError> {
-    let applied = engine.applied(keyspace)?;
-    let mut requests: Vec<(Bytes, Bytes)> = Vec::new();
+    let (applied, requests) = (engine.applied(keyspace)?, read_all(engine, keyspace, RecordKind::Requests)?);
+    Ok((applied, requests.into_iter().map(|(name, record)| (name, record.value)).collect()))
+}
+
+/// All records of a kind that has few.
+///
+/// # Errors
+/// As [`Engine::scan`].
+pub(crate) fn read_all(
+    engine: &dyn Engine,
+    keyspace: Keyspace,
+    kind: RecordKind,
+) -> Result<Vec<(Bytes, Record)>, EngineError> {
+    let mut records: Vec<(Bytes, Record)> = Vec::new();
     loop {
-        let after = requests.last().map(|(name, _)| name.clone());
-        let page = engine.scan(keyspace, RecordKind::Requests, after.as_deref(), PAGE_RECORDS, PAGE_BYTES)?;
+        let after = records.last().map(|(name, _)| &name[..]);
+        let page = engine.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES)?;
         if page.is_empty() {
-            return Ok((applied, requests));
+            return Ok(records);
         }
-        requests.extend(page.into_iter().map(|(name, record)| (name, record.value)));
+        records.extend(page);
     }
 }
 

@@ -91,6 +91,7 @@ fn work(
                 let bytes: usize = records.iter().map(|(key, record)| key.name.len() + record.value.len()).sum();
                 sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 metrics::counter!("storaged_snapshot_read_bytes_total").increment(bytes as u64);
+                metrics::counter!("storaged_fill_bytes_total").increment(bytes as u64);
                 throttle.wait_for(bytes);
                 let event = Event::StateRead { to: page.to, snapshot: page.snapshot, records };
                 reply(&reply_to, Completion::ForReplica(page.keyspace.partition, Box::new(event)));

@@ -5,11 +5,12 @@
 //!
 //! - [`worker`] decides what to do next, and keeps the pace.
 //! - [`pass`] reads.
-//! - [`repair`] gets rid of the damage.
+//! - [`repair`] gets rid of the damage. [`compaction`] gets rid of unused space in the same way.
 //! - [`record`] is what all of them remember.
 //!
 //! Left out: the small files beside the log and the store, and comparing replicas with each other.
 
+mod compaction;
 mod pass;
 pub(crate) mod record;
 pub(crate) mod repair;
@@ -19,7 +20,7 @@ use crate::basics::config::Config;
 use crate::store::disk::shared_log::WalSharedLog;
 use daemon::Environment;
 use engine::Engine;
-use record::ScrubRecord;
+use record::{ScrubRecord, Stage};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -29,6 +30,7 @@ const RECORD_FILE: &str = "verification";
 /// What the worker, the service and the heartbeats share.
 pub(crate) struct Scrub {
     record: Mutex<ScrubRecord>,
+    stage_at_start: Stage,
     /// Held while the record is written, so that an older one never replaces a newer one.
     saving: Mutex<()>,
     requested: Notify,
@@ -42,8 +44,10 @@ impl Scrub {
     /// Continues from the record in the data directory. Without a readable one, the node counts as never verified.
     pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
         let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
+        let record = ScrubRecord::decode(&stored).unwrap_or_default();
         Scrub {
-            record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
+            stage_at_start: record.compaction.stage.clone(),
+            record: Mutex::new(record),
             saving: Mutex::new(()),
             requested: Notify::new(),
             data_dir: config.data_dir.clone(),

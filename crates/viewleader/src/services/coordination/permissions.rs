@@ -50,6 +50,7 @@ pub(super) fn permitted(
         // Only operators restore backups. Clients don't send the others.
         ClientRequest::Change(
             Request::RetireTokens(_)
+            | Request::RetireLeases(_)
             | Request::SkipNumbers(_)
             | Request::GrantTo { .. }
             | Request::KeepAlive(_)

@@ -164,10 +164,16 @@ impl Cluster {
             advertise: address.to_owned(),
             peers,
             join: Vec::new(),
+            addresses_changed: false,
             http: None,
             http_allow_hosts: Vec::new(),
             insecure: false,
-            cluster: ClusterSettings { partitions: PartitionCount::new(16).unwrap(), replication: 3, expect_nodes: 3 },
+            cluster: ClusterSettings {
+                partitions: PartitionCount::new(16).unwrap(),
+                replication: 3,
+                expect_nodes: 3,
+                hash_tags: true,
+            },
             // Fake nodes send no heartbeats, so they must not time out. Their deaths are proven by closed ports.
             node_timeout: 2 * PATIENCE,
             replace_after: Duration::from_secs(600),

@@ -34,7 +34,9 @@ impl Network for SimulatedNetwork {
             let host = uri.host().unwrap_or_default().to_owned();
             TcpStream::connect((host, uri.port_u16().unwrap_or(PORT))).await.map(TokioIo::new)
         };
-        Ok(viewleader::endpoint(address)?.connect_with_connector_lazy(tower::service_fn(connect)))
+        Ok(viewleader::endpoint(address)?
+            .connect_timeout(std::time::Duration::from_millis(500))
+            .connect_with_connector_lazy(tower::service_fn(connect)))
     }
 
     fn try_connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {

@@ -2,14 +2,19 @@
 
 use crate::terminal::output::counted;
 use bytesize::ByteSize;
-use client::{ClusterStatus, Examination, Examined};
+use client::{ClusterStatus, CompactReply, Examination, Examined};
 use std::collections::BTreeMap;
+use types::NodeId;
 
 /// Clocks that differ by more cause refused requests.
 const CLOCKS_APART_MAX_MS: i64 = 1_000;
 /// A disk with less free space, in percent, is worth a remark, and with even less it is a problem.
 const DISK_FREE_LOW: u64 = 10;
 const DISK_FREE_MIN: u64 = 5;
+/// A fresh store takes up to this many times its keys and values, with some bytes more for each key.
+const STORE_TIMES_CONTENT: u64 = 3;
+const KEY_OVERHEAD_BYTES: u64 = 64;
+const UNUSED_BYTES_MIN: u64 = 64 << 20;
 /// A good disk needs less than the first time, and every write of a client waits for it.
 const FSYNC_SLOW_US: u32 = 20_000;
 const FSYNC_MAX_US: u32 = 500_000;
@@ -23,6 +28,8 @@ pub(super) struct Facts {
     /// Or why the viewleaders don't know it.
     pub(super) status: Result<ClusterStatus, String>,
     pub(super) servers: Vec<Server>,
+    /// Of the storage nodes that have told theirs.
+    pub(super) stores: BTreeMap<NodeId, CompactReply>,
     pub(super) now_s: u64,
 }
 
@@ -96,7 +103,21 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
             summary: format!("up to {} in use", greatest(|it| it.open_files).unwrap_or_default()),
             findings: of_each(open_files),
         },
+        Check {
+            name: "unused-space",
+            summary: format!("the stores take {}", ByteSize(facts.stores.values().map(|it| it.store_bytes).sum())),
+            findings: facts.stores.iter().filter_map(|(node, store)| unused_space(*node, store)).collect(),
+        },
     ]
+}
+
+/// A compaction pays if it gives back half of the store, and more than a little.
+fn unused_space(node: NodeId, store: &CompactReply) -> Option<Finding> {
+    let needed = STORE_TIMES_CONTENT * (store.content_bytes + store.keys * KEY_OVERHEAD_BYTES);
+    let (takes, content) = (ByteSize(store.store_bytes), ByteSize(store.content_bytes));
+    let what = format!("the store of {node} takes {takes} for {content} of keys and values");
+    let pays = store.store_bytes.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
+    pays.then(|| note(what, format!("dhtctl node compact {node} gives most of that back")))
 }
 
 fn unanswered(server: &Server) -> Option<Finding> {
@@ -289,8 +310,20 @@ mod tests {
 
     fn wrong_checks(servers: Vec<Server>, now_s: u64) -> Vec<&'static str> {
         let status = ClusterStatus { verdict: None, alarms: vec![], ..status() };
-        let checks = all(&Facts { status: Ok(status), servers, now_s });
+        let checks = all(&Facts { status: Ok(status), servers, stores: BTreeMap::new(), now_s });
         checks.into_iter().filter(|check| !check.is_passed()).map(|check| check.name).collect()
+    }
+
+    /// Guards against advice to restart a node for nothing.
+    #[test]
+    fn a_compaction_is_advised_only_where_it_pays() {
+        let pays = |store_mib: u64, content_mib: u64| {
+            let (store_bytes, content_bytes) = (store_mib << 20, content_mib << 20);
+            let store = CompactReply { store_bytes, content_bytes, keys: content_mib * 1_000, ..Default::default() };
+            unused_space(NodeId(1), &store).is_some()
+        };
+        assert!(pays(178, 0) && pays(10_000, 1_000));
+        assert!(!pays(30, 0) && !pays(4_000, 1_000));
     }
 
     /// Guards against a problem that the doctor misses, and against alarms about a healthy cluster.
@@ -313,7 +346,8 @@ mod tests {
         assert_eq!(wrong_checks(clocks, 2_000), ["clocks"]);
         let silent = Server { name: "n3".into(), address: "h:3".into(), answer: Err("connection refused".into()) };
         assert_eq!(wrong_checks(vec![silent], 2_000), ["servers"]);
-        let without = all(&Facts { status: Err("no leader".into()), servers: vec![], now_s: 0 });
+        let without =
+            all(&Facts { status: Err("no leader".into()), servers: vec![], stores: BTreeMap::new(), now_s: 0 });
         assert!(without.iter().any(|check| check.name == "cluster" && !check.is_passed()));
     }
 }

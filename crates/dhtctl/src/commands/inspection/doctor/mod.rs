@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) const HELP: &str = "Checks whether every server answers, whether all partitions have a majority, detours around network cuts, the \
-    clocks, free disk space, how fast the disks are, versions, certificates, and the limit on open files. It changes nothing.\n\n\
+    clocks, free disk space, space that a compaction would give back, how fast the disks are, versions, certificates, and the limit on open files. It changes nothing.\n\n\
     The exit code is 0 if nothing is wrong, and 1 if something needs your attention. Remarks, which begin with \"note\", don't \
     count. In a cluster with users, the doctor needs the permission operate.";
 
@@ -39,9 +39,15 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     };
     let examined = addresses.into_iter().map(|(address, name)| examine(globals, &leaders, address, name, &progress));
     let servers = join_all(examined).await;
+    let nodes = status.iter().flat_map(|status| &status.nodes).filter(|node| node.info.alive);
+    let leaders = &leaders;
+    let store = async |node: &client::NodeStatus| {
+        Some((node.info.id, leaders.compact(&node.info, false, globals.timeout).await.ok()?))
+    };
+    let stores = join_all(nodes.map(store)).await.into_iter().flatten().collect();
     drop(progress);
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let checks = checks::all(&Facts { status: status.map_err(|failure| failure.message), servers, now_s });
+    let checks = checks::all(&Facts { status: status.map_err(|failure| failure.message), servers, stores, now_s });
     let healthy = checks.iter().all(Check::is_passed);
     output::print(
         globals.output,

@@ -1,9 +1,11 @@
 //! `backup.json`: what belongs to a backup. It is written last, so a directory without it is no complete backup.
 
+use super::setup::Setup;
 use daemon::Failure;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::{ClusterId, FencingToken, PartitionId};
 
@@ -12,6 +14,7 @@ const FILE: &str = "backup.json";
 const FORMAT: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
     format: u32,
     /// The ID of the cluster.
@@ -21,6 +24,14 @@ pub(crate) struct Manifest {
     pub(crate) partitions: Vec<Partition>,
     /// Of all fields before this one.
     crc32c: u32,
+    /// Backups of version 0.2 have none.
+    #[serde(default)]
+    pub(crate) setup: Option<Setup>,
+}
+
+#[derive(Deserialize)]
+struct Format {
+    format: u32,
 }
 
 /// The file of a partition. It has its keys in the order of their changes, so the last line about a key counts.
@@ -45,9 +56,15 @@ impl Partition {
 }
 
 impl Manifest {
-    pub(crate) fn new(cluster: ClusterId, tokens_issued: FencingToken, partitions: Vec<Partition>) -> Manifest {
-        let cluster = cluster.to_string();
-        let manifest = Manifest { format: FORMAT, cluster, tokens_issued: tokens_issued.0, partitions, crc32c: 0 };
+    pub(crate) fn new(
+        cluster: ClusterId,
+        tokens_issued: FencingToken,
+        partitions: Vec<Partition>,
+        setup: Setup,
+    ) -> Manifest {
+        let (cluster, setup) = (cluster.to_string(), Some(setup));
+        let manifest =
+            Manifest { format: FORMAT, cluster, tokens_issued: tokens_issued.0, partitions, crc32c: 0, setup };
         Manifest { crc32c: manifest.checksum(), ..manifest }
     }
 
@@ -64,7 +81,7 @@ impl Manifest {
     pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
         let (path, new) = (directory.join(FILE), directory.join("backup.json.new"));
         let write = || {
-            let mut file = File::create(&new)?;
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
             file.write_all(&serde_json::to_vec_pretty(self)?)?;
             file.sync_all()?;
             std::fs::rename(&new, &path)?;
@@ -83,13 +100,14 @@ impl Manifest {
         })?;
         let damaged =
             |why: String| Failure::unavailable(format!("{} is damaged: {why}; use another backup", path.display()));
-        let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if manifest.format > FORMAT {
+        if serde_json::from_slice(&text).is_ok_and(|Format { format }| format > FORMAT) {
             return Err(Failure::usage(format!("{} was written by a newer dhtctl; use that one", path.display())));
         }
+        let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         if manifest.checksum() != manifest.crc32c {
             return Err(damaged("its checksum is wrong".to_owned()));
         }
+        manifest.setup.as_ref().map(Setup::users).transpose().map_err(damaged)?;
         Ok(manifest)
     }
 }

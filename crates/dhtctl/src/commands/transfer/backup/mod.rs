@@ -14,8 +14,10 @@
 
 pub(super) mod manifest;
 mod partition_files;
+mod setup;
 
 use crate::commands::transfer::key_lines::KeyLine;
+use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output;
@@ -27,6 +29,7 @@ use daemon::{Exit, Failure};
 use manifest::Manifest;
 use partition_files::PartitionFiles;
 use serde_json::json;
+use setup::Setup;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -40,8 +43,8 @@ const COPY_SLICE: Duration = Duration::from_millis(50);
 #[command(
     after_help = "The backup shows the cluster as it was at one instant, which is soon before the command ends. It never has half a \
     transaction. For that, all writes wait for a few milliseconds.\n\n\
-    It has all keys with their times to live, and the newest fencing token. It has no users, certificates, settings, leases \
-    or locks. The files can be read by others than dhtctl: they have a JSON object per line. Protect them like the cluster."
+    It has all keys with their times to live, the users, the settings, and the newest fencing token. It has no certificates, \
+    leases or locks. The files can be read by others than dhtctl: they have a JSON object per line. Protect them like the cluster."
 )]
 pub(crate) struct BackupFlags {
     /// Where to put the backup: a directory that is empty or doesn't exist.
@@ -65,10 +68,11 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     };
     let positions = copy.until_one_instant(&client).await?;
     let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
+    let setup = Setup::of_cluster(&Admin::new(globals, &cluster)?).await?;
     copy.progress.say("checking");
     let partitions = copy.files.finish(&positions)?;
     drop(copy);
-    let manifest = Manifest::new(view.cluster, tokens_issued, partitions);
+    let manifest = Manifest::new(view.cluster, tokens_issued, partitions, setup);
     manifest.write(&directory)?;
     let (bytes, name) = (manifest.bytes(), directory.display());
     output::print(

@@ -1,6 +1,7 @@
 //! `export`: all keys, or those with a prefix, as lines of JSON.
 
 mod partial_file;
+mod stopped;
 
 use crate::commands::transfer::key_lines::KeyLine;
 use crate::connection::client_errors::to_failure;
@@ -9,7 +10,7 @@ use crate::terminal::output::{self, Lines, counted};
 use crate::terminal::progress::Progress;
 use bytes::Bytes;
 use clap::Args;
-use client::{Scan, ScanItem, ScanOptions};
+use client::{Client, Scan, ScanItem, ScanOptions};
 use daemon::{Exit, Failure};
 use partial_file::PartialFile;
 use serde_json::json;
@@ -17,6 +18,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use stopped::StoppedCluster;
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -25,7 +27,9 @@ use std::path::PathBuf;
     If an export to a file fails, run it again within an hour to continue it. The keys are in order, so an export to standard \
     output continues with --after and its last key.\n\n\
     The result has every key that was written before the export began. Changes made meanwhile may be included or not, even \
-    half of a transaction. dhtctl backup copies all keys as they were at one instant."
+    half of a transaction. dhtctl backup copies all keys as they were at one instant.\n\n\
+    With --from-dir, nothing has to run, and nothing in the directories changes. TMPDIR needs room for a copy of their stores. \
+    The exit code is 4 if the directories are no majority for some partitions, which are then named."
 )]
 pub(crate) struct ExportFlags {
     /// The file to write; without it, the keys go to standard output.
@@ -36,25 +40,71 @@ pub(crate) struct ExportFlags {
     /// Only keys after this one, to continue an export.
     #[arg(long, value_name = "KEY", conflicts_with = "file")]
     after: Option<OsString>,
+    /// Read the data directory of a stopped storage node instead of a running cluster. Repeat it for each node.
+    #[arg(long, value_name = "DIR")]
+    from_dir: Vec<PathBuf>,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
-pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exit, Failure> {
-    let ExportFlags { file, prefix, after, cluster } = flags;
-    let client = globals.connect(&cluster).await?;
-    let options = ScanOptions { prefix: prefix.into_vec().into(), with_lifetimes: true, ..ScanOptions::default() };
-    let Some(file) = file.filter(|file| file.as_os_str() != "-") else {
-        let after = after.unwrap_or_default().into_vec().into();
-        return to_stdout(&mut client.scan(ScanOptions { after, ..options })).await;
-    };
-    let source = format!("{} {}\n", client.view().cluster, options.prefix.escape_ascii());
-    let mut partial = PartialFile::open(&file, &source)?;
-    let after = partial.last_key.clone().unwrap_or_default();
-    if !after.is_empty() {
-        output::note(&format!("continuing {} after {}", partial.path.display(), output::text_bytes(&after)));
+/// Where the keys come from.
+enum Source {
+    Running(Client, Box<Scan>),
+    Stopped(Box<StoppedCluster>),
+}
+
+fn scan(client: &Client, prefix: Bytes, after: Bytes) -> Box<Scan> {
+    Box::new(client.scan(ScanOptions { prefix, after, with_lifetimes: true, ..ScanOptions::default() }))
+}
+
+impl Source {
+    fn continue_after(&mut self, prefix: Bytes, after: Bytes) {
+        match self {
+            Source::Running(client, running) => *running = scan(client, prefix, after),
+            Source::Stopped(stopped) => stopped.after = after,
+        }
     }
-    let count = to_file(&mut client.scan(ScanOptions { after, ..options }), &mut partial).await?;
+
+    /// `advice` tells how to continue after a failure of the cluster.
+    async fn next(&mut self, advice: impl FnOnce() -> String) -> Result<Option<KeyLine>, Failure> {
+        let item = match self {
+            Source::Running(_, scan) => scan.next().await.map_err(to_failure),
+            Source::Stopped(stopped) => return stopped.next(),
+        };
+        let line = |ScanItem { key, value, lifetime, .. }| KeyLine { key, value: Some(value), lifetime, version: None };
+        item.map(|item| item.map(line)).map_err(|Failure { exit, message }| Failure::new(exit, message + &advice()))
+    }
+
+    fn finish(&self) -> Result<Exit, Failure> {
+        match self {
+            Source::Running(..) => Ok(Exit::Done),
+            Source::Stopped(stopped) => stopped.finish().map(|()| Exit::Done),
+        }
+    }
+}
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exit, Failure> {
+    let ExportFlags { file, prefix, after, from_dir, cluster } = flags;
+    let prefix = Bytes::from(prefix.into_vec());
+    let (mut source, origin) = if from_dir.is_empty() {
+        let client = globals.connect(&cluster).await?;
+        let (origin, scan) = (client.view().cluster.to_string(), scan(&client, prefix.clone(), Bytes::new()));
+        (Source::Running(client, scan), origin)
+    } else {
+        let stopped = StoppedCluster::open(&from_dir, prefix.clone())?;
+        let origin = format!("{} {from_dir:?}", stopped.cluster());
+        (Source::Stopped(Box::new(stopped)), origin)
+    };
+    let Some(file) = file.filter(|file| file.as_os_str() != "-") else {
+        source.continue_after(prefix, after.unwrap_or_default().into_vec().into());
+        return to_stdout(&mut source).await;
+    };
+    let mut partial = PartialFile::open(&file, &format!("{origin} {}\n", prefix.escape_ascii()))?;
+    if let Some(after) = partial.last_key.clone() {
+        output::note(&format!("continuing {} after {}", partial.path.display(), output::text_bytes(&after)));
+        source.continue_after(prefix, after);
+    }
+    let count = to_file(&mut source, &mut partial).await?;
     partial.complete()?;
     let name = file.display();
     output::print(
@@ -62,49 +112,38 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
         || format!("exported {} to {name}", counted(count, "key")),
         || json!({ "exported": count, "file": name.to_string() }),
         || vec![count.to_string()],
-    )
+    )?;
+    source.finish()
 }
 
 /// Returns how many keys were added.
-async fn to_file(scan: &mut Scan, file: &mut PartialFile) -> Result<usize, Failure> {
-    let interrupted = |error| {
-        let Failure { exit, message } = to_failure(error);
-        Failure::new(exit, format!("{message}; run the same command again to continue"))
-    };
+async fn to_file(source: &mut Source, file: &mut PartialFile) -> Result<usize, Failure> {
     let progress = Progress::of_keys();
     let mut count = 0;
-    while let Some(item) = scan.next().await.map_err(interrupted)? {
-        file.add(&key_line(item))?;
+    while let Some(line) = source.next(|| "; run the same command again to continue".to_owned()).await? {
+        file.add(&line.to_line())?;
         count += 1;
         progress.add(1);
     }
     Ok(count)
 }
 
-async fn to_stdout(scan: &mut Scan) -> Result<Exit, Failure> {
+async fn to_stdout(source: &mut Source) -> Result<Exit, Failure> {
     let progress = if std::io::stdout().is_terminal() { Progress::hidden() } else { Progress::of_keys() };
     let mut lines = Lines::new();
-    let mut last = None;
+    let mut last: Option<Bytes> = None;
     loop {
-        let next = scan.next().await;
-        let Ok(Some(item)) = next else {
+        let advice = |key: &Bytes| format!("; continue with --after {}", output::text_bytes(key));
+        let next = source.next(|| last.as_ref().map(advice).unwrap_or_default()).await;
+        let Ok(Some(line)) = next else {
             // The keys before a failure are valid.
             lines.flush()?;
-            return next.map(|_| Exit::Done).map_err(|error| {
-                let Failure { exit, message } = to_failure(error);
-                let advice = last.map(|key: Bytes| format!("; continue with --after {}", output::text_bytes(&key)));
-                Failure::new(exit, message + &advice.unwrap_or_default())
-            });
+            return next.and_then(|_| source.finish());
         };
-        last = Some(item.key.clone());
-        if !lines.line(key_line(item).trim_end().as_bytes())? {
+        if !lines.line(line.to_line().trim_end().as_bytes())? {
             return Ok(Exit::Done);
         }
+        last = Some(line.key);
         progress.add(1);
     }
-}
-
-fn key_line(item: ScanItem) -> String {
-    let ScanItem { key, value, lifetime, .. } = item;
-    KeyLine { key, value: Some(value), lifetime, version: None }.to_line()
 }

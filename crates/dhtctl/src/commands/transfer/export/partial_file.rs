@@ -48,7 +48,7 @@ impl PartialFile {
         if last_line.is_none() {
             std::fs::write(&source_path, source).map_err(cannot)?;
         } else if !std::fs::read_to_string(&source_path).is_ok_and(|begun| begun == source) {
-            return Err(unusable("was begun with another --prefix or cluster"));
+            return Err(unusable("was begun with another --prefix, --from-dir or cluster"));
         }
         let modified = file.metadata().and_then(|file| file.modified()).map_err(cannot)?;
         let is_recent = modified.elapsed().unwrap_or_default() < PAUSE_MAX;

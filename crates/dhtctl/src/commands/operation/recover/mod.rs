@@ -1,16 +1,19 @@
 //! `recover`: lets partitions that have lost a majority of their replicas continue with the rest. It shows what may be
 //! lost, and asks before it changes anything.
 
+mod confirmation;
+mod new_viewleader;
+
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::{self, NodeName};
 use crate::terminal::output::{self, counted, node_list, partition_list, print};
 use clap::Args;
 use client::{Moves, Operation, Stranded};
+use confirmation::ask_for_confirmation;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use storaged::StaleCopy;
 use types::{Epoch, NodeId, PartitionId};
@@ -18,6 +21,7 @@ use viewleader::{LastMember, Remains};
 
 /// How often the command starts over because the cluster has changed meanwhile.
 const ATTEMPTS_MAX: usize = 5;
+const OTHER_WAYS: [&str; 5] = ["partitions", "on", "lost_changes", "last_viewleader", "stale_copy"];
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -41,6 +45,18 @@ pub(crate) struct RecoverFlags {
     /// Let a storage node start on a stale copy of its data directory, if nothing newer exists. Name the directory.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["partitions", "on", "lost_changes", "last_viewleader"])]
     stale_copy: Option<PathBuf>,
+    /// Found a new group in this empty directory, if all viewleaders have lost their disks. Stop all storage nodes first.
+    #[arg(long, value_name = "DIR", requires_all = ["advertise", "from"], conflicts_with_all = OTHER_WAYS)]
+    new_viewleader: Option<PathBuf>,
+    /// Where others will reach the new viewleader.
+    #[arg(long, value_name = "HOST:PORT", requires = "new_viewleader")]
+    advertise: Option<String>,
+    /// For the new viewleader: the data directory of each storage node, or its summary.
+    #[arg(long, value_name = "PATH", num_args = 1.., requires = "new_viewleader")]
+    from: Vec<PathBuf>,
+    /// Print the summary of a stopped storage node, for --from on another machine. Name its data directory.
+    #[arg(long, visible_alias = "summarize", value_name = "DIR", conflicts_with = "new_viewleader", conflicts_with_all = OTHER_WAYS)]
+    summarise: Option<PathBuf>,
     /// Recover without asking.
     #[arg(long)]
     yes: bool,
@@ -58,6 +74,12 @@ struct Recovery {
 pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<Exit, Failure> {
     if let Some(data_dir) = &flags.last_viewleader {
         return continue_alone(globals, data_dir, flags.yes).await;
+    }
+    if let Some(data_dir) = &flags.summarise {
+        return new_viewleader::print_summary(data_dir);
+    }
+    if let Some((data_dir, address)) = flags.new_viewleader.as_ref().zip(flags.advertise.as_ref()) {
+        return new_viewleader::found(globals, &flags.cluster, (data_dir, address), &flags.from, flags.yes).await;
     }
     let admin = Admin::new(globals, &flags.cluster)?;
     if flags.lost_changes {
@@ -258,25 +280,6 @@ fn recoveries_table(recoveries: &[Recovery]) -> String {
 /// What the user must type to confirm.
 fn confirmation(count: usize) -> String {
     format!("recover {}", counted(count, "partition"))
-}
-
-fn ask_for_confirmation(expected: &str) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        let message =
-            format!("can't ask whether to `{expected}`, because there is no terminal; check the list, then add --yes");
-        return Err(Failure::usage(message));
-    }
-    let mut stderr = std::io::stderr();
-    let failed = |error: std::io::Error| Failure::unavailable(format!("can't ask for a confirmation: {error}"));
-    write!(stderr, "\nWhat is lost stays lost, even if the nodes return. To continue, type `{expected}`: ")
-        .and_then(|()| stderr.flush())
-        .map_err(failed)?;
-    let mut typed = String::new();
-    std::io::stdin().read_line(&mut typed).map_err(failed)?;
-    if typed.trim() == expected {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::NotFound, "not confirmed; nothing was recovered"))
 }
 
 fn print_nothing_to_recover(globals: &GlobalFlags, epoch: Epoch) -> Result<Exit, Failure> {

@@ -1,0 +1,23 @@
+//! Asks before something is lost.
+
+use daemon::{Exit, Failure};
+use std::io::{IsTerminal, Write};
+
+pub(super) fn ask_for_confirmation(expected: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        let message =
+            format!("can't ask whether to `{expected}`, because there is no terminal; check the list, then add --yes");
+        return Err(Failure::usage(message));
+    }
+    let mut stderr = std::io::stderr();
+    let failed = |error: std::io::Error| Failure::unavailable(format!("can't ask for a confirmation: {error}"));
+    write!(stderr, "\nWhat is lost stays lost, even if the nodes return. To continue, type `{expected}`: ")
+        .and_then(|()| stderr.flush())
+        .map_err(failed)?;
+    let mut typed = String::new();
+    std::io::stdin().read_line(&mut typed).map_err(failed)?;
+    if typed.trim() == expected {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::NotFound, "not confirmed; nothing was recovered"))
+}

@@ -1,0 +1,115 @@
+//! The users and settings in a backup.
+
+use crate::connection::admin::Admin;
+use crate::terminal::output::{self, counted};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use client::{Configure, Operation};
+use daemon::{Exit, Failure};
+use serde::{Deserialize, Serialize};
+use types::access::Users;
+use wire::v1;
+
+/// A part of `backup.json`. The names are those of the format.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Setup {
+    replication: u32,
+    replace_after_ms: u64,
+    rebalance_bytes_per_second: u64,
+    moves_per_node: u32,
+    users: Vec<User>,
+    /// Of all fields before this one. Version 0.2 checks the rest of the file without knowing this part.
+    crc32c: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct User {
+    name: String,
+    /// The number of each permission, with its prefix.
+    grants: Vec<(u32, String)>,
+    /// In base64.
+    token_hashes: Vec<String>,
+}
+
+impl Setup {
+    pub(super) async fn of_cluster(admin: &Admin) -> Result<Setup, Failure> {
+        let settings = admin.moves_with_retries().await?;
+        let users = admin.users_for_backup().await?.unwrap_or_else(|| {
+            output::note("the backup has no users, because the viewleaders are of an earlier version");
+            Users::default()
+        });
+        let user = |v1::User { name, grants, token_hashes }| User {
+            name,
+            grants: grants.into_iter().map(|grant| (grant.permission, grant.prefix)).collect(),
+            token_hashes: token_hashes.iter().map(|hash| BASE64_STANDARD.encode(hash)).collect(),
+        };
+        let setup = Setup {
+            replication: settings.replication,
+            replace_after_ms: settings.replace_after_ms,
+            rebalance_bytes_per_second: settings.fill_bytes_per_second,
+            moves_per_node: settings.moves_per_node,
+            users: v1::Users::from(&users).users.into_iter().map(user).collect(),
+            crc32c: 0,
+        };
+        Ok(Setup { crc32c: setup.checksum(), ..setup })
+    }
+
+    fn checksum(&self) -> u32 {
+        crc32c::crc32c(&serde_json::to_vec(&Setup { crc32c: 0, ..self.clone() }).unwrap_or_default())
+    }
+
+    /// # Errors
+    /// Why this part is damaged.
+    pub(super) fn users(&self) -> Result<Users, String> {
+        if self.checksum() != self.crc32c {
+            return Err("the checksum of its users and settings is wrong".to_owned());
+        }
+        let bytes = |text: &String| BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| error.to_string());
+        let user = |user: &User| {
+            let grants =
+                user.grants.iter().cloned().map(|(permission, prefix)| v1::Grant { permission, prefix }).collect();
+            let token_hashes = user.token_hashes.iter().map(bytes).collect::<Result<_, _>>()?;
+            Ok(v1::User { name: user.name.clone(), grants, token_hashes })
+        };
+        let users = self.users.iter().map(user).collect::<Result<_, String>>()?;
+        Users::try_from(v1::Users { changed_at: 0, users }).map_err(|error| error.to_string())
+    }
+
+    /// Users come last, because they may lock the caller out. Returns how many were added.
+    pub(crate) async fn restore(&self, admin: &Admin) -> Result<usize, Failure> {
+        let now = admin.moves_with_retries().await?;
+        let settings = Configure {
+            replication: None,
+            // An equal value may be that of the viewleaders' flag, which should go on to count.
+            replace_after_ms: Some(self.replace_after_ms).filter(|after_ms| *after_ms != now.replace_after_ms),
+            fill_bytes_per_second: Some(self.rebalance_bytes_per_second),
+            moves_per_node: Some(self.moves_per_node),
+        };
+        admin.operate(&Operation::Configure(settings)).await?;
+        // The new cluster is never made less safe than it was founded.
+        if self.replication > now.replication {
+            let more = Configure { replication: self.replication.try_into().ok(), ..Configure::default() };
+            match admin.operate(&Operation::Configure(more)).await {
+                Err(refused) if refused.exit == Exit::Denied => {
+                    output::note(&format!("the replication stays at {}: {}", now.replication, refused.message));
+                }
+                outcome => drop(outcome?),
+            }
+        }
+        let (users, present) = (self.users().map_err(Failure::bug)?, admin.users().await?);
+        let kept: Vec<&str> = users.iter().map(|user| &*user.name).filter(|name| present.get(name).is_some()).collect();
+        if !kept.is_empty() {
+            output::note(&format!(
+                "{} of this cluster stay as they are: {}",
+                counted(kept.len(), "user"),
+                kept.join(", ")
+            ));
+        }
+        let added = users.iter().len() - kept.len();
+        if added > 0 {
+            admin.restore_users(&users).await?;
+        }
+        Ok(added)
+    }
+}
