@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis book power chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -38,6 +38,9 @@ for suite in "${suites[@]}"; do
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
+        upgrade) # from the last release and back to it, under load
+            run cargo build --release --locked -p dhtctl
+            run tests/upgrade/run.py 3744a9f ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;

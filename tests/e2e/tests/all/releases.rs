@@ -1,0 +1,11 @@
+//! Programs written against each release still compile. [tests/releases](../../../releases/README.md) has the other checks.
+
+#![allow(warnings, clippy::all, clippy::pedantic, clippy::restriction, reason = "generated code that is never run")]
+
+mod first {
+    include!("../../../releases/0.1/program.rs");
+}
+
+mod second {
+    include!("../../../releases/0.2/program.rs");
+}

@@ -1,0 +1,92 @@
+"""What each release has stored, and the check that all of it is still there."""
+
+import json
+import shutil
+import subprocess
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+from cluster import Cluster
+
+# The first keys are in the stores when the servers crash, and the last ones only in their logs.
+FIRST = {f"key-{number}": f"value {number}" for number in range(30)} | {"grüße/{tag}/a": "☃", "long": "0123456789" * 8000}
+LAST = {"key-1": "overwritten", "after-a-restart": "yes"}
+KEPT = {key: value for key, value in (FIRST | LAST).items() if key != "key-2"} | {"left": "1", "right": "2", "expiring": "soon"}
+# For each kind of cluster: the flags of its playground, and its settings.
+KINDS = {"sled": ([], {}), "redb": ([], {"DHT_ENGINE": "redb"}), "encrypted": (["--secure"], {})}
+
+
+def playground(dhtctl, directory, kind, **variables):
+    flags, settings = KINDS[kind]
+    return Cluster(dhtctl, directory / kind, *flags, **settings, **variables)
+
+
+def write(dhtctl, kinds, has_backups, archive):
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        for kind in kinds:
+            with playground(dhtctl, directory, kind) as cluster:
+                for pair in FIRST.items():
+                    cluster.run("setr", *pair)
+                cluster.run("setr", "expiring", "soon", "--ttl", "10d")
+                cluster.run("lock_get", "held", "ann")
+            with playground(dhtctl, directory, kind) as cluster:
+                for pair in LAST.items():
+                    cluster.run("setr", *pair)
+                cluster.run("delr", "key-2")
+                cluster.run("txn", "-", stdin="set left 1\nset right 2\n")
+                if kind == "encrypted":
+                    cluster.run("user", "add", "ann", "--allow", "read:app/")
+                if has_backups and kind == "sled":
+                    cluster.run("backup", directory / "backup")
+                    cluster.run("export", directory / "export.jsonl")
+                cluster.crash()
+        (directory / "time").write_text(f"{time.time():.0f}\n")
+        # Paths and logs of the machine don't belong into the archive.
+        for path in directory.glob("*/*.log"):
+            path.unlink()
+        with tarfile.open(archive, "w:xz") as tar:
+            for path in sorted(directory.iterdir()):
+                tar.add(path, path.name)
+
+
+def ensure_whole(exported, what):
+    lines = [json.loads(line) for line in exported.splitlines()]
+    found = {line["key"]: line["value"] for line in lines}
+    assert found == KEPT, f"{what}: these keys differ: {[key for key in found | KEPT if found.get(key) != KEPT.get(key)]}"
+    assert [line["key"] for line in lines if "ttl_ms" in line] == ["expiring"], f"{what}: a TTL has changed"
+    print(f"{what}: {len(found)} keys")
+
+
+def an_hour_after(written_s):
+    """Variables that set the calendar back, because certificates and TTLs end."""
+    assert shutil.which("faketime"), "faketime is missing: apt-get install faketime"
+    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    return {"LD_PRELOAD": library, "FAKETIME": f"{written_s + 3600 - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
+def check(dhtctl, archive):
+    release = archive.parent.name
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        subprocess.run(["tar", "-xf", archive, "-C", directory, "--no-same-owner"], check=True)
+        calendar = an_hour_after(int((directory / "time").read_text()))
+        for kind in (kind for kind in KINDS if (directory / kind).exists()):
+            stopped = playground(dhtctl, directory, kind, **calendar)
+            nodes = [flag for node in (directory / kind).glob("s[0-9]") for flag in ("--from-dir", node)]
+            ensure_whole(stopped.run("export", *nodes), f"{release}, {kind}, stopped")
+            with stopped as cluster:
+                cluster.until(": healthy", "status")
+                ensure_whole(cluster.run("export"), f"{release}, {kind}")
+                # An export would also find keys that are looked for in the wrong partition.
+                assert all(cluster.run("getr", key, "--output", "raw").strip() == KEPT[key] for key in KEPT)
+                assert "ann" in cluster.run("locks"), "a lock is gone"
+                assert kind != "encrypted" or "ann" in cluster.run("user", "list"), "a user is gone"
+                cluster.run("setr", "key-1", "new")
+        for command, path in (("restore", directory / "backup"), ("import", directory / "export.jsonl")):
+            if path.exists():
+                with Cluster(dhtctl, directory / command) as cluster:
+                    cluster.run(command, path)
+                    ensure_whole(cluster.run("export"), f"{release}, {path.name}")
