@@ -2,9 +2,11 @@
 
 mod ancestor_sessions;
 mod bank_transfers;
+mod compaction;
 mod configuration_page;
 mod console;
 mod crashes;
+mod disasters;
 mod encryption;
 mod engines;
 mod exports_and_backups;
@@ -15,9 +17,13 @@ mod locks_and_leases;
 mod memory_budget;
 mod node_changes;
 mod operator_commands;
+mod orchestrators;
 mod preferred_primary;
 mod refusals;
+mod releases;
+mod restores;
 mod stale_copies;
+mod stopped_clusters;
 mod users;
 mod verification;
 mod viewleader_changes;

@@ -1,0 +1,110 @@
+//! P34 (versions after a restore), and the users and settings of a backup.
+
+use anyhow::{Context, Result, ensure};
+use client::{Client, Options, PutOutcome};
+use e2e::dhtctl_commands::exit_code::DENIED;
+use e2e::dhtctl_commands::{json, run};
+use e2e::http_client::{ask, open};
+use e2e::{Playground, Role, insist};
+use http_body_util::BodyExt;
+use std::time::Duration;
+use types::{Condition, Seq, Transaction};
+
+fn start() -> Result<Playground> {
+    Playground::start(&["--leaders", "1", "--storage", "1", "--restart"], &[("DHT_PARTITIONS", "1")])
+}
+
+async fn version_of(client: &Client) -> Result<Seq> {
+    Ok(insist(|| client.get("k")).await?.context("the key")?.version)
+}
+
+/// The events of a watch, up to the first that contains `last`.
+async fn events(node: &str, last_id: Option<&str>, last: &str) -> Result<String> {
+    let headers = Vec::from_iter(last_id.map(|id| ("last-event-id", id)));
+    let mut body = open(node, "GET", "/kvs/watch?key=k&with_current=true", &headers, "").await?.into_body();
+    let mut text = String::new();
+    while !(text.contains(last) && text.ends_with("\n\n")) {
+        let frame = tokio::time::timeout(Duration::from_secs(30), body.frame()).await.with_context(|| text.clone())?;
+        text.push_str(std::str::from_utf8(&frame.with_context(|| text.clone())??.into_data().unwrap_or_default())?);
+    }
+    Ok(text)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_version_of_the_old_cluster_is_valid_after_a_restore() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let (mut old_versions, mut old_id) = (Vec::new(), None);
+    // The third cluster comes from a backup of the second, and the fourth from the same backup again.
+    for (restored, saved) in [(None, "a"), (Some("a"), "b"), (Some("b"), "c"), (Some("b"), "d")] {
+        let playground = start()?;
+        let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
+        let client = Client::connect(&leaders, Options::default()).await?;
+        match restored {
+            Some(name) => drop(run(&leaders, &format!("restore {}", backups.path().join(name).display()), 0)?),
+            None => drop(client.put("k", "first", Condition::None).await?),
+        }
+        run(&leaders, &format!("backup {}", backups.path().join(saved).display()), 0)?;
+        let restored_version = version_of(&client).await?;
+        playground.kill(&node)?;
+        playground.await_restart(&node)?;
+        ensure!(version_of(&client).await? == restored_version, "a restart has changed a version");
+
+        let mut versions = Vec::new();
+        for _ in 0..8 {
+            let version = version_of(&client).await?;
+            ensure!(!old_versions.contains(&version) && version.0 < 1 << 53, "{version} after {old_versions:?}");
+            let guarded = |version| Transaction {
+                conditions: vec![("k".into(), Condition::Version(version))],
+                ..Transaction::default()
+            };
+            for old in old_versions.iter().copied() {
+                ensure!(matches!(
+                    client.put("k", "stale", Condition::Version(old)).await?,
+                    PutOutcome::ConditionFailed(_)
+                ));
+                ensure!(!client.transact(guarded(old)).await?.succeeded);
+            }
+            ensure!(client.transact(guarded(version)).await?.succeeded);
+            let etag = format!("\"{}\"", version.0);
+            let answer = ask(&node.http, "PUT", "/kvs/keys/k", &[("if-match", &etag)], r#"{"value":"newest"}"#).await?;
+            ensure!(answer.status == 200, "{answer:?}");
+            versions.push(version);
+        }
+        old_versions.extend(versions);
+        if let Some(id) = old_id.as_deref() {
+            events(&node.http, Some(id), "restarted").await?;
+        }
+        let seen = events(&node.http, None, "id: ").await?;
+        old_id = seen.lines().find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_restore_brings_users_and_settings_back() -> Result<()> {
+    let (old, new, directory) = (start()?, start()?, tempfile::tempdir()?);
+    let (leaders, backup) = (old.leaders()?, directory.path().join("backup"));
+    run(&leaders, "setr app/k v", 0)?;
+    run(&leaders, "cluster set replace-after 2h", 0)?;
+    run(&leaders, "cluster set moves-per-node 7", 0)?;
+    let add = |flags: &str, name: &str, allow: &str| {
+        let path = directory.path().join(name);
+        std::fs::write(
+            &path,
+            run(&leaders, &format!("{flags} user add {name} --allow {allow} --output raw"), 0)?.stdout,
+        )?;
+        Ok::<_, anyhow::Error>(format!("--token-file {}", path.display()))
+    };
+    let admin = add("", "admin", "read,write,watch,lock,operate")?;
+    let ann = add(&admin, "ann", "read:app/")?;
+    run(&leaders, &format!("{admin} backup {}", backup.display()), 0)?;
+
+    ensure!(json(&new.leaders()?, &format!("restore {}", backup.display()))?["users"] == 2);
+    for question in ["cluster show", "user list"] {
+        let ask = |cluster: &Playground| json(&cluster.leaders()?, &format!("{admin} {question}"));
+        ensure!(ask(&new)? == ask(&old)?, "{:?} instead of {:?}", ask(&new), ask(&old));
+    }
+    run(&new.leaders()?, &format!("{ann} getr app/k"), 0)?;
+    run(&new.leaders()?, &format!("{ann} setr app/k w"), DENIED)?;
+    run(&new.leaders()?, "getr app/k", DENIED).map(drop)
+}
