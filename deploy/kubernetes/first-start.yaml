@@ -4,7 +4,7 @@ kind: ConfigMap
 metadata:
   name: viewleader-start
 data:
-  DHT_PEERS: viewleader-0.viewleader:39000,viewleader-1.viewleader:39000,viewleader-2.viewleader:39000
+  START: peers
   DHT_IDENTITY_DIR: /authority
   DHT_PARTITIONS: "256"
   DHT_REPLICATION: "3"

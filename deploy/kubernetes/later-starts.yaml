@@ -4,5 +4,5 @@ kind: ConfigMap
 metadata:
   name: viewleader-start
 data:
-  DHT_JOIN: viewleader-0.viewleader:39000,viewleader-1.viewleader:39000,viewleader-2.viewleader:39000
+  START: join
   DHT_IDENTITY_DIR: /data/identity

@@ -31,7 +31,7 @@ spec:
   serviceName: storaged
   replicas: 3
   podManagementPolicy: Parallel
-  # During an upgrade, a node catches up before the next one stops.
+  # Kubernetes before 1.35 ignores this with Parallel. The readiness probe makes a rollout wait until a node has caught up.
   minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
@@ -49,12 +49,14 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          # Two storage nodes on one machine could be the majority of a partition.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
       topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -66,13 +68,14 @@ spec:
           args: [storaged]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             # Kubernetes 1.35 and later give pods this label. Without it, all nodes are in the same zone.
             - { name: DHT_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
-            - { name: DHT_ADVERTISE, value: "$(POD_NAME).storaged:38000" }
+            - { name: DHT_ADVERTISE, value: "$(POD_NAME).storaged.$(POD_NAMESPACE).svc:38000" }
             - { name: DHT_LISTEN, value: "0.0.0.0:38000" }
             - { name: DHT_HTTP, value: "0.0.0.0:13800" }
             - name: DHT_LEADERS
-              value: viewleader-0.viewleader:39000,viewleader-1.viewleader:39000,viewleader-2.viewleader:39000
+              value: viewleader-0.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-1.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-2.viewleader.$(POD_NAMESPACE).svc:39000
             - { name: DHT_IDENTITY_DIR, value: /data/identity }
             # Only needed by a pod whose volume is empty.
             - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token } } }

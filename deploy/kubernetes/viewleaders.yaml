@@ -47,13 +47,14 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          # Two viewleaders on one machine would fail together.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
       topologySpreadConstraints:
-        # Two viewleaders on one machine would fail together.
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector:
-            matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -62,11 +63,15 @@ spec:
       containers:
         - name: viewleader
           image: ringleader
-          args: [viewleader]
+          args:
+            - viewleader
+            # START is peers or join.
+            - --$(START)=viewleader-0.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-1.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-2.viewleader.$(POD_NAMESPACE).svc:39000
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: DHT_NAME, value: $(POD_NAME) }
-            - { name: DHT_ADVERTISE, value: "$(POD_NAME).viewleader:39000" }
+            - { name: DHT_ADVERTISE, value: "$(POD_NAME).viewleader.$(POD_NAMESPACE).svc:39000" }
             - { name: DHT_LISTEN, value: "0.0.0.0:39000" }
             - { name: DHT_HTTP, value: "0.0.0.0:39080" }
             # Only needed by a pod whose volume is empty.

@@ -11,8 +11,8 @@ say "systemd units: what they may do"
 # 0 is best, 10 is worst. What is left is access to the network.
 for unit in deploy/*.service; do systemd-analyze security --offline=true --threshold=15 "$unit" | tail -n 1; done
 
-say "Kubernetes: the schema"
-kubernetes-validate --strict --quiet deploy/kubernetes/*.yaml
+say "Kubernetes: a real API server and scheduler"
+tests/deploy/kubernetes.py
 
 say "Prometheus and Grafana: all queries against a real cluster"
 tests/deploy/monitoring.py "$directory/dhtctl"

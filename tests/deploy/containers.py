@@ -184,11 +184,11 @@ class Kubernetes:
             for item in yaml.safe_load_all((DEPLOY / "kubernetes" / file).read_text()):
                 if item["kind"] == "StatefulSet":
                     for number in range(item["spec"]["replicas"]):
-                        self.machine.add_host(f"{item['metadata']['name']}-{number}.{item['spec']['serviceName']}")
+                        self.machine.add_host(f"{item['metadata']['name']}-{number}.{item['spec']['serviceName']}.store.svc")
 
     def pods(self, name):
         stateful_set = self.objects["StatefulSet", name]["spec"]
-        return [f"{name}-{number}.{stateful_set['serviceName']}" for number in range(stateful_set["replicas"])]
+        return [f"{name}-{number}.{stateful_set['serviceName']}.store.svc" for number in range(stateful_set["replicas"])]
 
     def what(self, pod, command=None):
         """Command, variables and volumes of a pod."""
@@ -201,7 +201,7 @@ class Kubernetes:
         for variable in container["env"]:
             source = variable.get("valueFrom", {})
             if "fieldRef" in source:
-                value = pod_name if source["fieldRef"]["fieldPath"] == "metadata.name" else ""
+                value = {"metadata.name": pod_name, "metadata.namespace": "store"}.get(source["fieldRef"]["fieldPath"], "")
             elif "secretKeyRef" in source:
                 secret = self.secrets.get(source["secretKeyRef"]["name"])
                 if secret is None and source["secretKeyRef"].get("optional"):
@@ -225,7 +225,8 @@ class Kubernetes:
             else:
                 path = self.machine.volume(f"{mount['name']}-{pod}", fs_group=True)
             mounts[mount["mountPath"]] = path
-        return command or container["args"], variables, mounts
+        arguments = [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in container["args"]]
+        return command or arguments, variables, mounts
 
     def start(self, pod):
         self.machine.start(pod, *self.what(pod))
@@ -236,7 +237,7 @@ def kubernetes(machine):
     cluster.add_hosts(["viewleaders.yaml", "storage.yaml"])
     machine.add_host("operator")
     home = machine.volume("home", fs_group=False)
-    leaders = "viewleader-0.viewleader:39000,viewleader-1.viewleader:39000,viewleader-2.viewleader:39000"
+    leaders = ",".join(f"viewleader-{number}.viewleader.store.svc:39000" for number in range(3))
 
     def dhtctl(*command):
         variables = {"DHT_IDENTITY_DIR": "/home/authority", "DHT_LEADERS": leaders}
@@ -249,7 +250,7 @@ def kubernetes(machine):
     cluster.apply("first-start.yaml", "viewleaders.yaml")
     for pod in cluster.pods("viewleader"):
         cluster.start(pod)
-    first = "viewleader-0.viewleader"
+    first = "viewleader-0.viewleader.store.svc"
     create = [
         "--identity-dir",
         "/authority",
@@ -280,7 +281,7 @@ def kubernetes(machine):
     print("the Kubernetes manifests work")
 
     # As in docs/operations.md: a viewleader has lost its volume.
-    lost = "viewleader-1.viewleader"
+    lost = "viewleader-1.viewleader.store.svc"
     machine.stop(lost)
     shutil.rmtree(machine.volume(f"data-{lost}", fs_group=True))
     # The others may have to elect a leader first.
