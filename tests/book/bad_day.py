@@ -93,10 +93,42 @@ def two_viewleader_disks_lost(reader, machines):
 
 
 def all_viewleader_disks_lost(reader, machines):
-    machines.on(ALL, "systemctl kill viewleader; rm -r /var/lib/ringleader/viewleader")
-    reader.type(reader.quote("dhtctl export all.jsonl --leaders 10.0.0.1:38000"))
+    machines.on(ALL, f"systemctl kill {BOTH}; rm -r /var/lib/ringleader/viewleader")
+    machines.on(ALL, reader.take("--summarise")[0].replace("$(hostname)", "$MACHINE"))
+    machines.on([1], "sed -i.all /^join/d 1/etc/viewleader.toml")
+    confirm(reader, "--new-viewleader", "found a new group")
+    machines.on(ALL, reader.take("storaged/credentials")[0])
+    machines.on([1], f": > /etc/ringleader/join-token; systemctl start {BOTH}")
+    machines.on([2, 3], "rm /var/lib/ringleader/identity/host.json")
+    machines.admit([2, 3])
+    reader.type("mv 1/etc/viewleader.toml.all 1/etc/viewleader.toml")
+
+
+def addresses_changed(reader, machines):
+    command = reader.take("--addresses-changed")[0].strip()
+    for old, new in (("10.0.0.", "10.0.7."), ("10.0.7.", "10.0.0.")):
+        machines.on(ALL, f"systemctl stop {BOTH}; sed -i s/{old}/{new}/g /etc/ringleader/*.toml")
+        machines.on(ALL, f"ip address del {old}${{MACHINE##*/}}/32 dev lo; ip address add {new}${{MACHINE##*/}} dev lo")
+        reader.type(f"export DHT_LEADERS=${{DHT_LEADERS//{old}/{new}}}")
+        start = f"(flock 1; exec env -u DHT_IDENTITY_DIR {command}) >> $MACHINE/viewleader.log 2>&1 & echo $! > $MACHINE/viewleader.pid"
+        machines.on(ALL, f"{start}; systemctl start storaged")
+        machines.wait_until_whole()
+        reader.until(f"echo moved: $(dhtctl leaders | grep -cF {new})", "moved: 3")
+        reader.type(f"dhtctl range_search {KEYS}")
+    machines.on(ALL, "systemctl restart viewleader")
+
+
+def nothing_runs(reader, machines):
+    machines.on(ALL, f"systemctl kill {BOTH}")
+    reader.replacements |= {f"/mnt/disk{number}": f"~/{number}/disk" for number in ALL}
+    reader.follow("--from-dir")
     machines.create_cluster()
-    reader.type(reader.quote("dhtctl import all.jsonl"))
+    reader.type("dhtctl import all.jsonl")
+
+
+def space_of_deleted_keys(reader, machines):
+    reader.replacements["compact n1"] = f"compact {machines.node_of(1)}"
+    reader.follow("node compact", "compacted")
 
 
 def machine_lost(reader, machines):
@@ -148,6 +180,9 @@ FAILURES = [
     one_viewleader_disk_lost,
     two_viewleader_disks_lost,
     all_viewleader_disks_lost,
+    addresses_changed,
+    nothing_runs,
+    space_of_deleted_keys,
     machine_lost,
     restore_from_backup,
     off_for_fifty_days,
