@@ -65,7 +65,7 @@ impl Admin {
     }
 
     pub(crate) async fn remove_viewleader(&self, member: u64) -> Result<(), Failure> {
-        self.in_time(self.leaders.remove_member(member)).await
+        self.with_retries(async || self.in_time(self.leaders.remove_member(member)).await).await
     }
 
     pub(crate) async fn status(&self) -> Result<ClusterStatus, Failure> {
@@ -107,11 +107,16 @@ impl Admin {
         self.in_time(self.leaders.moves(if_done)).await
     }
 
-    /// As [`Admin::moves`], for commands that run for long. The viewleaders may be unavailable for up to `--timeout`.
+    /// As [`Admin::moves`], for commands that run for long.
     pub(crate) async fn moves_with_retries(&self) -> Result<Moves, Failure> {
+        self.with_retries(async || self.moves(None).await).await
+    }
+
+    /// Repeats a request for up to `--timeout` while the viewleaders are unavailable, as during an election.
+    pub(crate) async fn with_retries<T>(&self, ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
         let started = Instant::now();
         loop {
-            match self.moves(None).await {
+            match ask().await {
                 Err(failure) if failure.exit == Exit::Unavailable && started.elapsed() < self.timeout => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

@@ -61,7 +61,7 @@ async fn remove(globals: &GlobalFlags, flags: &RemoveFlags) -> Result<Exit, Fail
     let member = match flags.member.parse() {
         Ok(id) => id,
         // The request must name the ID. If it is repeated, the address may already belong to another viewleader.
-        Err(_) => member_at(&admin.status().await?.members, &flags.member)?,
+        Err(_) => member_at(&admin.with_retries(async || admin.status().await).await?.members, &flags.member)?,
     };
     admin.remove_viewleader(member).await?;
     print(

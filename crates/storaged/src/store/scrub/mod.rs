@@ -5,12 +5,11 @@
 //!
 //! - [`worker`] decides what to do next, and keeps the pace.
 //! - [`pass`] reads.
-//! - [`repair`] gets rid of the damage. [`compaction`] gets rid of unused space in the same way.
+//! - [`repair`] gets rid of the damage.
 //! - [`record`] is what all of them remember.
 //!
 //! Left out: the small files beside the log and the store, and comparing replicas with each other.
 
-mod compaction;
 mod pass;
 pub(crate) mod record;
 pub(crate) mod repair;
@@ -20,7 +19,7 @@ use crate::basics::config::Config;
 use crate::store::disk::shared_log::WalSharedLog;
 use daemon::Environment;
 use engine::Engine;
-use record::{ScrubRecord, Stage};
+use record::ScrubRecord;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -30,7 +29,6 @@ const RECORD_FILE: &str = "verification";
 /// What the worker, the service and the heartbeats share.
 pub(crate) struct Scrub {
     record: Mutex<ScrubRecord>,
-    stage_at_start: Stage,
     /// Held while the record is written, so that an older one never replaces a newer one.
     saving: Mutex<()>,
     requested: Notify,
@@ -44,10 +42,8 @@ impl Scrub {
     /// Continues from the record in the data directory. Without a readable one, the node counts as never verified.
     pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
         let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
-        let record = ScrubRecord::decode(&stored).unwrap_or_default();
         Scrub {
-            stage_at_start: record.compaction.stage.clone(),
-            record: Mutex::new(record),
+            record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
             saving: Mutex::new(()),
             requested: Notify::new(),
             data_dir: config.data_dir.clone(),

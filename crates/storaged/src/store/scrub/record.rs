@@ -16,35 +16,6 @@ pub(crate) struct ScrubRecord {
     pub(crate) read_bytes: u64,
     /// The last damage that was found.
     pub(crate) finding: Option<Finding>,
-    #[serde(default)]
-    pub(crate) compaction: Compaction,
-}
-
-/// The last compaction.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Compaction {
-    /// 0: there was none.
-    pub(crate) number: u64,
-    pub(crate) stage: Stage,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) enum Stage {
-    Requested,
-    /// The engine has all committed changes, and the node waits for its turn to restart.
-    Waiting,
-    Copying,
-    /// The next start uses the copy.
-    Copied,
-    #[default]
-    Done,
-    Failed(String),
-}
-
-impl Compaction {
-    pub(crate) fn is_running(&self) -> bool {
-        !matches!(self.stage, Stage::Done | Stage::Failed(_))
-    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

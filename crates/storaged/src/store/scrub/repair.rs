@@ -5,8 +5,8 @@
 //! - **The store.** The node stops, copies what can be read into a new store, and starts again. Replicas that are missing
 //!   then go out of service, and are filled from other nodes. The node waits until the cluster can do without it.
 
+use super::Scrub;
 use super::record::{Finding, Repair};
-use super::{Scrub, compaction};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -35,14 +35,9 @@ pub(crate) struct Repairer {
     calm_since: Option<Instant>,
 }
 
-/// The node is stopping, and nothing writes to the store any more. Blocks while the store is copied.
+/// The node is stopping, and nothing writes to the store any more. Blocks while a damaged store is rebuilt.
 pub(crate) fn close(scrub: &Scrub) {
-    // One copy is enough. A compaction that waits then counts as interrupted.
-    if scrub.record().finding.as_ref().is_some_and(|finding| finding.in_store) {
-        rebuild_store(scrub);
-    } else {
-        compaction::copy_store(scrub);
-    }
+    rebuild_store(scrub);
     if scrub.record().running.is_some() {
         scrub.save();
     }
@@ -65,7 +60,7 @@ impl Repairer {
         if let Some(segment) = finding.in_segment {
             self.leave_segment(scrub, finding, SegmentNumber(segment));
         } else if finding.in_store {
-            finding.repair = self.restart_when_calm(|| {}).map_or_else(Repair::Waiting, |()| Repair::Running);
+            finding.repair = self.restart_when_calm();
         }
         finding.in_segment.is_some() || finding.in_store
     }
@@ -87,25 +82,22 @@ impl Repairer {
         }
     }
 
-    /// Restarts the node once the cluster has been able to do without it for a while. Calls `first` before that.
-    ///
-    /// # Errors
-    /// Why the cluster needs the node now.
-    pub(super) fn restart_when_calm(&mut self, first: impl FnOnce()) -> Result<(), String> {
+    fn restart_when_calm(&mut self) -> Repair {
         let view = self.view.borrow().clone();
         let needed_by = partitions_that_need(&view, self.node);
         if needed_by > 0 {
             self.calm_since = None;
-            return Err(format!("{needed_by} partitions have no majority without this node; bring the others back"));
+            return Repair::Waiting(format!(
+                "{needed_by} partitions have no majority without this node; bring the others back"
+            ));
         }
         let rank = view.nodes.values().take_while(|other| other.id != self.node).count() % RANKS;
         let calm = self.calm_since.get_or_insert_with(Instant::now).elapsed();
         if calm >= CALM_MIN + CALM_PER_RANK * rank as u32 && !self.restart.is_cancelled() {
-            tracing::warn!("restarting to copy the store");
-            first();
+            tracing::warn!("restarting to rebuild the damaged store");
             self.restart.cancel();
         }
-        Ok(())
+        Repair::Running
     }
 }
 
@@ -122,7 +114,7 @@ fn partitions_that_need(view: &View, node: NodeId) -> usize {
     if view.replication < 3 { 0 } else { stop.count() }
 }
 
-/// Rebuilds a damaged store, whatever the node stops for: the next start might discard all of it. Blocks.
+/// Rebuilds the store if it is damaged, whatever the node stops for: the next start might discard all of it. Blocks.
 fn rebuild_store(scrub: &Scrub) {
     let note = |repair| {
         if let Some(finding) = &mut scrub.record().finding {
@@ -130,6 +122,9 @@ fn rebuild_store(scrub: &Scrub) {
         }
         scrub.save();
     };
+    if !scrub.record().finding.as_ref().is_some_and(|finding| finding.in_store) {
+        return;
+    }
     tracing::info!("copying what can be read of the damaged store");
     // Saved first, so that a rebuild that kills the process isn't repeated at every start.
     note(Repair::Failed("the node ended while it copied its store".to_owned()));

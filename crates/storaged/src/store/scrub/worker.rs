@@ -1,12 +1,10 @@
 //! The scrub's task: begins passes, keeps their pace, and has their findings repaired.
 
+use super::Scrub;
 use super::pass::{self, Step};
-use super::record::{Pass, Stage};
+use super::record::Pass;
 use super::repair::Repairer;
-use super::{Scrub, compaction};
 use crate::basics::config::Config;
-use crate::mail::portion::Portion;
-use crate::mail::shard_inbox::Shards;
 use crate::store::disk::blocking;
 use metrics::{counter, gauge};
 use std::sync::Arc;
@@ -28,7 +26,6 @@ pub(crate) struct ScrubWorker {
     every: Duration,
     bytes_per_second: u64,
     repairer: Repairer,
-    shards: Shards,
     /// The segment that is being read, with the number of its pass.
     segment: Option<(u64, SegmentCheck)>,
     saved_at: Instant,
@@ -40,14 +37,13 @@ impl ScrubWorker {
         config: &Config,
         scrub: Arc<Scrub>,
         (node, view): (NodeId, watch::Receiver<Arc<View>>),
-        (trim, shards): (Arc<Notify>, Shards),
+        trim: Arc<Notify>,
     ) -> ScrubWorker {
         ScrubWorker {
             scrub,
             every: config.verify_every,
             bytes_per_second: config.verify_bytes_per_second,
             repairer: Repairer::new(node, view, trim, config.restart.clone()),
-            shards,
             segment: None,
             saved_at: Instant::now(),
         }
@@ -56,11 +52,7 @@ impl ScrubWorker {
     /// Works until the node ends.
     pub(crate) async fn run(mut self) {
         let look_every = if self.every.is_zero() { LOOK_EVERY } else { LOOK_EVERY.min(self.every) };
-        let scrub = self.scrub.clone();
-        // It fails only if the node is ending.
-        let _ending = tokio::task::spawn_blocking(move || compaction::finish(&scrub, &scrub.stage_at_start)).await;
         loop {
-            self.compact().await;
             let running = {
                 let record = self.scrub.record();
                 record.running.clone().map(|pass| (record.begun_pass, pass))
@@ -78,23 +70,6 @@ impl ScrubWorker {
             if record.is_due(self.scrub.environment.wall_clock_ms(), every) {
                 record.begin_pass(None);
             }
-        }
-    }
-
-    /// Carries out a request for a compaction, until the node restarts or can't.
-    async fn compact(&mut self) {
-        if self.scrub.record().compaction.stage != Stage::Requested {
-            return;
-        }
-        // Otherwise the copy would contain keys whose deletion is only in the log.
-        self.shards.apply_committed(Portion::All).await;
-        self.scrub.set_stage(Stage::Waiting);
-        self.save().await;
-        while self.scrub.record().compaction.stage == Stage::Waiting {
-            if let Err(needed) = self.repairer.restart_when_calm(|| self.scrub.set_stage(Stage::Copying)) {
-                self.scrub.set_stage(Stage::Failed(needed));
-            }
-            tokio::time::sleep(REPAIR_EVERY).await;
         }
     }
 
