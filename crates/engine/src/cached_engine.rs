@@ -189,6 +189,10 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.inner.rebuild()
     }
 
+    fn compact(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
+        self.inner.compact(go_on)
+    }
+
     fn statistics(&self) -> Statistics {
         let cached: usize = self.stripes.iter().map(lock).map(|stripe| stripe.records.bytes()).sum();
         let inner = self.inner.statistics();

@@ -25,6 +25,7 @@
 //! - Clocks and random numbers.
 
 mod cached_engine;
+mod compactable;
 mod engine_kind;
 mod engine_options;
 mod error;
@@ -48,7 +49,7 @@ pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
 pub use crate::memory_engine::MemoryEngine;
 pub use crate::open::open;
-pub use crate::rebuild::{copy_files, remove_replaced};
+pub use crate::rebuild::copy_files;
 pub use crate::redb::RedbEngine;
 pub use crate::sled::SledEngine;
 pub use crate::store_directory::{quarantine, stored_engine};
@@ -229,6 +230,15 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::Io`]. The store then stays in use.
     fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
         Ok(Vec::new())
+    }
+
+    /// Gives the disk space of deleted records back, while all other calls go on. It needs room for a copy of the rest. Only the
+    /// engines of [`open`] can do that. `go_on` is asked many times a second.
+    ///
+    /// # Errors
+    /// One line that says why it was given up. Nothing is lost.
+    fn compact(&self, _go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
+        Err("this engine has no files to compact".to_owned())
     }
 
     /// Counters. Cheap to read.

@@ -1,5 +1,6 @@
 //! Opens the store in a directory with the engine that it belongs to.
 
+use crate::compactable::Compactable;
 use crate::store_directory::stored_engine;
 use crate::{CachedEngine, Engine, EngineError, EngineKind, EngineOptions, RedbEngine, SledEngine};
 use std::path::Path;
@@ -21,13 +22,15 @@ pub fn open(
 ) -> Result<Arc<dyn Engine>, EngineError> {
     crate::rebuild::finish(directory)?;
     let for_records = options.cache_bytes / RECORDS_PART;
-    let options = &EngineOptions { cache_bytes: options.cache_bytes - for_records };
+    let options = EngineOptions { cache_bytes: options.cache_bytes - for_records };
     match engine.or_else(|| stored_engine(directory)).unwrap_or_default() {
-        EngineKind::Sled => {
-            Ok(Arc::new(CachedEngine::new(SledEngine::open(directory, options)?, for_records as usize)))
-        }
-        EngineKind::Redb => {
-            Ok(Arc::new(CachedEngine::new(RedbEngine::open(directory, options)?, for_records as usize)))
-        }
+        EngineKind::Sled => Ok(Arc::new(CachedEngine::new(
+            Compactable::open(directory, options, SledEngine::open)?,
+            for_records as usize,
+        ))),
+        EngineKind::Redb => Ok(Arc::new(CachedEngine::new(
+            Compactable::open(directory, options, RedbEngine::open)?,
+            for_records as usize,
+        ))),
     }
 }

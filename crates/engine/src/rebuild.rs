@@ -3,8 +3,6 @@
 //! Neither engine can repair a page or go on without it. But one bad page must not cost the node all of its replicas:
 //! another node may have a bad page too.
 //!
-//! Neither engine gives disk space back, either. So such a copy also compacts a store.
-//!
 //! ```text
 //! state.rebuilding   the copy, while it is written
 //! state.rebuilt      the complete copy. It takes the place of `state` when the store is opened
@@ -98,14 +96,6 @@ pub(crate) fn finish(directory: &Path) -> Result<(), EngineError> {
     remove(&unfinished)
 }
 
-/// Deletes the store that a copy has replaced.
-///
-/// # Errors
-/// [`EngineError::Io`].
-pub fn remove_replaced(directory: &Path) -> Result<(), EngineError> {
-    remove(&beside(directory, "replaced"))
-}
-
 /// Copies the files of a store that is not open into `target`, because opening a store changes it.
 ///
 /// # Errors
@@ -131,16 +121,16 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), EngineError> {
     Ok(())
 }
 
-fn beside(directory: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn beside(directory: &Path, suffix: &str) -> PathBuf {
     directory.with_added_extension(suffix)
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
     fs::rename(from, to).map_err(EngineError::io("rename", from))?;
     sync_file(parent(to))
 }
 
-fn remove(directory: &Path) -> Result<(), EngineError> {
+pub(crate) fn remove(directory: &Path) -> Result<(), EngineError> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(EngineError::io("remove", directory)(error)),
         _ => Ok(()),

@@ -6,6 +6,7 @@
 #[macro_use]
 mod support;
 
+mod compaction;
 mod conformance;
 mod crash;
 mod damage;

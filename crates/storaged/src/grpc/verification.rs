@@ -1,7 +1,7 @@
 //! Begins a pass of the scrub for `dhtctl verify`, or a compaction for `dhtctl node compact`, and tells the progress.
 
 use crate::routing::admission::{AcceptedNode, Admission};
-use crate::store::scrub::record::{Repair, ScrubRecord, Stage};
+use crate::store::scrub::record::{Repair, ScrubRecord};
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,17 +51,16 @@ impl Verification for VerificationService {
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Result<Response<v1::CompactReply>, Status> {
         let node = self.node(NodeId(request.get_ref().node))?;
         if request.get_ref().begin {
-            node.scrub.request_compaction();
+            node.compactor.request();
         }
-        let (store, compaction) = (node.engine.statistics(), node.scrub.record().compaction.clone());
+        let (store, compaction) = (node.engine.statistics(), node.compactor.last());
         Ok(Response::new(v1::CompactReply {
             store_bytes: store.disk_bytes,
             content_bytes: store.keyspaces.values().map(|keyspace| keyspace.user_bytes).sum(),
             keys: store.keyspaces.values().map(|keyspace| keyspace.user_records).sum(),
             number: compaction.number,
-            running: compaction.is_running(),
-            problem: if let Stage::Failed(why) = compaction.stage { why } else { String::new() },
-            caught_up: node.reports.has_caught_up(node.shards.count()),
+            running: compaction.is_running,
+            problem: compaction.problem.unwrap_or_default(),
         }))
     }
 }

@@ -17,6 +17,7 @@ use crate::peers::supervisor::PeerStreams;
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::forwarding;
 use crate::shard::{RecoveredReplica, Shard, ShardContext};
+use crate::store::compaction::Compactor;
 use crate::store::disk::recovery::{self, RecoveredPartition};
 use crate::store::disk::shared_log::{SharedLog, WalSharedLog};
 use crate::store::disk::{self, JoinedDisk};
@@ -140,12 +141,9 @@ impl NodeRuntime {
         streams.set_cluster(identity.cluster);
         let scrub = Arc::new(Scrub::open(config, engine.clone(), log.clone()));
         let trim_all = Arc::new(Notify::new());
-        let scrub_worker = ScrubWorker::new(
-            config,
-            scrub.clone(),
-            (identity.node, durable_view.subscribe()),
-            (trim_all.clone(), shards.clone()),
-        );
+        let scrub_worker =
+            ScrubWorker::new(config, scrub.clone(), (identity.node, durable_view.subscribe()), trim_all.clone());
+        let compactor = Compactor::default();
         let node = AcceptedNode {
             identity,
             shards: shards.clone(),
@@ -156,6 +154,7 @@ impl NodeRuntime {
             streams: streams.clone(),
             engine: engine.clone(),
             scrub: scrub.clone(),
+            compactor: compactor.clone(),
             clock,
         };
         let (rewrites, rewrite_queue) = mpsc::channel(REWRITES_LENGTH);
@@ -197,6 +196,7 @@ impl NodeRuntime {
         helpers.spawn(trimmer.run());
         helpers.spawn(counter.run());
         helpers.spawn(scrub_worker.run());
+        helpers.spawn(compactor.run(engine.clone(), shards.clone(), disk_monitor.space()));
         helpers.spawn(progress.watch());
         helpers.spawn(disk_monitor.run());
         admission.open(Arc::new(node));

@@ -9,6 +9,7 @@ use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::Shards;
 use crate::mail::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
+use crate::store::compaction::Compactor;
 use crate::store::scrub::Scrub;
 use client::NodeStreams;
 use door::Response;
@@ -31,6 +32,7 @@ pub(crate) struct AcceptedNode {
     pub(crate) streams: NodeStreams,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) scrub: Arc<Scrub>,
+    pub(crate) compactor: Compactor,
     pub(crate) clock: Clock,
 }
 

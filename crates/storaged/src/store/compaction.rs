@@ -1,55 +1,58 @@
-//! Gives the disk space of deleted keys back, for `dhtctl node compact`.
-//!
-//! The node does what it does for a damaged store: it stops, copies its store, and starts again. The other replicas serve
-//! meanwhile. The old store stays in use until the copy is complete and durable, so a crash loses nothing.
+//! Gives the disk space of deleted keys back, for `dhtctl node compact`. The node goes on serving.
 
-use super::Scrub;
-use super::record::Stage;
+use crate::mail::portion::Portion;
+use crate::mail::shard_inbox::Shards;
+use crate::store::disk_space::{DiskSpace, Room};
+use engine::Engine;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-impl Scrub {
+/// The last compaction since the node's start.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Compaction {
+    /// 0: there was none.
+    pub(crate) number: u64,
+    pub(crate) is_running: bool,
+    pub(crate) problem: Option<String>,
+}
+
+/// Asks for compactions, and tells how the last one went.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Compactor(watch::Sender<Compaction>);
+
+impl Compactor {
     /// Begins a compaction, unless one is running.
-    pub(crate) fn request_compaction(&self) {
-        let compaction = &mut self.record().compaction;
-        if !compaction.is_running() {
-            (compaction.number, compaction.stage) = (compaction.number + 1, Stage::Requested);
-            self.requested.notify_one();
+    pub(crate) fn request(&self) {
+        self.0.send_if_modified(|last| {
+            let begins = !last.is_running;
+            *last = Compaction { number: last.number + u64::from(begins), is_running: true, problem: None };
+            begins
+        });
+    }
+
+    pub(crate) fn last(&self) -> Compaction {
+        self.0.borrow().clone()
+    }
+
+    /// Carries out the requests until the node ends.
+    pub(crate) async fn run(self, engine: Arc<dyn Engine>, shards: Shards, disk: watch::Receiver<DiskSpace>) {
+        let (ended, mut requests) = (CancellationToken::new(), self.0.subscribe());
+        let _when_dropped = ended.clone().drop_guard();
+        while requests.wait_for(|last| last.is_running).await.is_ok() {
+            // Otherwise the copy would contain keys whose deletion is only in the log.
+            shards.apply_committed(Portion::All).await;
+            tracing::info!("copying the store to compact it");
+            let (engine, disk, ended) = (engine.clone(), disk.clone(), ended.clone());
+            let go_on = move || match (ended.is_cancelled(), disk.borrow().here) {
+                (true, _) => Err("the node is stopping; try again".to_owned()),
+                (_, Room::NoneLeft) => Err("the disk has no room for a copy of the store; make some".to_owned()),
+                _ => Ok(()),
+            };
+            let outcome = tokio::task::spawn_blocking(move || engine.compact(&go_on)).await;
+            let problem = outcome.unwrap_or_else(|error| Err(error.to_string())).err();
+            tracing::info!(problem, "the compaction has ended");
+            self.0.send_modify(|last| (last.is_running, last.problem) = (false, problem));
         }
     }
-
-    pub(super) fn set_stage(&self, stage: Stage) {
-        self.record().compaction.stage = stage;
-    }
-
-    fn save_stage(&self, stage: Stage) {
-        self.set_stage(stage);
-        self.save();
-    }
-}
-
-/// The node is stopping, and nothing writes to the store any more. Blocks while the store is copied.
-pub(super) fn copy_store(scrub: &Scrub) {
-    if scrub.record().compaction.stage != Stage::Copying {
-        return;
-    }
-    tracing::info!("copying the store to compact it");
-    scrub.save();
-    scrub.save_stage(match scrub.engine.rebuild() {
-        Ok(lost) if lost.is_empty() => Stage::Copied,
-        Ok(lost) => {
-            let partitions: Vec<String> = lost.iter().map(|keyspace| keyspace.partition.to_string()).collect();
-            Stage::Failed(format!("the store was damaged; other replicas must supply {}", partitions.join(", ")))
-        }
-        Err(error) => Stage::Failed(error.to_string()),
-    });
-}
-
-/// The node has started. Deletes the old store if a copy has taken its place. Blocks.
-pub(super) fn finish(scrub: &Scrub, found: &Stage) {
-    let interrupted = Stage::Failed("the node has ended before it was done; try again".to_owned());
-    let remove = || engine::remove_replaced(&scrub.data_dir.join("state"));
-    scrub.save_stage(match found {
-        Stage::Copied => remove().map_or_else(|error| Stage::Failed(error.to_string()), |()| Stage::Done),
-        Stage::Requested | Stage::Waiting | Stage::Copying => interrupted,
-        Stage::Done | Stage::Failed(_) => return,
-    });
 }

@@ -6,7 +6,9 @@
 //! - [`memory_account`], [`write_pace`]: how much memory the replicas use, and how fast writes may fill it.
 //! - [`disk_space`]: what the node does when its disk is nearly full.
 //! - [`scrub`]: reads all data from the disk once a day, and repairs damage.
+//! - [`compaction`]: gives disk space back.
 
+pub(crate) mod compaction;
 pub(crate) mod disk;
 pub(crate) mod disk_space;
 pub(crate) mod engine_threads;

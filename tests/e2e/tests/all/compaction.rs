@@ -5,6 +5,7 @@ use client::{Client, Options};
 use e2e::dhtctl_commands::{command, json};
 use e2e::playground::await_condition;
 use e2e::{Load, Playground, Role, await_health, insist};
+use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use types::Condition;
 
@@ -33,9 +34,15 @@ async fn compact_under_load(engine: &str) -> Result<()> {
     let mut load = Load::start(&client, 4);
 
     let compact = |place: usize| format!("node compact {}", nodes[place].grpc);
+    let connection = std::net::TcpStream::connect(nodes[0].redis.as_deref().context("a Redis port")?)?;
     let compacted = json(&leaders, &compact(0)).with_context(|| playground.log_tails())?;
     let (before, after) = compacted["bytes_before"].as_u64().zip(compacted["bytes_after"].as_u64()).context("sizes")?;
     ensure!(after * 2 < before, "{compacted}");
+    (&connection).write_all(b"PING\r\n")?;
+    ensure!(
+        BufReader::new(connection).lines().next().transpose()?.as_deref() == Some("+PONG"),
+        "a connection was closed"
+    );
     load.progress(100).await?;
 
     let mut interrupted = command(&leaders, &compact(1)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
@@ -55,9 +62,7 @@ async fn compact_under_load(engine: &str) -> Result<()> {
         ensure!(found == (key % KEPT_EVERY == 0).then(|| value(key)), "k{key} is wrong");
     }
     written.check(&client).await?;
-    let without_majority = command(&leaders, &compact(0)).output()?;
     e2e::playground::signal(nodes[2].pid, "CONT")?;
-    ensure!(String::from_utf8_lossy(&without_majority.stderr).contains("was not compacted"), "{without_majority:?}");
     Ok(())
 }
 

@@ -41,7 +41,7 @@ async fn no_version_of_the_old_cluster_is_valid_after_a_restore() -> Result<()> 
         let client = Client::connect(&leaders, Options::default()).await?;
         match restored {
             Some(name) => drop(run(&leaders, &format!("restore {}", backups.path().join(name).display()), 0)?),
-            None => drop(client.put("k", "first", Condition::None).await?),
+            None => ensure!(matches!(client.put("k", "first", Condition::None).await?, PutOutcome::Done(_))),
         }
         run(&leaders, &format!("backup {}", backups.path().join(saved).display()), 0)?;
         let restored_version = version_of(&client).await?;

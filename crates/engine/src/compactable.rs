@@ -1,0 +1,229 @@
+//! Gives the disk space of deleted records back, while the store is in use.
+//!
+//! Neither engine shrinks its file. So the records are copied into a new store, page by page, and all changes go to both stores
+//! meanwhile. Then the copy takes the place of the original. Calls wait for one page at most, and while the copy is opened again
+//! under its final name.
+//!
+//! The directories are those of a [rebuild](crate::rebuild). So a start after a crash finds one of the two stores, with everything
+//! up to the last checkpoint.
+
+use crate::rebuild::{beside, remove, rename};
+use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep};
+use bytes::Bytes;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+use types::{EntryId, Record, RecordKey, RecordKind, Seq};
+
+const PAGE_RECORDS: usize = 512;
+const PAGE_BYTES: usize = 256 << 10;
+/// Lets writers in between two pages.
+const PAUSE: Duration = Duration::from_micros(500);
+const COPY_CACHE_BYTES: u64 = 8 << 20;
+
+type Open<E> = fn(&Path, &EngineOptions) -> Result<E, EngineError>;
+
+/// An engine whose store can be replaced. Its locks are taken in the order of the fields.
+pub(crate) struct Compactable<E> {
+    /// Held during a compaction or a rebuild.
+    upkeep: Mutex<()>,
+    /// Writers share this lock. A compaction has it alone while it copies a page.
+    copy: RwLock<Option<StoreCopy<E>>>,
+    /// `None` if the store could not be opened again.
+    store: RwLock<Option<E>>,
+    directory: PathBuf,
+    options: EngineOptions,
+    open: Open<E>,
+}
+
+struct StoreCopy<E> {
+    store: E,
+    /// Why it lacks a change.
+    spoiled: OnceLock<String>,
+}
+
+impl<E: Engine> Compactable<E> {
+    pub(crate) fn open(directory: &Path, options: EngineOptions, open: Open<E>) -> Result<Compactable<E>, EngineError> {
+        let store = RwLock::new(Some(open(directory, &options)?));
+        Ok(Compactable {
+            upkeep: Mutex::default(),
+            copy: RwLock::default(),
+            store,
+            directory: directory.to_owned(),
+            options,
+            open,
+        })
+    }
+
+    fn with<T>(&self, call: impl FnOnce(&E) -> Result<T, EngineError>) -> Result<T, EngineError> {
+        let closed =
+            || EngineError::io("use", &self.directory)(std::io::Error::other("it is closed after a failed compaction"));
+        call(shared(&self.store).as_ref().ok_or_else(closed)?)
+    }
+
+    /// A write that a copy can't follow.
+    fn with_moving_replica<T>(&self, write: impl FnOnce(&E) -> Result<T, EngineError>) -> Result<T, EngineError> {
+        let copy = shared(&self.copy);
+        if let Some(copy) = &*copy {
+            copy.spoiled.get_or_init(moving);
+        }
+        self.with(write)
+    }
+
+    /// Makes a complete and durable copy. Writers wait for as long as the result lives.
+    fn copy_all(
+        &self,
+        path: &Path,
+        go_on: &dyn Fn() -> Result<(), String>,
+    ) -> Result<RwLockWriteGuard<'_, Option<StoreCopy<E>>>, String> {
+        let text = |error: EngineError| error.to_string();
+        remove(path).map_err(text)?;
+        let store = (self.open)(path, &EngineOptions { cache_bytes: COPY_CACHE_BYTES }).map_err(text)?;
+        *exclusive(&self.copy) = Some(StoreCopy { store, spoiled: OnceLock::new() });
+        for keyspace in self.keyspaces().map_err(text)? {
+            // It is being deleted, or is an unfinished snapshot.
+            if self.applied(keyspace).map_err(text)? == EntryId::ZERO {
+                return Err(moving());
+            }
+            for kind in RecordKind::ALL {
+                let mut after = None;
+                while let Some(last) = self.copy_page(keyspace, kind, after.as_deref())? {
+                    after = Some(last);
+                    go_on()?;
+                    std::thread::sleep(PAUSE);
+                }
+            }
+        }
+        // Most of the work of the last checkpoint is done while writers go on.
+        sound(&shared(&self.copy))?.checkpoint().map_err(text)?;
+        let copy = exclusive(&self.copy);
+        let store = sound(&copy)?;
+        for keyspace in self.keyspaces().map_err(text)? {
+            store.load(keyspace, Vec::new(), self.applied(keyspace).map_err(text)?).map_err(text)?;
+        }
+        store.checkpoint().map_err(text)?;
+        Ok(copy)
+    }
+
+    /// Returns the last name of the page, unless it is empty.
+    fn copy_page(&self, keyspace: Keyspace, kind: RecordKind, after: Option<&[u8]>) -> Result<Option<Bytes>, String> {
+        let copy = exclusive(&self.copy);
+        let page = self.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES).map_err(|error| error.to_string())?;
+        let Some((last, _)) = page.last().cloned() else { return Ok(None) };
+        let records = page.into_iter().map(|(name, record)| (RecordKey { kind, name }, record)).collect();
+        sound(&copy)?.load(keyspace, records, EntryId::ZERO).map_err(|error| error.to_string())?;
+        Ok(Some(last))
+    }
+
+    /// Puts the closed copy at `path` in the place of the store, and the store at `path`.
+    fn exchange(&self, path: &Path) -> Result<(), EngineError> {
+        let (mut store, rebuilt) = (exclusive(&self.store), beside(&self.directory, "rebuilt"));
+        // After the first rename, the next start would use the copy. So the original must take no more writes.
+        *store = None;
+        rename(path, &rebuilt)?;
+        rename(&self.directory, path)?;
+        rename(&rebuilt, &self.directory)?;
+        *store = Some((self.open)(&self.directory, &self.options)?);
+        Ok(())
+    }
+}
+
+fn moving() -> String {
+    "replicas are moving; try again when the cluster is balanced".to_owned()
+}
+
+fn sound<E>(copy: &Option<StoreCopy<E>>) -> Result<&E, String> {
+    let copy = copy.as_ref().ok_or("the copy is closed")?;
+    copy.spoiled.get().map_or(Ok(&copy.store), |why| Err(why.clone()))
+}
+
+fn shared<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    lock.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn exclusive<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    lock.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<E: Engine> Engine for Compactable<E> {
+    fn compact(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
+        let _alone = self.upkeep.lock();
+        let path = beside(&self.directory, "rebuilding");
+        let outcome = self.copy_all(&path, go_on).and_then(|mut copy| {
+            *copy = None;
+            self.exchange(&path).map_err(|error| error.to_string())
+        });
+        *exclusive(&self.copy) = None;
+        outcome.and(remove(&path).map_err(|error| error.to_string()))
+    }
+
+    fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
+        let copy = shared(&self.copy);
+        self.with(|store| store.apply(batches))?;
+        if let Some(copy) = copy.as_ref().filter(|copy| copy.spoiled.get().is_none()) {
+            // The copy learns its positions last.
+            let batches: Vec<_> =
+                batches.iter().map(|batch| ApplyBatch { through: EntryId::ZERO, ..batch.clone() }).collect();
+            if let Err(error) = copy.store.apply(&batches) {
+                copy.spoiled.get_or_init(|| error.to_string());
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&self, keyspace: Keyspace, records: Vec<(RecordKey, Record)>, through: EntryId) -> Result<(), EngineError> {
+        self.with_moving_replica(|store| store.load(keyspace, records, through))
+    }
+
+    fn delete_step(&self, keyspace: Keyspace) -> Result<bool, EngineError> {
+        self.with_moving_replica(|store| store.delete_step(keyspace))
+    }
+
+    fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
+        let _alone = self.upkeep.lock();
+        self.with(E::rebuild)
+    }
+
+    fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {
+        self.with(|store| store.get(keyspace, key))
+    }
+
+    fn version(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Seq>, EngineError> {
+        self.with(|store| store.version(keyspace, key))
+    }
+
+    fn warm(&self, keyspace: Keyspace, key: &RecordKey) {
+        shared(&self.store).iter().for_each(|store| store.warm(keyspace, key));
+    }
+
+    fn applied(&self, keyspace: Keyspace) -> Result<EntryId, EngineError> {
+        self.with(|store| store.applied(keyspace))
+    }
+
+    fn scan(
+        &self,
+        keyspace: Keyspace,
+        kind: RecordKind,
+        after: Option<&[u8]>,
+        limit_records: usize,
+        limit_bytes: usize,
+    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        self.with(|store| store.scan(keyspace, kind, after, limit_records, limit_bytes))
+    }
+
+    fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {
+        self.with(E::keyspaces)
+    }
+
+    fn checkpoint(&self) -> Result<(), EngineError> {
+        self.with(E::checkpoint)
+    }
+
+    fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
+        self.with(|store| store.verify_step(position))
+    }
+
+    fn statistics(&self) -> Statistics {
+        shared(&self.store).as_ref().map(E::statistics).unwrap_or_default()
+    }
+}
