@@ -82,7 +82,8 @@ async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Proce
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_metrics_exist_from_the_start() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let sections: Vec<&str> = include_str!("../../../../docs/metrics.md").split("\n## ").collect();
+    let documented = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md"))?;
+    let sections: Vec<&str> = documented.split("\n## ").collect();
     for (role, title) in [(Role::Viewleader, "Viewleaders"), (Role::Storaged, "Storage nodes")] {
         let (process, _server) = start_alone(role, &directory).await?;
         let page = String::from_utf8(ask(&process.http, "GET", "/metrics", &[], "").await?.body.to_vec())?;
