@@ -70,7 +70,7 @@ impl LeadersService {
     }
 
     async fn carry_out_order(&self, command: Command) -> Result<v1::OperateReply, v1::Error> {
-        tracing::info!(operation = words(&command), "an operator changes the cluster");
+        tracing::info!(operation = %words(&command), "an operator changes the cluster");
         if let Command::Operate(Operation::SetDuty { node, duty: Duty::Removed }) = command {
             self.vouch_for_death(node).await;
         }
