@@ -44,7 +44,7 @@ impl Leaders {
         tokio::time::timeout(timeout, asking).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Asks how much disk space the store of `node` takes. With `begin`, the node restarts to give unused space back. Needs the
+    /// Asks how much disk space the store of `node` takes. With `begin`, the node begins to give unused space back. Needs the
     /// permission `operate`.
     ///
     /// # Errors

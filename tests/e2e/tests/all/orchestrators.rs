@@ -66,7 +66,7 @@ async fn a_storage_node_is_ready_once_it_has_caught_up() -> Result<()> {
     ensure_readiness_stays(&nodes[0], 200).await
 }
 
-/// A server that has found nobody yet.
+/// Starts a server whose viewleaders or peers are not running.
 async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Process, Server)> {
     let (grpc, http, data_dir) = (free_address()?, free_address()?, directory.path().join(format!("{role:?}")));
     let leaders = match role {

@@ -314,7 +314,7 @@ mod tests {
         checks.into_iter().filter(|check| !check.is_passed()).map(|check| check.name).collect()
     }
 
-    /// Guards against advice to restart a node for nothing.
+    /// Guards against advice to copy a store for nothing.
     #[test]
     fn a_compaction_is_advised_only_where_it_pays() {
         let pays = |store_mib: u64, content_mib: u64| {
