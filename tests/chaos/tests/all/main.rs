@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -22,10 +23,24 @@ fn dht_chaos(directory: &Path, arguments: &str) -> Command {
     command
 }
 
-fn temporary_directory() -> TempDir {
+/// The directory of a test, and its turn. One run keeps two cores busy, so a second one would starve its servers.
+struct TestDirectory {
+    directory: TempDir,
+    _turn: MutexGuard<'static, ()>,
+}
+
+impl TestDirectory {
+    fn path(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+fn temporary_directory() -> TestDirectory {
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir(directory.path().join("tmp")).unwrap();
-    directory
+    TestDirectory { directory, _turn: turn }
 }
 
 fn text(output: &Output) -> String {
