@@ -71,7 +71,7 @@ impl Credentials {
     pub fn pinned(authority: [u8; 32]) -> Result<Credentials, Error> {
         let credentials = Credentials::default();
         let clock = credentials.shared.clock.clone();
-        let verifier = Verifier { roots: Roots::Fingerprint(authority), provider: provider(), clock };
+        let verifier = Verifier { roots: Roots::Fingerprint(authority), provider: provider(), clock, own_issued_s: 0 };
         let client = client_config(&verifier, None)?;
         let trust = Arc::new(Trust::default());
         credentials.replace(Current { trust, verifier, own: None, client, servers: None });
@@ -93,6 +93,7 @@ impl Credentials {
         let certificate = Certificate::read(chain.first().ok_or(Error::Certificate)?)?;
         let trust = Arc::new(trust);
         let verifier = Verifier::new(trust.clone(), provider(), self.shared.clock.clone())?;
+        let verifier = Verifier { own_issued_s: certificate.issued_s, ..verifier };
         let client = client_config(&verifier, Some((&key, &chain)))?;
         let servers = [
             server_config(&verifier, &key, &chain, Protocol::Http1)?,

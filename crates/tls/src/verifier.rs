@@ -28,6 +28,8 @@ pub(crate) struct Verifier {
     pub(crate) roots: Roots,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) clock: Clock,
+    /// When the own certificate was issued, in seconds since 1970; 0 without one.
+    pub(crate) own_issued_s: u64,
 }
 
 impl Verifier {
@@ -38,7 +40,7 @@ impl Verifier {
         for authority in &trust.authorities {
             roots.add(CertificateDer::from(authority.to_vec()))?;
         }
-        Ok(Verifier { roots: Roots::Trusted(trust, roots), provider, clock })
+        Ok(Verifier { roots: Roots::Trusted(trust, roots), provider, clock, own_issued_s: 0 })
     }
 
     /// Checks signature, time, revocation and form. `chain` begins with the certificate to check.
@@ -81,7 +83,12 @@ impl Verifier {
             checked = check_at(latest_s).and(checked);
         }
         let is_servers = |it: &Certificate| matches!(it.identity, Some(Identity::Viewleader(_) | Identity::Node(_)));
-        checked.or_else(|refusal| cut_off_s.and_then(|own_s| check_at(own_s).ok()).filter(is_servers).ok_or(refusal))
+        let check_cut_off = |own_s: u64| {
+            // A clock that shows a time before either certificate was signed is behind.
+            let issued_s = Certificate::read(chain.first()?).ok()?.issued_s.max(self.own_issued_s);
+            check_at(own_s.max(issued_s)).ok().filter(is_servers)
+        };
+        checked.or_else(|refusal| cut_off_s.and_then(check_cut_off).ok_or(refusal))
     }
 
     fn check_handshake(

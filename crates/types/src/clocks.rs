@@ -227,7 +227,8 @@ impl Clocks {
             votes.push((address, recent.map_or(UNKNOWN, |answer| answer.ahead_of(local.offset(), local.steady_ms))));
         }
         let (least, greatest) = median_of_hosts(&votes);
-        local.steady_ms > self.jumped_ms + REACHED_MS && (least..=greatest).contains(&0) && (least, greatest) != (0, 0)
+        let is_open = (least..=greatest).contains(&0) && (least, greatest) != (0, 0);
+        local.steady_ms > self.jumped_ms + REACHED_MS && (is_open || self.servers.is_empty())
     }
 
     fn recent_answer(&self, local: LocalTime, server: &Server) -> Option<Answer> {
@@ -423,6 +424,12 @@ mod tests {
         assert!(!machine.clocks.is_cut_off(machine.local()));
         machine.ahead_ms = DAY_MS;
         assert!(!machine.clocks.is_cut_off(machine.local()), "answers are on their way");
+    }
+
+    /// Guards against a new node, or the only one, that never learns the time because it expects no other server.
+    #[test]
+    fn a_server_that_knows_no_others_is_cut_off() {
+        assert!(Clocks::default().is_cut_off(LocalTime { calendar_ms: 0, steady_ms: REACHED_MS + 1 }));
     }
 
     #[test]

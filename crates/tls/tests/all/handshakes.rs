@@ -215,12 +215,33 @@ async fn a_server_that_is_cut_off_also_judges_servers_by_its_own_clock() {
     let (authority, today_s) = (authority(), now_s());
     for wrong_s in [today_s - 24 * 3600, today_s + 24 * 3600] {
         for (identity, own_s, is_accepted) in
-            [(node(2), today_s, true), (node(2), wrong_s, false), (Identity::User("ada".into()), today_s, false)]
+            [(node(2), today_s, true), (node(2), today_s + 24 * 3600, false), (Identity::User("ada".into()), today_s, false)]
         {
             let (server, client) = (credentials(&authority, &node(1), LONG), credentials(&authority, &identity, LONG));
             server.set_clock(move || tls::KnownTime { possible_s: wrong_s..=wrong_s, cut_off_s: Some(own_s) });
             assert_eq!(connect(&server, &client, Expected::Server).await.is_ok(), is_accepted, "{identity} at {own_s}");
         }
+    }
+}
+
+/// Guards against a server that starts with a clock that is behind, and then refuses all servers or accepts expired certificates.
+#[tokio::test]
+async fn a_server_whose_clock_is_behind_reaches_other_servers() {
+    const DAY_S: u64 = 24 * 3600;
+    let (authority, today_s) = (authority(), now_s());
+    let issued = |identity: &Identity, days_ago: u64| {
+        let file = authority.credentials(identity, Duration::from_secs(7 * DAY_S), today_s - days_ago * DAY_S);
+        let credentials = Credentials::default();
+        credentials.install_file(&file.unwrap()).unwrap();
+        credentials
+    };
+    let server = issued(&node(1), 2);
+    server.set_clock(|| tls::KnownTime { possible_s: 0..=0, cut_off_s: Some(0) });
+    for (identity, days_ago, is_accepted) in
+        [(node(2), 0, true), (node(2), 5, true), (node(2), 10, false), (Identity::User("ada".into()), 0, false)]
+    {
+        let connected = connect(&server, &issued(&identity, days_ago), Expected::Server).await;
+        assert_eq!(connected.is_ok(), is_accepted, "{identity}, issued {days_ago} days ago");
     }
 }
 

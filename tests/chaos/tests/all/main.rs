@@ -148,7 +148,9 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
 #[ignore = "slow"]
 fn wrong_clocks_old_disks_and_rot_do_no_harm() {
     let directory = temporary_directory();
-    let line = "matrix --faults clock,leader-clock,all-clocks,revert,rot --nodes 3 --workloads ttls,sets --clients 2 --floor 0";
+    // With this seed, a node of an encrypted cluster starts with a clock from before all certificates.
+    let line = "matrix --faults clock,leader-clock,all-clocks,revert,rot --nodes 3 --workloads ttls,sets --clients 2 \
+                --seed 3749029401 --floor 0";
     let output = dht_chaos(directory.path(), line).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_nothing_is_left(directory.path());
