@@ -34,6 +34,14 @@ def tutorial(reader):
     reader.read_on()
 
 
+def command_line(reader):
+    reader.take("etcdctl")  # tests/e2e/tests/all/imports.rs starts the other stores.
+    reader.type("dhtctl playground")
+    reader.read_on()
+    reader.type("dhtctl getr alice", "-5")
+    reader.type("dhtctl set a 1", "warning", "setr")
+
+
 def prepare_cargo(reader):
     reader.type(f"ln -s {ROOT} ringleader; cp ringleader/Cargo.lock .")
     # Compiled crates are kept for the next run, and remember their path.

@@ -22,6 +22,7 @@ from reader import ROOT, Reader, blocks_of
 PAGES = {
     "README.md": pages.readme,
     "docs/tutorial.md": pages.tutorial,
+    "docs/command-line.md": pages.command_line,
     "docs/backups.md": pages.backups,
     "docs/users.md": pages.users,
     "docs/security.md": pages.security,

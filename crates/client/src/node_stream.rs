@@ -411,7 +411,7 @@ fn request_bytes(request: &v1::Request) -> usize {
             None => 0,
             Some(Operation::Get(get)) => get.key.len(),
             Some(Operation::Collect(collect)) => collect.keys.iter().map(|key| key.len() + 4).sum(),
-            Some(Operation::Transact(transact)) => {
+            Some(Operation::Transact(transact) | Operation::TransactAllOrNothing(transact)) => {
                 let condition = |one: &v1::KeyCondition| one.key.len() + compared(&one.condition) + 8;
                 let steps =
                     transact.then.iter().chain(&transact.otherwise).map(|step| step_bytes(step) + 4).sum::<usize>();

@@ -345,7 +345,7 @@ impl<'a> RetriedRequest<'a> {
 
     fn renew_stamp(&mut self, server_ms: u64) {
         self.clock.correct(server_ms);
-        if let ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(_, _, stamp) = &mut self.operation {
+        if let ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(.., stamp) = &mut self.operation {
             *stamp = Stamp(server_ms);
         }
     }
@@ -356,6 +356,10 @@ impl<'a> RetriedRequest<'a> {
             return Error::Unknown { message };
         }
         match code {
+            // A node doesn't see a kind of request that it doesn't know.
+            ErrorCode::Invalid if message.ends_with("the operation is missing") => {
+                Error::Invalid(format!("a storage node is too old for this request; upgrade it ({message})"))
+            }
             ErrorCode::Invalid => Error::Invalid(message),
             code => Error::NotDone { code, message },
         }

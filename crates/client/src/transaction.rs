@@ -1,6 +1,7 @@
 //! Transactions: several keys change together, or none does.
 //!
-//! [`Client::transaction`] builds a transaction, and [`Client::transact`] executes one. [`Client::update`] is for
+//! [`Client::transaction`] builds a transaction, and [`Client::transact_all_or_nothing`] executes one.
+//! [`Client::update`] is for
 //! changes that depend on the current values.
 //!
 //! A transaction that conflicts with another one is repeated under the same request ID until its time is up. Then it is
@@ -19,8 +20,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{
-    Condition, Edit, ErrorCode, Fence, FencingToken, NodeId, OperationResult, PartitionId, Record, Seq, Term,
-    Transaction, TransactionOperation,
+    Condition, Edit, ErrorCode, Fence, FencingToken, Lifetime, NewLifetime, NodeId, OnFailure, OperationResult,
+    PartitionId, Record, Seq, Term, Transaction, TransactionOperation,
 };
 use wire::requests::ClientOperation;
 
@@ -78,6 +79,20 @@ impl TransactionBuilder<'_> {
         self.step(TransactionOperation::Put { key: key.into(), value: value.into() })
     }
 
+    /// Writes a key that is deleted after `ttl`.
+    pub fn put_with_ttl(self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Self {
+        self.edit(key, Edit::Set { value: value.into(), lifetime: NewLifetime::Begins(Lifetime::from(ttl)) })
+    }
+
+    /// Adds to a decimal integer. A key without a value counts as 0.
+    pub fn increment(self, key: impl Into<Bytes>, by: i64) -> Self {
+        self.edit(key, Edit::Add(by))
+    }
+
+    fn edit(self, key: impl Into<Bytes>, edit: Edit) -> Self {
+        self.step(TransactionOperation::Edit { key: key.into(), condition: Condition::None, edit })
+    }
+
     /// Deletes a key.
     pub fn delete(self, key: impl Into<Bytes>) -> Self {
         self.step(TransactionOperation::Delete { key: key.into() })
@@ -100,17 +115,17 @@ impl TransactionBuilder<'_> {
         self
     }
 
-    /// The transaction, for [`Client::transact`].
+    /// The transaction, for [`Client::transact_all_or_nothing`].
     pub fn build(self) -> Transaction {
         self.transaction
     }
 
-    /// Executes the transaction.
+    /// Executes the transaction, all or nothing.
     ///
     /// # Errors
-    /// As [`Client::transact`].
+    /// As [`Client::transact_all_or_nothing`].
     pub async fn commit(self) -> Result<Transacted, Error> {
-        self.client.transact(self.transaction).await
+        self.client.transact_all_or_nothing(self.transaction).await
     }
 }
 
@@ -123,10 +138,26 @@ impl Client {
     /// Executes a transaction: all steps of one branch, or nothing.
     ///
     /// # Errors
+    /// As [`Client::transact`]; [`Error::Invalid`] if an edit can't be applied, such as an increment of a text. Storage nodes
+    /// of version 0.2 refuse all such transactions that have edits.
+    pub async fn transact_all_or_nothing(&self, transaction: Transaction) -> Result<Transacted, Error> {
+        let is_edit = |step: &TransactionOperation| matches!(step, TransactionOperation::Edit { .. });
+        let may_fail = transaction.then.iter().chain(&transaction.otherwise).any(is_edit);
+        self.execute(transaction, if may_fail { OnFailure::Cancel } else { OnFailure::Continue }).await
+    }
+
+    /// Executes one branch of a transaction at one instant. An edit that can't be applied has the result
+    /// [`OperationResult::Refused`], and **the other steps take effect**. Most callers want [`Client::transact_all_or_nothing`].
+    ///
+    /// # Errors
     /// [`Error::Invalid`] if it exceeds a limit; [`Error::NotBootstrapped`]; [`Error::NotDone`], with
     /// [`ErrorCode::Conflict`] if other transactions were in the way until the time was up; [`Error::Unknown`];
     /// [`Error::Fenced`].
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
+        self.execute(transaction, OnFailure::Continue).await
+    }
+
+    async fn execute(&self, transaction: Transaction, on_failure: OnFailure) -> Result<Transacted, Error> {
         transaction.check().map_err(|error| Error::Invalid(error.to_string()))?;
         let count = self.view().partition_count;
         let home = transaction.first_key().map(|key| count.partition_of(key));
@@ -140,7 +171,7 @@ impl Client {
         }
         let token = transaction.fence.as_ref().map_or(FencingToken(0), |fence| fence.token);
         let (id, stamp) = self.new_request_id();
-        match self.request(ClientOperation::Transact(Box::new(transaction), id, stamp)).await? {
+        match self.request(ClientOperation::Transact(Box::new(transaction), on_failure, id, stamp)).await? {
             Answer::Transacted(outcome) => Ok(outcome),
             Answer::Fenced(newest) => Err(Error::Fenced { token, newest }),
             other => Err(other.mismatch()),

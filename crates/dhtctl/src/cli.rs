@@ -2,13 +2,13 @@
 
 use crate::commands::access::{cert, context, user};
 use crate::commands::coordination::{lease, lock_exec, locks};
-use crate::commands::help::{completion, examples, man};
+use crate::commands::help::{completion, examples, groups, man};
 use crate::commands::inspection::{doctor, leaders, nodes, partitions, ring, status, top, verify};
-use crate::commands::keys::{batch, incr, range, scan, scratch, single_key, txn, watch};
+use crate::commands::keys::{batch, incr, prefixes, range, scan, scratch, single_key, ttl, txn, watch};
 use crate::commands::operation::{cluster_settings, node, rebalance, recover, servers};
 use crate::commands::transfer::{backup, export, import, restore};
 use crate::commands::trial::{bench, playground};
-use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::connection::global_flags::{self, ClusterFlags, GlobalFlags};
 use crate::terminal::{output, waiting};
 use clap::{Parser, Subcommand};
 use daemon::{Exit, Failure};
@@ -21,6 +21,8 @@ use std::ffi::OsString;
     version,
     arg_required_else_help = true,
     mut_subcommands = examples::add,
+    mut_args = |flag| flag.help_heading(global_flags::HEADING),
+    help_template = groups::template(&Command::augment_subcommands(clap::Command::new("dhtctl"))),
     after_help = "Examples:\n  dhtctl playground\n  dhtctl setr hello world\n  dhtctl status\n\n\
                   Exit codes: 0 done, 1 not found or condition false, 2 wrong usage, 3 unavailable, 4 outcome unknown, \
                   5 denied, 70 bug.\n\n\
@@ -42,9 +44,13 @@ enum Command {
     /// Read a key.
     #[command(visible_alias = "search")]
     Getr(single_key::GetrFlags),
-    /// Delete a key.
+    /// Delete a key, or all keys with a prefix.
     #[command(visible_alias = "delete")]
     Delr(single_key::DelrFlags),
+    /// Count all keys, or those with a prefix.
+    Count(prefixes::CountFlags),
+    /// Show or change how long a key lives.
+    Ttl(ttl::TtlFlags),
     /// Add to a number. A retry never adds twice.
     Incr(incr::IncrFlags),
     /// Change several keys together, or none of them.
@@ -59,7 +65,7 @@ enum Command {
     Scan(scan::ScanFlags),
     /// Write all keys, or those with a prefix, as lines of JSON.
     Export(export::ExportFlags),
-    /// Write the keys of an export into the cluster.
+    /// Bring keys from an export, a spreadsheet, etcd, Consul or Redis.
     Import(import::ImportFlags),
     /// Copy all keys, as they are at one instant, into a directory.
     Backup(backup::BackupFlags),
@@ -194,6 +200,8 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::Setr(flags) => single_key::setr(globals, flags).await,
         Command::Getr(flags) => single_key::getr(globals, flags).await,
         Command::Delr(flags) => single_key::delr(globals, flags).await,
+        Command::Count(flags) => prefixes::count(globals, flags).await,
+        Command::Ttl(flags) => ttl::run(globals, flags).await,
         Command::Incr(flags) => incr::run(globals, flags).await,
         Command::Txn(flags) => txn::run(globals, flags).await,
         Command::Batch(flags) => batch::run(globals, flags).await,
@@ -275,6 +283,16 @@ mod tests {
                 panic!("{example}: {error}");
             }
         }
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let dhtctl = daemon::settings::command_of::<Cli>();
+        let mut commands: Vec<_> = dhtctl.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped: Vec<_> = groups::ALL.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, commands);
     }
 
     /// Guards against a shell for which the script can't be generated.
@@ -385,6 +403,11 @@ mod tests {
             "dhtctl setr key value --value-file f",
             "dhtctl setr key value --if-version x",
             "dhtctl getr",
+            "dhtctl delr",
+            "dhtctl delr key --dry-run",
+            "dhtctl delr key --prefix p",
+            "dhtctl delr --prefix p --if-value v",
+            "dhtctl ttl key 5s --remove",
             "dhtctl frobnicate",
             "dhtctl watch",
             "dhtctl watch key --prefix p",

@@ -1,4 +1,4 @@
-//! How nodes, partitions, leases and fencing tokens are written on the command line.
+//! How nodes, partitions, leases, fencing tokens and lines of words are written.
 
 pub(crate) use client::json::fence;
 
@@ -20,7 +20,7 @@ impl FromStr for NodeName {
     fn from_str(text: &str) -> Result<NodeName, String> {
         match text.strip_prefix('n').unwrap_or(text).parse() {
             Ok(id) if id != 0 => Ok(NodeName::Id(NodeId(id))),
-            Err(_) if text.contains(':') => Ok(NodeName::Address(text.to_owned())),
+            Err(_) if text.contains(':') => daemon::input::address(text).map(NodeName::Address),
             _ => Err("write a storage node as n3, 3 or HOST:PORT; dhtctl nodes lists them".to_owned()),
         }
     }
@@ -40,30 +40,79 @@ pub(crate) fn lease(text: &str) -> Result<LeaseId, String> {
     }
 }
 
-/// The words of a line, without its comment. A quoted word is a JSON string.
-pub(crate) fn words(line: &str) -> Result<Vec<String>, String> {
-    let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while !rest.is_empty() && !rest.starts_with('#') {
-        if rest.starts_with('"') {
+/// A line of a batch, of a transaction, or in the shell.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct Line {
+    /// Without the comment. The first one is in lower case.
+    pub(crate) words: Vec<String>,
+    /// The words may not be what their author meant.
+    pub(crate) warning: Option<&'static str>,
+}
+
+impl Line {
+    /// The verb of a batch or transaction, without its synonyms, and the other words.
+    pub(crate) fn request(&self) -> Option<(&str, &[String])> {
+        let (verb, rest) = self.words.split_first()?;
+        let verb = match verb.as_str() {
+            "put" | "setr" => "set",
+            "getr" => "get",
+            "del" | "delr" => "delete",
+            verb => verb,
+        };
+        Some((verb, rest))
+    }
+}
+
+/// Splits a line at spaces. A quoted word is a JSON string. A comment is a line that begins with `#`, or follows a lone `#`.
+pub(crate) fn line(text: &str) -> Result<Line, String> {
+    const WORDS_MAX: usize = 1000;
+    let (mut line, mut rest) = (Line::default(), text.trim_start());
+    while let Some(word) = rest.split_whitespace().next() {
+        if word == "#" || word.starts_with('#') && line.words.is_empty() {
+            break;
+        } else if word.starts_with('#') {
+            return Err(format!(
+                "`{word:.40}` could be a word or a comment; put double quotes around a key or value with #, or a space after \
+                 the # of a comment"
+            ));
+        } else if line.words.len() == WORDS_MAX {
+            return Err("there are too many words; put double quotes around a value with spaces".to_owned());
+        } else if word.starts_with('"') {
             let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
-            let word =
-                strings.next().and_then(Result::ok).ok_or("a quoted string is not closed, or has an invalid escape")?;
+            let word = strings.next().and_then(Result::ok);
+            line.words.push(word.ok_or(r"a quoted string is not closed, or has an invalid escape; write \ as \\")?);
             rest = &rest[strings.byte_offset()..];
-            words.push(word);
+            if rest.starts_with(|next: char| !next.is_whitespace()) {
+                return Err(r#"a space must follow a quoted string; write a quote inside it as \""#.to_owned());
+            }
         } else {
-            let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-            words.push(rest[..end].to_owned());
-            rest = &rest[end..];
+            if word.starts_with(['\'', '‘', '“', '„']) {
+                line.warning =
+                    Some("these quotes are part of the word; only straight double quotes, \"like this\", are removed");
+            }
+            line.words.push(word.to_owned());
+            rest = &rest[word.len()..];
         }
         rest = rest.trim_start();
     }
-    Ok(words)
+    line.words.iter_mut().take(1).for_each(|verb| verb.make_ascii_lowercase());
+    Ok(line)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guards against a line that is carried out without a part of its key.
+    #[test]
+    fn a_comment_is_never_guessed() {
+        let words = |text| line(text).map(|line| line.words.join("|"));
+        assert_eq!(words("#comment"), Ok(String::new()));
+        assert_eq!(words(r##"SET A#1 "#7" # why"##), Ok("set|A#1|#7".to_owned()));
+        for ambiguous in ["delete order #7", "set colour #fff", r#"set "a"b"#] {
+            assert!(words(ambiguous).unwrap_err().contains("quote"), "{ambiguous}");
+        }
+    }
 
     /// Guards against names that commands print but do not accept.
     #[test]

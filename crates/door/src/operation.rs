@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
-    Excerpt, Mutation, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction, TransactionOperation,
+    Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction,
+    TransactionOperation,
 };
 use wire::requests::ClientOperation;
 
@@ -12,7 +13,7 @@ use wire::requests::ClientOperation;
 pub enum Operation {
     Get(Bytes),
     Mutate(Mutation),
-    Transact(Transaction),
+    Transact(Transaction, OnFailure),
     /// Reads several keys of one partition at the same instant.
     Collect(Vec<Bytes>),
     /// Lists the first keys of a partition that have the prefix and follow `after`.
@@ -34,9 +35,9 @@ impl Operation {
                 let (id, stamp) = identity();
                 ClientOperation::Mutate(mutation, id, stamp)
             }
-            Operation::Transact(transaction) => {
+            Operation::Transact(transaction, on_failure) => {
                 let (id, stamp) = identity();
-                ClientOperation::Transact(Box::new(transaction), id, stamp)
+                ClientOperation::Transact(Box::new(transaction), on_failure, id, stamp)
             }
             Operation::List { partition, prefix, after, keys_max, bytes_max } => {
                 let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));

@@ -10,7 +10,9 @@ use futures::future::try_join_all;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{Condition, Excerpt, OperationResult, PartitionCount, PartitionId, Transaction, TransactionOperation};
+use types::{
+    Condition, Excerpt, OnFailure, OperationResult, PartitionCount, PartitionId, Transaction, TransactionOperation,
+};
 
 /// How often keys of several partitions are read without locks before they are locked.
 const UNLOCKED_READS_MAX: usize = 5;
@@ -84,7 +86,7 @@ impl Gateway {
     ) -> Result<(Option<Vec<OperationResult>>, Vec<Held>), Reply> {
         let count = then.len();
         let transaction = Transaction { conditions, then, ..Transaction::default() };
-        match self.call(Operation::Transact(transaction)).await? {
+        match self.call(Operation::Transact(transaction, OnFailure::Continue)).await? {
             (Answer::Transacted { outcome, .. }, memory) if !outcome.succeeded || outcome.results.len() == count => {
                 Ok((outcome.succeeded.then_some(outcome.results), vec![memory]))
             }

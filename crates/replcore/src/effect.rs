@@ -5,8 +5,8 @@ use crate::transaction_message::TransactionMessage;
 use crate::wal_record::PersistRecord;
 use bytes::Bytes;
 use types::{
-    EntryId, ErrorCode, Expiry, FencingToken, Generation, NodeId, Page, PageQuery, PartitionId, Record, RecordKey,
-    RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
+    EditError, EntryId, ErrorCode, Expiry, FencingToken, Generation, NodeId, Page, PageQuery, PartitionId, Record,
+    RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
 };
 
 /// Identifies a client's request until it is answered. The driver chooses the tokens; two open requests never share
@@ -173,8 +173,28 @@ pub enum Answer {
         /// The newest token that the partition knows of.
         newest: FencingToken,
     },
+    /// The transaction is all or nothing, and one of its edits can't be applied. Nothing was written.
+    Cancelled(FailedStep),
     /// The request failed or its outcome is unknown; the code says which.
     Error(ErrorCode),
+}
+
+/// The first edit of a branch that can't be applied.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct FailedStep {
+    /// Its place in the branch, from 0.
+    pub index: u32,
+    /// Its key.
+    pub key: bytes::Bytes,
+    /// The reason.
+    pub error: EditError,
+}
+
+impl std::fmt::Display for FailedStep {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (number, key) = (self.index + 1, String::from_utf8_lossy(&self.key));
+        write!(f, "step {number} failed for the key {key:?}: {}; nothing was changed", self.error)
+    }
 }
 
 /// A key's contents at one instant.

@@ -6,8 +6,8 @@ use crate::transaction_message::TransactionMessage;
 use bytes::Bytes;
 use std::sync::Arc;
 use types::{
-    Configuration, EndedGrants, EntryId, Epoch, Generation, Mutation, NodeId, PageQuery, PartitionId, Record,
-    RecordKey, RequestId, Seq, Stamp, Term, TransactionPart,
+    Configuration, EndedGrants, EntryId, Epoch, Generation, Mutation, NodeId, OnFailure, PageQuery, PartitionId,
+    Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart,
 };
 
 /// A client's write.
@@ -33,6 +33,8 @@ pub struct TransactionProposal {
     pub stamp: Stamp,
     /// The part of each partition. The first one belongs to the home.
     pub parts: Vec<(PartitionId, TransactionPart)>,
+    /// Only the home needs to know this.
+    pub on_failure: OnFailure,
     /// As in [`Proposal::forget_before`].
     pub forget_before: Stamp,
 }

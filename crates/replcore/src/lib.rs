@@ -93,7 +93,7 @@ mod wal_record;
 mod tests;
 
 pub use change_feed::{ChangedKey, CommittedChanges, FeedError};
-pub use effect::{Answer, Apply, Effect, KeyVersion, PersistIndex, Token};
+pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, Token};
 pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};

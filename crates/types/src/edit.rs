@@ -102,7 +102,7 @@ pub enum OnlyIf {
     Shorter,
 }
 
-/// Why an edit can't be applied to the current value. The other steps of its transaction are carried out.
+/// Why an edit can't be applied to the current value. [`OnFailure`](crate::OnFailure) says what becomes of the other steps.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[repr(u8)]
 pub enum EditError {

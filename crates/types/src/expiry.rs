@@ -22,6 +22,12 @@ pub enum Lifetime {
 
 const TTL_MAX_MS: u64 = TTL_MAX.as_millis() as u64;
 
+impl From<std::time::Duration> for Lifetime {
+    fn from(ttl: std::time::Duration) -> Lifetime {
+        Lifetime::Milliseconds(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 impl Lifetime {
     /// Until a time in milliseconds since 1970.
     pub fn until(time_ms: u64) -> Lifetime {

@@ -166,6 +166,16 @@ pub struct Transaction {
     pub fence: Option<Fence>,
 }
 
+/// What a transaction does if one of its edits can't be applied, such as an increment of a text.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum OnFailure {
+    /// It carries out the other steps, as Redis does.
+    #[default]
+    Continue,
+    /// It changes nothing: all or nothing.
+    Cancel,
+}
+
 /// A transaction that exceeds a limit. The messages are meant for the author of the transaction.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidTransaction {

@@ -10,7 +10,7 @@ use types::limits::{
     TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, TTL_MAX, VALUE_BYTES_MAX,
 };
 use types::{
-    Condition, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, Page, PageItem, PageQuery,
+    Condition, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, OnFailure, Page, PageItem, PageQuery,
     PartitionCount, PartitionId, RecordKind, RequestId, Seq, Stamp, Transaction, TransactionOperation,
 };
 
@@ -131,7 +131,7 @@ pub enum ClientOperation {
     /// Writes a key. The ID and the timestamp identify retries.
     Mutate(Mutation, RequestId, Stamp),
     /// Changes or reads several keys atomically. The ID and the timestamp identify retries.
-    Transact(Box<Transaction>, RequestId, Stamp),
+    Transact(Box<Transaction>, OnFailure, RequestId, Stamp),
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
     /// Reads a page of a partition's keys.
@@ -196,7 +196,7 @@ impl ClientOperation {
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
             ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => None,
-            ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(_, _, stamp) => Some(*stamp),
+            ClientOperation::Mutate(_, _, stamp) | ClientOperation::Transact(.., stamp) => Some(*stamp),
         }
     }
 
@@ -265,9 +265,12 @@ impl ClientOperation {
                     }
                 }
             }
-            ClientOperation::Transact(transaction, id, stamp) => {
-                let request = Self::request_id(id, stamp);
-                v1::request::Operation::Transact(v1::Transact { request, ..(*transaction).into() })
+            ClientOperation::Transact(transaction, on_failure, id, stamp) => {
+                let transact = v1::Transact { request: Self::request_id(id, stamp), ..(*transaction).into() };
+                match on_failure {
+                    OnFailure::Continue => v1::request::Operation::Transact(transact),
+                    OnFailure::Cancel => v1::request::Operation::TransactAllOrNothing(transact),
+                }
             }
             ClientOperation::Collect(keys) => v1::request::Operation::Collect(v1::Collect { keys }),
         }
@@ -281,11 +284,13 @@ impl ClientOperation {
             let request = required(request, "the request ID")?;
             Ok((RequestId { client: request.client, counter: request.counter }, Stamp(request.stamp)))
         };
+        let transaction = |transact: v1::Transact, on_failure| {
+            let (id, stamp) = identity(transact.request)?;
+            Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, id, stamp))
+        };
         let operation = match required(operation, "the operation")? {
-            Wire::Transact(transact) => {
-                let (id, stamp) = identity(transact.request)?;
-                return Ok(ClientOperation::Transact(Box::new(transact.try_into()?), id, stamp));
-            }
+            Wire::Transact(transact) => return transaction(transact, OnFailure::Continue),
+            Wire::TransactAllOrNothing(transact) => return transaction(transact, OnFailure::Cancel),
             Wire::Collect(collect) => ClientOperation::Collect(collect.keys),
             Wire::Get(get) => ClientOperation::Get(get.key),
             Wire::Scan(scan) => {

@@ -32,6 +32,19 @@ pub fn run(leaders: &[String], line: &str, code: i32) -> Result<Output> {
     Ok(output)
 }
 
+/// As [`run`], with these bytes on standard input. Returns all that the command has printed.
+///
+/// # Errors
+/// As [`run`].
+pub fn feed(leaders: &[String], line: &str, input: impl AsRef<[u8]>, code: i32) -> Result<String> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, input)?;
+    let output = command(leaders, line).stdin(file.reopen()?).output()?;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.code() == Some(code), "dhtctl {line}: {:?}, expected {code}: {said}", output.status);
+    Ok(said)
+}
+
 /// Runs a command that must fail, with an error of one line that contains all of `words`.
 ///
 /// # Errors

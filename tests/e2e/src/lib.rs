@@ -5,6 +5,7 @@ pub mod checked_load;
 pub mod dhtctl_commands;
 pub mod http_client;
 pub mod openapi;
+pub mod other_store;
 pub mod playground;
 mod ports;
 mod server;

@@ -342,7 +342,16 @@ impl Client {
             Answer::Found(record) => Response::Found(record),
             Answer::NotFound => Response::NotFound,
             Answer::ConditionFailed { version } => Response::ConditionFailed(version),
-            Answer::Transacted { outcome, .. } => Response::Transacted(outcome),
+            Answer::Transacted { outcome, .. } => {
+                let has_failed = outcome.results.iter().any(|result| matches!(result, OperationResult::Refused(_)));
+                let may_fail = transaction_client::on_failure(number) == types::OnFailure::Continue;
+                assert!(may_fail || !has_failed, "P26 (the decision): half of a transaction was carried out");
+                Response::Transacted(outcome)
+            }
+            Answer::Cancelled(_) => {
+                ctx.counts.answered += 1;
+                return self.hear_error(ctx, attempt, ErrorCode::Invalid);
+            }
             Answer::Keys(found) => match open.collected(attempt, found) {
                 None => return,
                 Some(Next::Done(outcome)) => Response::Transacted(outcome),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use replcore::KeyVersion;
 use std::collections::BTreeMap;
 use types::{
-    Condition, Edit, Excerpt, HashEdit, OperationResult, PartitionCount, PartitionId, Record, Transaction,
+    Condition, Edit, Excerpt, HashEdit, OnFailure, OperationResult, PartitionCount, PartitionId, Record, Transaction,
     TransactionOperation, TransactionOutcome,
 };
 
@@ -82,6 +82,11 @@ fn typed_edits(random: &mut Random, key: &Bytes, value: Bytes) -> Vec<Transactio
     };
     let edits = random.chance(400).then_some(Edit::Delete).into_iter().chain([edit]);
     edits.map(|edit| TransactionOperation::Edit { key: key.clone(), condition: Condition::None, edit }).collect()
+}
+
+/// Every other request of a client is all or nothing.
+pub(crate) fn on_failure(request_number: u64) -> OnFailure {
+    if request_number.is_multiple_of(2) { OnFailure::Cancel } else { OnFailure::Continue }
 }
 
 /// Whether the transaction changed anything.

@@ -3,9 +3,12 @@
 //! Keys and values are strings. Bytes that are not UTF-8 are written as `{"base64": "…"}`.
 
 mod transactions;
+mod values;
 
-pub use transactions::{fence, results, transaction};
+pub use transactions::{fence, results, transaction, transaction_request};
+pub use values::{JsonKey, JsonValue, encoded_bytes, from_base64, to_bytes};
 
+use crate::ttls::Ttl;
 use crate::watch::WatchEvent;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,6 +19,15 @@ pub fn from_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => Value::from(text),
         Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    }
+}
+
+/// `ttl_ms` and `lease`. Both are null for a key that lives forever.
+pub fn ttl(ttl: Ttl) -> Value {
+    match ttl {
+        Ttl::Forever => json!({ "ttl_ms": null, "lease": null }),
+        Ttl::Left(left) => json!({ "ttl_ms": left.as_millis() as u64, "lease": null }),
+        Ttl::Lease(lease) => json!({ "ttl_ms": null, "lease": lease.0 }),
     }
 }
 

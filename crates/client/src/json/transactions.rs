@@ -4,18 +4,16 @@
 //! {"if": [{"key": "a", "value": "10"}, {"key": "b", "absent": true}, {"key": "c", "version": 7}],
 //!  "then": [{"set": "a", "value": "5"}, {"delete": "b"}, {"get": "c"}, {"incr": "d", "by": 2}, {"append": "e", "value": "x"}],
 //!  "else": [{"get": "a"}],
-//!  "fence": "LOCK:TOKEN"}
+//!  "fence": "LOCK:TOKEN", "all_or_nothing": true}
 //! ```
 //!
 //! Storage nodes read such texts from anybody. So mistakes are found where they stand, before the rest of the text takes
 //! memory.
 
 use super::from_bytes;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use super::values::{JsonKey, JsonValue};
 use bytes::Bytes;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::fmt;
@@ -23,7 +21,8 @@ use std::marker::PhantomData;
 use std::num::NonZeroU64;
 use types::limits::{LOCK_NAME_BYTES_MAX, TRANSACTION_STEPS_MAX};
 use types::{
-    Condition, Edit, Fence, FencingToken, Lifetime, OnlyIf, OperationResult, Seq, Transaction, TransactionOperation,
+    Condition, Edit, Fence, FencingToken, Lifetime, NewLifetime, OnFailure, OnlyIf, OperationResult, Seq, Transaction,
+    TransactionOperation,
 };
 
 /// Reads a transaction. [`Transaction::check`] checks its limits.
@@ -31,19 +30,33 @@ use types::{
 /// # Errors
 /// One line that says what is wrong, and where.
 pub fn transaction(text: &[u8]) -> Result<Transaction, String> {
-    let wrong =
-        |why: String| format!("the transaction is not understood: {why}; it has `if`, `then`, `else` and `fence`");
+    match transaction_request(text, OnFailure::Continue)? {
+        (transaction, OnFailure::Continue) => Ok(transaction),
+        (_, OnFailure::Cancel) => Err("this program does not support `all_or_nothing`".to_owned()),
+    }
+}
+
+/// Reads a transaction and its field `all_or_nothing`. Without that field, `default` applies.
+///
+/// # Errors
+/// One line that says what is wrong, and where.
+pub fn transaction_request(text: &[u8], default: OnFailure) -> Result<(Transaction, OnFailure), String> {
+    let wrong = |why: String| {
+        format!("the transaction is not understood: {why}; it has `if`, `then`, `else`, `fence` and `all_or_nothing`")
+    };
     // serde_json would take a list for the fields in their order.
     if !text.trim_ascii_start().starts_with(b"{") {
         return Err(wrong("it is not a JSON object".to_owned()));
     }
     let fields: TransactionFields = serde_json::from_slice(text).map_err(|error| wrong(error.to_string()))?;
-    Ok(Transaction {
+    let transaction = Transaction {
         conditions: fields.conditions.0.into_iter().map(|KeyCondition(key, condition)| (key, condition)).collect(),
         then: fields.then.0.into_iter().map(|Step(step)| step).collect(),
         otherwise: fields.otherwise.0.into_iter().map(|Step(step)| step).collect(),
         fence: fields.fence.map(|FenceText(fence)| fence),
-    })
+    };
+    let chosen = fields.all_or_nothing.map(|cancels| if cancels { OnFailure::Cancel } else { OnFailure::Continue });
+    Ok((transaction, chosen.unwrap_or(default)))
 }
 
 /// Reads a fence, `LOCK:TOKEN`. The lock's name may contain colons.
@@ -71,6 +84,7 @@ pub fn results(transaction: &Transaction, succeeded: bool, results: &[OperationR
             TransactionOperation::Edit { edit: Edit::Overwrite { .. }, .. } => "setrange",
             TransactionOperation::Edit { edit: Edit::Expire { .. }, .. } => "expire",
             TransactionOperation::Edit { edit: Edit::Persist, .. } => "persist",
+            TransactionOperation::Edit { edit: Edit::Set { lifetime: NewLifetime::Begins(_), .. }, .. } => "set",
             TransactionOperation::Edit { .. } => "edit",
             _ => "get",
         };
@@ -105,6 +119,7 @@ struct TransactionFields {
     #[serde(default, rename = "else")]
     otherwise: Limited<Step>,
     fence: Option<FenceText>,
+    all_or_nothing: Option<bool>,
     /// Without meaning; docs/http.md says who sends it.
     #[serde(default, rename = "causal-context")]
     _causal_context: IgnoredAny,
@@ -146,41 +161,6 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for LimitedVisitor<T> {
     }
 }
 
-/// A key or a value.
-struct Text(Bytes);
-
-impl<'de> Deserialize<'de> for Text {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(TextVisitor)
-    }
-}
-
-struct TextVisitor;
-
-impl<'de> Visitor<'de> for TextVisitor {
-    type Value = Text;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a string or {\"base64\": \"…\"}")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
-        Ok(Text(Bytes::copy_from_slice(text.as_bytes())))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Text, A::Error> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Encoded {
-            base64: String,
-        }
-        let Encoded { base64 } = Encoded::deserialize(MapAccessDeserializer::new(map))?;
-        let decoded =
-            BASE64_STANDARD.decode(base64).map_err(|error| A::Error::custom(format!("not base64: {error}")))?;
-        Ok(Text(decoded.into()))
-    }
-}
-
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct FenceText(Fence);
@@ -200,8 +180,8 @@ struct KeyCondition(Bytes, Condition);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConditionFields {
-    key: Text,
-    value: Option<Text>,
+    key: JsonKey,
+    value: Option<JsonValue>,
     version: Option<u64>,
     absent: Option<bool>,
     present: Option<bool>,
@@ -211,9 +191,9 @@ impl TryFrom<ConditionFields> for KeyCondition {
     type Error = &'static str;
 
     fn try_from(fields: ConditionFields) -> Result<Self, &'static str> {
-        let ConditionFields { key: Text(key), value, version, absent, present } = fields;
+        let ConditionFields { key: JsonKey(key), value, version, absent, present } = fields;
         let condition = match (value, version, absent, present) {
-            (Some(Text(value)), None, None, None) => Condition::Value(value),
+            (Some(JsonValue(value)), None, None, None) => Condition::Value(value),
             (None, Some(version), None, None) => Condition::Version(Seq(version)),
             (None, None, Some(true), None) => Condition::Absent,
             (None, None, None, Some(true)) => Condition::Present,
@@ -230,18 +210,18 @@ struct Step(TransactionOperation);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StepFields {
-    set: Option<Text>,
-    value: Option<Text>,
-    delete: Option<Text>,
-    get: Option<Text>,
-    incr: Option<Text>,
+    set: Option<JsonKey>,
+    value: Option<JsonValue>,
+    delete: Option<JsonKey>,
+    get: Option<JsonKey>,
+    incr: Option<JsonKey>,
     by: Option<i64>,
-    append: Option<Text>,
-    setrange: Option<Text>,
+    append: Option<JsonKey>,
+    setrange: Option<JsonKey>,
     offset: Option<u32>,
-    expire: Option<Text>,
+    expire: Option<JsonKey>,
     ttl_ms: Option<NonZeroU64>,
-    persist: Option<Text>,
+    persist: Option<JsonKey>,
 }
 
 const STEPS: &str = concat!(
@@ -267,15 +247,20 @@ impl TryFrom<StepFields> for Step {
             ("persist", persist),
         ];
         let mut given = words.into_iter().filter_map(|(word, key)| Some((word, key?)));
-        let (Some((word, Text(key))), None) = (given.next(), given.next()) else { return Err(STEPS) };
+        let (Some((word, JsonKey(key))), None) = (given.next(), given.next()) else { return Err(STEPS) };
         let edit = |key, edit| TransactionOperation::Edit { key, condition: Condition::None, edit };
         Ok(Step(match (word, value, by, offset, ttl_ms) {
-            ("set", Some(Text(value)), None, None, None) => TransactionOperation::Put { key, value },
+            ("set", Some(JsonValue(value)), None, None, None) => TransactionOperation::Put { key, value },
+            ("set", Some(JsonValue(value)), None, None, Some(ttl_ms)) => {
+                edit(key, Edit::Set { value, lifetime: NewLifetime::Begins(Lifetime::Milliseconds(ttl_ms.get())) })
+            }
             ("delete", None, None, None, None) => TransactionOperation::Delete { key },
             ("get", None, None, None, None) => TransactionOperation::Get { key },
             ("incr", None, by, None, None) => edit(key, Edit::Add(by.unwrap_or(1))),
-            ("append", Some(Text(value)), None, None, None) => edit(key, Edit::Append(value)),
-            ("setrange", Some(Text(bytes)), None, Some(offset), None) => edit(key, Edit::Overwrite { offset, bytes }),
+            ("append", Some(JsonValue(value)), None, None, None) => edit(key, Edit::Append(value)),
+            ("setrange", Some(JsonValue(bytes)), None, Some(offset), None) => {
+                edit(key, Edit::Overwrite { offset, bytes })
+            }
             ("expire", None, None, None, Some(ttl_ms)) => {
                 edit(key, Edit::Expire { lifetime: Lifetime::Milliseconds(ttl_ms.get()), only: OnlyIf::Always })
             }
@@ -298,10 +283,11 @@ mod tests {
             (r#"{"if": 3}"#, "a list of at most"),
             (r#"{"do": []}"#, "unknown field `do`"),
             (r#"{"then": [{"set": "a"}]}"#, "a step is"),
-            (r#"{"then": [{"set": "a", "value": 5}]}"#, "a string or"),
+            (r#"{"then": [{"set": ["a"], "value": 5}]}"#, "a string or"),
             (r#"{"then": [{"get": "a", "delete": "a"}]}"#, "a step is"),
             (r#"{"then": [{"set": "a", "value": "1", "by": 2}]}"#, "a step is"),
-            (r#"{"then": [{"set": "a", "value": "1", "ttl_ms": 2}]}"#, "a step is"),
+            (r#"{"then": [{"set": "a", "value": "1", "ttl_ms": 0}]}"#, "nonzero"),
+            (r#"{"all_or_nothing": true}"#, "does not support"),
             (r#"{"then": [{"setrange": "a", "value": "1"}]}"#, "a step is"),
             (r#"{"then": [{"expire": "a", "ttl_ms": 0}]}"#, "nonzero"),
             (r#"{"then": [{"incr": "a", "by": "2"}]}"#, "invalid type"),

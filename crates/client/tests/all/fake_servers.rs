@@ -412,7 +412,7 @@ pub(crate) fn id_of(request: &v1::Request) -> v1::RequestId {
     match request.operation.clone().unwrap() {
         Operation::Put(put) => put.request.unwrap(),
         Operation::Delete(delete) => delete.request.unwrap(),
-        Operation::Transact(transact) => transact.request.unwrap(),
+        Operation::Transact(transact) | Operation::TransactAllOrNothing(transact) => transact.request.unwrap(),
         Operation::Get(_) | Operation::Collect(_) | Operation::Scan(_) => panic!("reads have no request ID"),
     }
 }

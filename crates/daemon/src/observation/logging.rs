@@ -4,7 +4,7 @@ use crate::Error;
 use crate::plain_text::{escape_json, escape_line};
 use std::io::{self, Write};
 use tracing_subscriber::field::MakeExt;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::debug_fn;
 use tracing_subscriber::prelude::*;
@@ -26,13 +26,12 @@ pub enum LogFormat {
 /// # Errors
 /// [`Error::LogFilter`] if the filter is invalid.
 pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
-    let text = match filter {
-        Some(filter) => filter.to_owned(),
-        None => std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()),
+    let variable = std::env::var("RUST_LOG").unwrap_or_default();
+    // RUST_LOG may be meant for another program.
+    let (filter, ignored) = match (filter, parse_filter(filter.unwrap_or(&variable))) {
+        (None, Err(error)) => (Targets::new().with_default(LevelFilter::INFO), Some(error)),
+        (_, parsed) => (parsed?, None),
     };
-    // `EnvFilter` would also filter by fields, but it pulls in a regular expression engine.
-    let filter: Targets =
-        text.parse().map_err(|error| Error::LogFilter { filter: text.clone(), reason: format!("{error}") })?;
     let layer = tracing_subscriber::fmt::layer();
     let layer = match format {
         LogFormat::Text => {
@@ -45,7 +44,50 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
     if outcome.is_err() {
         tracing::debug!("logging has already been started");
     }
+    if let Some(error) = ignored {
+        tracing::warn!(%error, "RUST_LOG is ignored");
+    }
     Ok(())
+}
+
+/// Crates whose name alone is a filter. Any other word is more likely a misspelt level, and would switch all logging off.
+const CRATES: [&str; 15] = [
+    "client",
+    "daemon",
+    "dhtctl",
+    "door",
+    "engine",
+    "h2",
+    "hyper",
+    "openraft",
+    "redis_front",
+    "sled",
+    "storaged",
+    "tonic",
+    "viewleader",
+    "wal",
+    "wire",
+];
+
+/// `EnvFilter` would also filter by fields, but it pulls in a regular expression engine.
+fn parse_filter(text: &str) -> Result<Targets, Error> {
+    let level = |word: &str| {
+        let word = word.trim();
+        let level = if word.eq_ignore_ascii_case("warning") { "warn" } else { word };
+        level.parse::<LevelFilter>().map_err(|_| Error::LogFilter {
+            filter: format!("{text:.200}"),
+            reason: format!("`{word:.50}` is not one of the levels off, error, warn, info, debug and trace"),
+        })
+    };
+    let mut parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).peekable();
+    if parts.peek().is_none() {
+        return Ok(Targets::new().with_default(LevelFilter::INFO));
+    }
+    parts.try_fold(Targets::new(), |filter, part| match part.split_once('=') {
+        Some((target, word)) => Ok(filter.with_target(target.trim(), level(word)?)),
+        None if part.contains("::") || CRATES.contains(&part) => Ok(filter.with_target(part, LevelFilter::TRACE)),
+        None => Ok(filter.with_default(level(part)?)),
+    })
 }
 
 /// Escapes what could control the terminal of the log's reader. Each event arrives in one call.
@@ -99,6 +141,18 @@ mod tests {
 
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
+        }
+    }
+
+    /// Guards against a filter that silently switches all logging off.
+    #[test]
+    fn a_filter_is_understood_or_refused() {
+        for text in ["warning", "WARN", "", "off, storaged = Warning", "storaged"] {
+            assert!(parse_filter(text).unwrap().would_enable("storaged", &tracing::Level::WARN), "{text}");
+        }
+        assert!(!parse_filter("warning").unwrap().would_enable("storaged", &tracing::Level::INFO));
+        for text in ["verbose", "inof", "info,h2=loud"] {
+            assert!(parse_filter(text).is_err(), "{text}");
         }
     }
 

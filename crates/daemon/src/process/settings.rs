@@ -9,12 +9,18 @@
 
 use crate::Error;
 use crate::exit::{Exit, Failure};
+use crate::input;
 use crate::observation::logging::LogFormat;
 use crate::process::environment::HostIdentity;
+use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::{ArgAction, Command, CommandFactory, Parser};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+const FILE_BYTES_MAX: usize = 1 << 20;
+/// No file with a token is longer.
+pub const TOKEN_FILE_BYTES_MAX: usize = 4096;
 
 /// Flags that all servers have.
 #[derive(Clone, Debug, clap::Args)]
@@ -68,7 +74,7 @@ impl CommonFlags {
 /// [`Exit::Done`] without a message.
 pub fn parse<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<P, Failure> {
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-    let mut command = with_environment_variables(P::command());
+    let mut command = command_of::<P>();
     if let Some(file) = settings_file(&command, &arguments) {
         command = with_file_defaults(command, &file)?;
     }
@@ -81,7 +87,14 @@ pub fn parse<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> 
 /// # Errors
 /// One line for the user.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|error| format!("{error}; write it as 500ms, 10s or 5m"))
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    let duration = humantime::parse_duration(text).map_err(|error| format!("{error}; write it as 500ms, 10s or 5m"))?;
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        // Logging has not begun yet.
+        let warning = format!("warning: the M in `{}` means months; write m for minutes\n", text.trim());
+        WARNED.call_once(|| drop(std::io::Write::write_all(&mut std::io::stderr(), warning.as_bytes())));
+    }
+    Ok(duration)
 }
 
 /// Parses sizes such as `64MiB` and returns bytes.
@@ -111,9 +124,26 @@ fn stop(error: &clap::Error) -> Failure {
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             let paragraph = text.split("\n\nUsage:").next().unwrap_or(text);
             let paragraph = paragraph.split("\n\nFor more information").next().unwrap_or(paragraph);
-            Failure::usage(format!("{}; see --help", crate::exit::one_line(paragraph)))
+            Failure::usage(format!("{:.600}; see --help", crate::exit::one_line(paragraph)))
         }
     }
+}
+
+/// In all commands, paths may begin with `~`, addresses with `http://`, and numbers with `-`.
+fn with_tolerant_values(command: Command) -> Command {
+    command.mut_subcommands(with_tolerant_values).mut_args(|arg| {
+        if arg.get_value_parser().type_id() == ValueParser::path_buf().type_id() {
+            return arg.value_parser(PathBufValueParser::new().map(input::expand_home));
+        }
+        match arg.get_value_names() {
+            Some([name]) if name == "HOST:PORT" => arg.value_parser(input::address),
+            Some([name]) if name == "NAME,…" && arg.get_value_parser().type_id() == ValueParser::string().type_id() => {
+                arg.value_parser(|name: &str| Ok::<_, String>(name.trim().to_owned()))
+            }
+            _ if arg.get_action().takes_values() => arg.allow_negative_numbers(true),
+            _ => arg,
+        }
+    })
 }
 
 /// Gives `--some-name` the variable `DHT_SOME_NAME`, unless the flag names a variable itself.
@@ -143,11 +173,15 @@ fn settings_file(command: &Command, arguments: &[OsString]) -> Option<PathBuf> {
 }
 
 fn with_file_defaults(mut command: Command, path: &Path) -> Result<Command, Error> {
-    let text =
-        std::fs::read_to_string(path).map_err(|source| Error::SettingsUnreadable { path: path.to_owned(), source })?;
+    let text = input::read_text(path, FILE_BYTES_MAX)
+        .map_err(|source| Error::SettingsUnreadable { path: path.to_owned(), source })?;
     let malformed = |reason: String| Error::SettingsMalformed { path: path.to_owned(), reason };
-    let table: toml::Table =
-        text.parse().map_err(|error: toml::de::Error| malformed(crate::exit::one_line(&error.to_string())))?;
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        // The error's own text repeats the line, however long or secret it is.
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        malformed(format!("line {line}: {:.200}", crate::exit::one_line(error.message())))
+    })?;
     let known: Vec<(String, clap::Id)> = command
         .get_arguments()
         .filter(|arg| arg.get_id() != "config")
@@ -155,6 +189,7 @@ fn with_file_defaults(mut command: Command, path: &Path) -> Result<Command, Erro
         .collect();
     for (key, value) in table {
         let Some((_, id)) = known.iter().find(|(name, _)| *name == key) else {
+            let key = format!("{key:.100}");
             let hint = nearest(&key, known.iter().map(|(name, _)| name.as_str()));
             return Err(Error::SettingsUnknownKey { path: path.to_owned(), key, hint });
         };
@@ -205,7 +240,7 @@ fn edit_distance(a: &str, b: &str) -> usize {
 
 /// The clap command of `P` with environment variables, for help pages and completions.
 pub fn command_of<P: CommandFactory>() -> Command {
-    with_environment_variables(P::command())
+    with_environment_variables(with_tolerant_values(P::command()))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "contexts.json";
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Contexts {
@@ -48,7 +49,7 @@ impl Contexts {
 
     fn read_from(path: &Path) -> Result<Contexts, Failure> {
         let unusable = |why: String| Failure::usage(format!("cannot use {}: {why}", path.display()));
-        let text = match std::fs::read_to_string(path) {
+        let text = match daemon::input::read_text(path, FILE_BYTES_MAX) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
             Err(error) => return Err(unusable(error.to_string())),

@@ -11,8 +11,7 @@ use crate::terminal::output::Format;
 use clap::Args;
 use client::{Client, Connector, Coordination, Leaders, Options, Sender, Token};
 use daemon::identity_directory::{Holder, IdentityDirectory};
-use daemon::{Exit, Failure};
-use std::io::Read;
+use daemon::{Exit, Failure, input};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -23,8 +22,8 @@ use tls::{Credentials, now_s};
 const LEADERS_DEFAULT: &str = "127.0.0.1:39000";
 /// The variable with a token. There is no flag for it, because others can see the flags of a process.
 const TOKEN_VARIABLE: &str = "DHT_TOKEN";
-/// No token is longer.
-const TOKEN_FILE_BYTES_MAX: u64 = 4096;
+/// Keeps these flags apart from a command's own in its help.
+pub(crate) const HEADING: &str = "Global options";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GlobalFlags {
@@ -32,9 +31,9 @@ pub(crate) struct GlobalFlags {
     // Not `global = true`, because `playground --leaders` is a number.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     leaders: Option<Vec<String>>,
-    /// The storage node for `print`, `set`, `get` and `query_all_keys`.
-    #[arg(long, value_name = "HOST:PORT", global = true, default_value = "127.0.0.1:38000", hide_short_help = true)]
-    pub(crate) server: String,
+    /// The storage node for `print`, `set`, `get` and `query_all_keys`. [default: 127.0.0.1:38000]
+    #[arg(long, value_name = "HOST:PORT", global = true, hide_short_help = true)]
+    pub(crate) server: Option<String>,
     /// Directory with your certificate for encrypted clusters. [default: ~/.config/ringleader/identity, for servers on other
     /// machines]
     #[arg(long, value_name = "DIR", global = true, hide_short_help = true)]
@@ -68,11 +67,15 @@ pub(crate) struct GlobalFlags {
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ClusterFlags {
     /// Where to find the cluster: the viewleaders, or any of its nodes. [env: DHT_LEADERS] [default: 127.0.0.1:39000]
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', help_heading = HEADING)]
     leaders: Option<Vec<String>>,
 }
 
 impl GlobalFlags {
+    pub(crate) fn server(&self) -> &str {
+        self.server.as_deref().unwrap_or("127.0.0.1:38000")
+    }
+
     /// `--leaders` after the command's name overrides `--leaders` before it.
     fn given_addresses<'a>(&'a self, flags: &'a ClusterFlags) -> Option<&'a [String]> {
         flags.leaders.as_deref().or(self.leaders.as_deref())
@@ -91,7 +94,8 @@ impl GlobalFlags {
 
     /// The context that applies, with the addresses and the identity directory that flags override.
     fn context(&self, flags: &ClusterFlags) -> Result<Context, Failure> {
-        let given = self.given_addresses(flags).map(<[String]>::to_vec);
+        let given = self.given_addresses(flags).map(|lists| input::addresses("--leaders", lists));
+        let given = given.transpose().map_err(Failure::usage)?;
         let context = match (&self.context, &given) {
             (None, Some(_)) => None,
             (name, _) => Contexts::read()?.find(name.as_deref())?,
@@ -212,15 +216,8 @@ fn is_local(address: &str) -> bool {
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = match path.to_str() {
-        Some("-") => std::io::stdin().take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text),
-        _ => std::fs::File::open(path).and_then(|file| file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text)),
-    };
-    match read {
-        Ok(_) => Ok(text),
-        Err(error) => Err(Failure::usage(format!("cannot read the token in {}: {error}", path.display()))),
-    }
+    input::read_text(path, daemon::settings::TOKEN_FILE_BYTES_MAX)
+        .map_err(|error| Failure::usage(format!("cannot read the token in {}: {error}", path.display())))
 }
 
 /// Where commands remember the cluster's addresses, for the time when no viewleader answers.

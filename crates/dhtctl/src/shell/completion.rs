@@ -45,10 +45,17 @@ pub(super) fn quoted(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parsers::words;
     use clap::Arg;
 
-    /// Guards against wrong candidates, and against a key that is cut into several words.
+    proptest::proptest! {
+        #[test]
+        fn a_completed_key_reads_back(key in r#"[ -$a\\\n\té-]{0,6}"#) {
+            let words = crate::parsers::line(&format!("getr {}", quoted(&key))).unwrap().words;
+            proptest::prop_assert_eq!(words, ["getr", &key]);
+        }
+    }
+
+    /// Guards against wrong candidates.
     #[test]
     fn commands_flags_and_keys_are_completed() {
         let getr = Command::new("getr").arg(Arg::new("key")).arg(Arg::new("t").long("timeout"));
@@ -64,8 +71,5 @@ mod tests {
         assert_eq!(complete(&commands, "getr us"), (5, Completion::Keys("us".into())));
         assert_eq!(complete(&commands, "getr \"a b"), (5, Completion::Keys("a b".into())));
         assert_eq!(words_of("getr user x"), (10, String::new()));
-        for key in ["user/1", "a b", "\"", "", "#1", "-k", "ü\n"] {
-            assert_eq!(words(&quoted(key)), Ok(vec![key.to_owned()]), "{key:?}");
-        }
     }
 }

@@ -58,18 +58,18 @@ fn read_lines(program: &Path, completer: ShellCompleter) -> Result<Exit, Readlin
             Err(ReadlineError::Eof) => break,
             Err(error) => return Err(error),
         };
-        let mut words = match parsers::words(&line) {
-            Ok(words) => words,
+        let words = match parsers::line(line.trim_start().strip_prefix("dhtctl ").unwrap_or(&line)) {
+            Ok(parsers::Line { words, warning }) => {
+                warning.into_iter().for_each(note);
+                words
+            }
             Err(why) => {
                 note(&why);
                 continue;
             }
         };
-        if words.first().is_some_and(|word| word == "dhtctl") {
-            words.remove(0);
-        }
         match words.first().map(String::as_str) {
-            None => continue,
+            None | Some("dhtctl") => continue,
             Some("exit" | "quit") => break,
             Some(_) => {}
         }

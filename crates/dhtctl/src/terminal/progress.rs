@@ -58,6 +58,11 @@ impl Progress {
         self.bar.inc(done);
     }
 
+    /// Counts the bytes that are read from `source`.
+    pub(crate) fn reading<R: std::io::Read>(self, source: R) -> impl std::io::Read {
+        self.bar.wrap_read(source)
+    }
+
     /// Says what is being done.
     pub(crate) fn say(&self, what: &'static str) {
         self.bar.set_message(what);

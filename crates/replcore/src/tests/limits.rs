@@ -58,6 +58,7 @@ impl SingleReplica {
             id: RequestId { client: 2, counter: token },
             stamp: Stamp(100_000),
             parts,
+            on_failure: Default::default(),
             forget_before: Stamp(0),
         };
         Event::Transact { token: Token(token), proposal: Box::new(proposal) }

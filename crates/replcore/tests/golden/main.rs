@@ -17,6 +17,7 @@ macro_rules! scripts {
 }
 
 scripts![
+    all_or_nothing,
     change_feed,
     damaged_replica,
     edits,

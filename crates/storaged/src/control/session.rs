@@ -304,7 +304,10 @@ impl Session {
 
     fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
         let storage = self.storage_report.take();
+        let (token_question, unknown_token) = self.reports.token_questions.open().unwrap_or_default();
         v1::Heartbeat {
+            token_question,
+            unknown_token,
             epoch: self.epoch().0,
             serving: self.reports.take_serving(),
             round_trip_us,
@@ -421,7 +424,9 @@ impl Session {
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
                 let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
                 self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
-                if self.reports.learn_tokens_issued(retired, newest) {
+                // In this order: a shard that sees the answer must also see the tokens.
+                let are_new = self.reports.learn_tokens_issued(retired, newest);
+                if self.reports.token_questions.learn_answer(reply.token_answer) || are_new {
                     self.tell(ViewleaderEvent::TokensIssued).await?;
                 }
                 Ok(())

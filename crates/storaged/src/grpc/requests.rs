@@ -125,9 +125,10 @@ pub(super) async fn call(admission: &Admission, visitor: &Visitor, request: v1::
 
 /// The memory that a pending request takes, about. Reads count for nothing, so that a flood of writes doesn't hold them up.
 fn request_bytes(request: &v1::Request) -> usize {
+    use v1::request::Operation::{Put, Transact, TransactAllOrNothing};
     match &request.operation {
-        Some(v1::request::Operation::Put(put)) => put.key.len() + put.value.len(),
-        Some(v1::request::Operation::Transact(transact)) => transact.encoded_len(),
+        Some(Put(put)) => put.key.len() + put.value.len(),
+        Some(Transact(transact) | TransactAllOrNothing(transact)) => transact.encoded_len(),
         _ => 0,
     }
 }

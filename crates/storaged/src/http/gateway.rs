@@ -2,17 +2,21 @@
 
 use super::answer::{answer, bad_request, refusal};
 use super::input::{GetBody, parse};
+use super::visitors::denial;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{FromRequest, Request};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use client::Client;
 use daemon::gate::Visitor;
 use door::{Answer, Answered, Door, Operation, Patience, Status};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use types::access::Action;
 use types::{ErrorCode, Seq};
 
 /// A takeover is much shorter than either.
@@ -57,6 +61,17 @@ impl Gateway {
         self.door.call(visitor, operation, PATIENCE).await
     }
 
+    /// A client for a visitor who may do all of these. It may have this node's permissions, so use it for nothing else.
+    pub(super) async fn client(
+        &self,
+        method: &str,
+        visitor: &Visitor,
+        actions: &[Action<'_>],
+    ) -> axum::response::Result<Client> {
+        actions.iter().try_for_each(|action| visitor.check_shared(action)).map_err(|denied| denial(method, &denied))?;
+        Ok(self.door.cluster.client(visitor.sender()).await.map_err(|error| client_failure(method, &error))?)
+    }
+
     /// Adds the address of the node that answered, if that is another one.
     pub(super) fn answer(&self, status: StatusCode, mut body: Value, response: &Answered) -> Response {
         if let Ok(own) = self.status()
@@ -96,23 +111,51 @@ impl Gateway {
                 self.answer(StatusCode::CONFLICT, body, response)
             }
             Err(error) => {
-                let status = match error.code {
-                    ErrorCode::Invalid => StatusCode::BAD_REQUEST,
-                    ErrorCode::Refused => StatusCode::FORBIDDEN,
-                    ErrorCode::Unknown | ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-                    ErrorCode::Overloaded => StatusCode::TOO_MANY_REQUESTS,
-                    ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-                    ErrorCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
-                    _ => StatusCode::SERVICE_UNAVAILABLE,
-                };
                 let body = json!({ "error": error.message, "message": message });
-                self.answer(status, body, response)
+                self.answer(status_of(error.code), body, response)
             }
             _ => {
                 let body = json!({ "error": "an answer of another kind; a bug", "message": message });
                 self.answer(StatusCode::INTERNAL_SERVER_ERROR, body, response)
             }
         }
+    }
+}
+
+fn status_of(code: ErrorCode) -> StatusCode {
+    match code {
+        ErrorCode::Invalid => StatusCode::BAD_REQUEST,
+        ErrorCode::Refused => StatusCode::FORBIDDEN,
+        ErrorCode::Unknown | ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        ErrorCode::Overloaded => StatusCode::TOO_MANY_REQUESTS,
+        ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        ErrorCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+/// The answer for an error of the client library.
+pub(super) fn client_failure(method: &str, error: &client::Error) -> Response {
+    let code = match error {
+        client::Error::NotDone { code, .. } => *code,
+        client::Error::Invalid(_) => ErrorCode::Invalid,
+        client::Error::Unknown { .. } => ErrorCode::Unknown,
+        _ => ErrorCode::Unavailable,
+    };
+    refusal(status_of(code), method, &error.to_string())
+}
+
+/// A request's body in UTF-8, however its file was saved.
+pub(super) struct TextBody(pub(super) Bytes);
+
+impl<S: Send + Sync> FromRequest<S> for TextBody {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<TextBody, Response> {
+        let method = request.method().clone();
+        let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        let wrong = |error| bad_request(method.as_str(), &format!("the body is not understood: {error}"));
+        daemon::input::decode_bytes(body).map(TextBody).map_err(wrong)
     }
 }
 

@@ -3,19 +3,20 @@
 //! Every body may have a `causal-context`, without meaning: see [`super::answer`].
 
 use bytes::Bytes;
+use client::json::to_bytes;
 use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
-use serde_json::Value;
 use serde_json::value::RawValue;
 use types::{Fence, FencingToken};
-use wire::requests::check_value;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PutBody<'a> {
-    /// See [`to_store`].
+    /// See [`to_bytes`].
     #[serde(borrow)]
     pub(super) value: Option<&'a RawValue>,
+    /// Applies to `value` and `if_value`.
+    pub(super) encoding: Option<Encoding>,
     /// How long the value lives. Excludes `lease`.
     pub(super) ttl_ms: Option<u64>,
     /// The value lives as long as this lease.
@@ -24,6 +25,7 @@ pub(super) struct PutBody<'a> {
     #[serde(default)]
     pub(super) if_absent: bool,
     /// As [`DeleteBody::if_version`].
+    #[serde(default, deserialize_with = "not_null")]
     pub(super) if_version: Option<u64>,
     /// As [`DeleteBody::if_value`].
     #[serde(default, deserialize_with = "stored")]
@@ -35,10 +37,17 @@ pub(super) struct PutBody<'a> {
     _causal_context: IgnoredAny,
 }
 
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Encoding {
+    Base64,
+}
+
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DeleteBody {
     /// Only if the key has this version.
+    #[serde(default, deserialize_with = "not_null")]
     pub(super) if_version: Option<u64>,
     /// Only if the key has this value, which is written as in [`PutBody::value`].
     #[serde(default, deserialize_with = "stored")]
@@ -93,24 +102,15 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Re
     serde_json::from_slice(body).map_err(|error| wrong(error.to_string()))
 }
 
-/// The bytes to store: a text as it is, everything else as JSON.
-///
-/// # Errors
-/// One line if the value is too long.
-pub(super) fn to_store(value: &RawValue) -> Result<Bytes, String> {
-    let json = value.get();
-    let wrong = |error: serde_json::Error| error.to_string();
-    if json.starts_with('"') {
-        return serde_json::from_str::<String>(json).map(Bytes::from).map_err(wrong);
-    }
-    // A list of small numbers takes many times its length while it is unpacked.
-    check_value(json.as_bytes()).map_err(|error| error.to_string())?;
-    Ok(serde_json::from_str::<Value>(json).map_err(wrong)?.to_string().into())
+/// A program sends null if it has found no value or version. It does not mean to write without a condition.
+fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let null =
+        || D::Error::custom("a condition is null (use `if_absent` for a key that must not exist, or leave it out)");
+    Option::deserialize(deserializer)?.ok_or_else(null).map(Some)
 }
 
 fn stored<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
-    let value = Option::<&RawValue>::deserialize(deserializer)?;
-    value.map(to_store).transpose().map_err(D::Error::custom)
+    not_null(deserializer)?.map(to_bytes).transpose().map_err(D::Error::custom)
 }
 
 /// What a fence means is checked later, where all requests are.
@@ -170,9 +170,9 @@ mod tests {
     /// Guards against values that are stored differently than before, and against long lists, which take much memory.
     #[test]
     fn values_are_text_or_json() {
-        let stored = |body: &str| parse::<PutBody<'_>>(body.as_bytes(), "").map(|body| body.value.map(to_store));
+        let stored = |body: &str| parse::<PutBody<'_>>(body.as_bytes(), "").map(|body| body.value.map(to_bytes));
         for (value, expected) in
-            [(r#""a\n\u00fc""#, "a\nü"), ("7", "7"), (r#"{ "b": [1, 2.50], "a": null }"#, r#"{"a":null,"b":[1,2.5]}"#)]
+            [(r#""a\n\u00fc""#, "a\nü"), ("7", "7"), (r#"{ "b": [1, 2.50], "a": null }"#, r#"{"a":null,"b":[1,2.50]}"#)]
         {
             assert_eq!(stored(&format!(r#"{{"value": {value}}}"#)), Ok(Some(Ok(expected.into()))));
         }

@@ -2,45 +2,56 @@
 
 use super::answer::bad_request;
 use super::conditions::{self, etag, is_known};
-use super::gateway::Gateway;
-use super::input::{DeleteBody, PutBody, parse, to_store};
+use super::gateway::{Gateway, TextBody, client_failure};
+use super::input::{DeleteBody, Encoding, PutBody, parse};
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
+use client::json::{encoded_bytes, from_base64, to_bytes};
+use client::{Coordination, Error};
 use daemon::gate::Visitor;
 use door::{Answer, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use types::limits::KEY_BYTES_MAX;
-use types::{Condition, LeaseId, Lifetime, Mutation, MutationKind};
+use types::{Condition, ErrorCode, LeaseId, Lifetime, Mutation, MutationKind};
 
 pub(super) async fn write(
     State(gateway): State<Arc<Gateway>>,
     Extension(visitor): Extension<Visitor>,
     Path(key): Path<String>,
     headers: HeaderMap,
-    body: Bytes,
+    TextBody(body): TextBody,
 ) -> Response {
     let example = r#"{"value": "…"}, and optionally "ttl_ms": 5000 or "lease": 7, and "fence": "LOCK:TOKEN""#;
-    let PutBody { value, ttl_ms, lease, if_absent, if_version, if_value, fence, .. } = match parse(&body, example) {
-        Ok(body) => body,
-        Err(error) => return bad_request("PUT", &error),
-    };
+    let PutBody { value, encoding, ttl_ms, lease, if_absent, if_version, if_value, fence, .. } =
+        match parse(&body, example) {
+            Ok(body) => body,
+            Err(error) => return bad_request("PUT", &error),
+        };
     if ttl_ms == Some(0) || lease == Some(0) || ttl_ms.is_some() && lease.is_some() {
         return bad_request("PUT", "give `ttl_ms`, in milliseconds, or `lease`, a lease's ID: not both, and not 0");
     }
-    let condition = match conditions::of_write(&headers, if_absent, if_version, if_value) {
+    let decode = |text: bytes::Bytes| encoding.map_or(Ok(text.clone()), |Encoding::Base64| from_base64(&text));
+    let if_value = if_value.map(decode).transpose();
+    let condition = match if_value.and_then(|if_value| conditions::of_write(&headers, if_absent, if_version, if_value))
+    {
         Ok(condition) => condition,
         Err(error) => return bad_request("PUT", &error),
     };
-    let value = match value.map(to_store) {
+    let looks_encoded = value.and_then(encoded_bytes).is_some();
+    let value = match value.map(|value| to_bytes(value).and_then(decode)) {
         None => return bad_request("PUT", "Value is missing"),
         Some(Err(error)) => return bad_request("PUT", &error),
         Some(Ok(value)) => value,
     };
     if key.len() > KEY_BYTES_MAX {
         return bad_request("PUT", "Key is too long");
+    }
+    if let Some(lease) = lease
+        && let Err(error) = check_lease(&gateway, &visitor, LeaseId(lease)).await
+    {
+        return client_failure("PUT", &error);
     }
     let is_conditional = condition != Condition::None;
     let kind = match ttl_ms.map(Lifetime::Milliseconds).or(lease.map(LeaseId).map(Lifetime::Lease)) {
@@ -55,12 +66,27 @@ pub(super) async fn write(
                 true => (StatusCode::OK, "Updated successfully"),
                 false => (StatusCode::CREATED, "Added successfully"),
             };
-            let body = json!({ "message": message, "replaced": written.replaced, "version": written.version.0 });
+            let mut body = json!({ "message": message, "replaced": written.replaced, "version": written.version.0 });
+            if looks_encoded {
+                body["warning"] = r#"stored as JSON text; for bytes, send {"value": "…", "encoding": "base64"}"#.into();
+            }
             gateway.answer(status, body, &response)
         }
         // The condition needs a value.
         Ok(Answer::NotFound) if is_conditional => gateway.condition_failed("PUT", None, &response),
         _ => gateway.failure("PUT", &response),
+    }
+}
+
+/// A partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
+async fn check_lease(gateway: &Gateway, visitor: &Visitor, lease: LeaseId) -> Result<(), Error> {
+    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+    let leaders = gateway.door.cluster.leaders(visitor.sender()).await?;
+    match Coordination::through(leaders, PATIENCE)?.lease(lease).await {
+        Ok(None) => Err(Error::Invalid(format!("lease {} has ended or never existed; grant a new one", lease.0))),
+        // It exists, and belongs to another user.
+        Ok(Some(_)) | Err(Error::NotDone { code: ErrorCode::Refused, .. }) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
@@ -103,7 +129,7 @@ pub(super) async fn delete(
     Extension(visitor): Extension<Visitor>,
     Path(key): Path<String>,
     headers: HeaderMap,
-    body: Bytes,
+    TextBody(body): TextBody,
 ) -> Response {
     let DeleteBody { if_version, if_value, fence, .. } = match parse(&body, r#"{"fence": "LOCK:TOKEN"}, or nothing"#) {
         Ok(body) => body,

@@ -6,6 +6,8 @@
 //! | `GET /kvs/keys/{key}` | reads it |
 //! | `DELETE /kvs/keys/{key}` | deletes it; [`input::DeleteBody`], [`conditions`] |
 //! | `GET /kvs/keys?prefix=&limit=&cursor=` | lists keys; [`key_listing`] |
+//! | `GET /kvs/count?prefix=`, `DELETE /kvs/keys?prefix=` | counts or deletes keys; [`prefixes`] |
+//! | `GET`, `PUT`, `DELETE /kvs/ttl/{key}` | shows, sets or removes a TTL; [`ttls`] |
 //! | `POST /kvs/transactions` | changes several keys together; [`transactions`] |
 //! | `GET /kvs/watch?prefix=` | streams changes; [`watch`] |
 //! | `GET /kvs/key-count` | counts the keys of the partitions that this node holds |
@@ -27,8 +29,10 @@ mod input;
 mod key_listing;
 mod keys;
 mod memory;
+mod prefixes;
 mod shards;
 mod transactions;
+mod ttls;
 mod view_change;
 mod visitors;
 mod watch;
@@ -46,7 +50,8 @@ pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
     let gateway = Arc::new(Gateway::new(door));
     let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));
     Router::new()
-        .route("/kvs/keys/{key}", get(keys::read).put(keys::write).delete(keys::delete))
+        .route("/kvs/ttl/{*key}", get(ttls::serve).put(ttls::serve).delete(ttls::serve))
+        .route("/kvs/keys/{*key}", get(keys::read).put(keys::write).delete(keys::delete))
         .route("/kvs/key-count", get(shards::key_count))
         .route("/kvs/shards", get(shards::list))
         .route("/kvs/shards/{id}", get(shards::describe))
@@ -54,7 +59,8 @@ pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
         .route("/kvs/view-change", put(view_change::change))
         .route("/openapi.json", get(move || async move { description }))
         .layer(from_fn(gateway::refuse_query))
-        .route("/kvs/keys", get(key_listing::list))
+        .route("/kvs/keys", get(key_listing::list).delete(prefixes::delete))
+        .route("/kvs/count", get(prefixes::count))
         .route("/kvs/watch", get(watch::watch))
         .layer(from_fn(gateway::refuse_body_of_get))
         .layer(axum::extract::DefaultBodyLimit::max(memory::BODY_BYTES_MAX))

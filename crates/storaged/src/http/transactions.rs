@@ -1,30 +1,31 @@
 //! `POST /kvs/transactions`: several keys change together, or none does. [`client::json`] has the words.
 
 use super::answer::bad_request;
-use super::gateway::Gateway;
+use super::gateway::{Gateway, TextBody};
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use bytes::Bytes;
 use daemon::gate::Visitor;
 use door::{Answer, Operation};
 use serde_json::json;
 use std::sync::Arc;
+use types::{OnFailure, OperationResult};
 
 pub(super) async fn execute(
     State(gateway): State<Arc<Gateway>>,
     Extension(visitor): Extension<Visitor>,
-    body: Bytes,
+    TextBody(body): TextBody,
 ) -> Response {
-    let checked = client::json::transaction(&body).and_then(|transaction| {
-        transaction.check().map_err(|error| error.to_string())?;
-        Ok(transaction)
-    });
-    let transaction = match checked {
-        Ok(transaction) => transaction,
+    let checked =
+        client::json::transaction_request(&body, OnFailure::Continue).and_then(|(transaction, on_failure)| {
+            transaction.check().map_err(|error| error.to_string())?;
+            Ok((transaction, on_failure))
+        });
+    let (transaction, on_failure) = match checked {
+        Ok(checked) => checked,
         Err(error) => return bad_request("POST", &error),
     };
-    let response = gateway.call(&visitor, Operation::Transact(transaction.clone())).await;
+    let response = gateway.call(&visitor, Operation::Transact(transaction.clone(), on_failure)).await;
     let Ok(Answer::Transacted { outcome: transacted, durable_on, .. }) = &response.result else {
         return gateway.failure("POST", &response);
     };
@@ -35,11 +36,15 @@ pub(super) async fn execute(
         }
         false => ("condition_failed", "A condition does not hold; the steps of `else` were executed"),
     };
-    let body = json!({
+    let mut body = json!({
         "message": message,
         "outcome": outcome,
         "results": client::json::results(&transaction, transacted.succeeded, &transacted.results),
         "durable_on": durable_on,
     });
+    if transacted.results.iter().any(|result| matches!(result, OperationResult::Refused(_))) {
+        body["warning"] =
+            r#"a step has failed, and the others were executed; "all_or_nothing": true prevents that"#.into();
+    }
     gateway.answer(StatusCode::OK, body, &response)
 }

@@ -4,6 +4,7 @@
 //! nodes, and no report is lost, however long no viewleader can be reached.
 
 use crate::mail::request_counts::RequestCounts;
+use crate::mail::token_questions::TokenQuestions;
 use replcore::VersionOffset;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -31,6 +32,7 @@ pub(crate) struct Reports {
     /// Shards whose replicas have caught up since the start.
     shards_caught_up: AtomicUsize,
     pub(crate) requests: RequestCounts,
+    pub(crate) token_questions: TokenQuestions,
 }
 
 #[derive(Debug, Default)]
@@ -214,9 +216,12 @@ impl Reports {
         self.shards_caught_up.load(Ordering::Acquire) >= shards
     }
 
-    /// A write has a newer token. The answer to the next heartbeat may confirm it, so that one leaves at once.
-    pub(crate) fn want_tokens_issued(&self) {
+    /// A write has a newer token. The answer to the next heartbeat may confirm it, so that one leaves at once. Returns the
+    /// number of the question.
+    pub(crate) fn ask_about_token(&self, token: FencingToken) -> u64 {
+        let question = self.token_questions.ask(token);
         self.urgent.notify_one();
+        question
     }
 
     /// A peer refused a connection: its process has ended.

@@ -22,6 +22,7 @@ pub(crate) type AppliedPositions = BTreeMap<PartitionId, (Generation, Seq)>;
 
 /// What other tasks send to a shard.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the queue is short, and a box would cost each call an allocation")]
 pub(crate) enum ShardInput {
     /// One client's batch, with the numbers that the client chose.
     ClientRequests { outbox: Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)> },

@@ -157,7 +157,8 @@ pub fn main_in(environment: Environment, arguments: Vec<OsString>) -> ExitCode {
     // One thread per shard. A shard then mostly runs on the thread of the connections that it serves, and wakes no other.
     let threads = flags.as_ref().ok().map(Flags::shards);
     daemon::main_on("storaged", threads, async {
-        let flags = flags?;
+        let mut flags = flags?;
+        flags.leaders = daemon::input::addresses("--leaders", &flags.leaders).map_err(Failure::usage)?;
         flags.common.init_logging()?;
         if flags.count > 1 {
             return several_nodes::run(&flags.several_nodes(arguments)?).await;

@@ -54,7 +54,7 @@ impl DiskRoom {
         // P28 (request IDs): a retry may have been done already, and then it must get that answer. A replica that does not
         // serve yet can't know.
         let is_done = || match operation {
-            ClientOperation::Mutate(_, id, _) | ClientOperation::Transact(_, id, _) => hosted.replica.remembers(*id),
+            ClientOperation::Mutate(_, id, _) | ClientOperation::Transact(.., id, _) => hosted.replica.remembers(*id),
             _ => false,
         };
         if self.space.is_plentiful() || !operation.changes() || hosted.serving.is_none() || is_done() {

@@ -54,7 +54,7 @@ impl PendingRequest {
             None => return Some(self),
         };
         let (partition, deadline) = (self.partition, self.deadline);
-        outbox.give_back(*number, ClientRequest { partition, operation, deadline, vouched_term: None });
+        outbox.give_back(*number, ClientRequest::new(partition, operation, deadline));
         None
     }
 }

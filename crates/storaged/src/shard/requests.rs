@@ -9,7 +9,7 @@ use crate::mail::reply_to::{ReplyTo, refusal};
 use crate::mail::request_counts::Answered;
 use crate::mail::shard_inbox::{HeldPartition, HeldWrites};
 use crate::store::engine_threads::prefetcher::Prefetch;
-use door::Response;
+use door::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
 use replcore::{Answer, Event, Proposal, RoleSummary, Token, TransactionProposal};
@@ -18,6 +18,7 @@ use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
+const NEVER_ISSUED: &str = "this fencing token was never issued by this cluster; acquire the lock, and use its token";
 
 enum Verdict {
     /// With how far `forgotten_before` may advance.
@@ -64,7 +65,12 @@ impl Shard {
             counter!("storaged_prefetches_total").increment(1);
             return Verdict::Prefetch(records);
         }
+        let is_answered = self.context.reports.token_questions.is_answered(request.token_question);
         let has_token = self.is_token_confirmed(request);
+        if is_answered && !has_token {
+            counter!("storaged_unconfirmed_tokens_total").increment(1);
+            return Verdict::Refuse(ErrorCode::Refused, Some(NEVER_ISSUED));
+        }
         if !is_before(Reason::Token) && (is_late || !has_token) || !has_token && self.waiting.is_full(Reason::Token) {
             counter!("storaged_unconfirmed_tokens_total").increment(1);
             return Verdict::Refuse(ErrorCode::Unavailable, Some(UNCONFIRMED));
@@ -77,7 +83,7 @@ impl Shard {
             };
         }
         if !has_token {
-            self.context.reports.want_tokens_issued();
+            request.token_question = request.operation.fence().map(|it| self.context.reports.ask_about_token(it.token));
             return Verdict::Wait(Reason::Token);
         }
         let Some(hosted) = self.replicas.get_mut(slot) else { return Verdict::Refuse(ErrorCode::NotPrimary, None) };
@@ -141,7 +147,10 @@ impl Shard {
         let news = News {
             is_stopping: self.stops_at.is_some(),
             engine_has_room: self.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
-            is_issued: |token| self.context.reports.is_issued(token),
+            is_token_settled: |request: &ClientRequest| {
+                request.operation.fence().is_some_and(|fence| self.context.reports.is_issued(fence.token))
+                    || self.context.reports.token_questions.is_answered(request.token_question)
+            },
         };
         for Parked { reply_to, request, reason, .. } in self.waiting.take_ready(self.now, &news, BURST_BYTES_MAX) {
             self.admit(reply_to, request, Some(reason));
@@ -170,7 +179,7 @@ impl Shard {
     }
 
     fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp) {
-        let ClientRequest { partition, operation, deadline, vouched_term } = request;
+        let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
         let token = self.pending.insert(PendingRequest {
             reply_to,
             partition,
@@ -184,10 +193,10 @@ impl Shard {
             ClientOperation::Get(key) => Event::read(token, key, vouched_term),
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
-            ClientOperation::Transact(mut transaction, id, stamp) => {
+            ClientOperation::Transact(mut transaction, on_failure, id, stamp) => {
                 offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
-                let proposal = TransactionProposal { id, stamp, parts, forget_before };
+                let proposal = TransactionProposal { id, stamp, parts, on_failure, forget_before };
                 Event::Transact { token, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mut mutation, id, stamp) => {
@@ -205,6 +214,10 @@ impl Shard {
         let Some(request) = self.pending.take(token).and_then(PendingRequest::give_back) else { return };
         match &mut answer {
             Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
+            Answer::Cancelled(step) => {
+                let result = Err(Failure::new(ErrorCode::Invalid, step.to_string()));
+                return self.output.answer(request.reply_to, Response { node: self.context.identity.node, result });
+            }
             Answer::Page(page) => {
                 let now_ms = self.context.clock.calendar_ms();
                 page.items.iter_mut().for_each(|item| item.lifetime = item.lifetime.map(|it| it.left_at(now_ms)));

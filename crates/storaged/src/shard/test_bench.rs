@@ -263,5 +263,5 @@ impl Bench {
 
 pub(super) fn get(partition: u32, key: &str) -> ClientRequest {
     let operation = ClientOperation::Get(Bytes::copy_from_slice(key.as_bytes()));
-    ClientRequest { partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
+    ClientRequest::new(PartitionId(partition), operation, FAR)
 }

@@ -34,7 +34,7 @@ fn put(number: u64, partition: u32, key: &str, value: &'static str) -> ClientReq
         RequestId { client: 1, counter: number },
         Stamp(Environment::default().wall_clock_ms()),
     );
-    ClientRequest { partition: PartitionId(partition), operation, deadline: FAR, vouched_term: None }
+    ClientRequest::new(PartitionId(partition), operation, FAR)
 }
 
 /// Guards P2 (durable before answered) against an answer that leaves before its entry is on disk.
@@ -330,8 +330,13 @@ async fn a_transaction_spans_partitions_of_one_shard() {
     let put = |key: &str| TransactionOperation::Put { key: key.to_owned().into(), value: Bytes::from_static(b"v") };
     let transaction = Transaction { then: vec![put(&home), put(&other)], ..Transaction::default() };
     let id = RequestId { client: 1, counter: 1 };
-    let operation = ClientOperation::Transact(Box::new(transaction), id, Stamp(Environment::default().wall_clock_ms()));
-    let request = ClientRequest { partition: PartitionId(0), operation, deadline: FAR, vouched_term: None };
+    let operation = ClientOperation::Transact(
+        Box::new(transaction),
+        types::OnFailure::Cancel,
+        id,
+        Stamp(Environment::default().wall_clock_ms()),
+    );
+    let request = ClientRequest::new(PartitionId(0), operation, FAR);
     let Answer::Transacted { outcome: done, .. } = bench.ask(request).await else { panic!("it is done") };
     assert!(done.succeeded && done.results.len() == 2);
     for (partition, key) in [(0, &home), (2, &other)] {

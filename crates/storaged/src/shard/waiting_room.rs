@@ -8,7 +8,6 @@ use crate::mail::client_request::ClientRequest;
 use crate::mail::reply_to::ReplyTo;
 use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use std::collections::BTreeMap;
-use types::FencingToken;
 
 /// The longest time that writes wait for one backup, whatever becomes of it.
 const HOLD_MAX_MS: u64 = 1_000;
@@ -78,7 +77,7 @@ struct Queue {
 pub(super) struct News<F> {
     pub(super) is_stopping: bool,
     pub(super) engine_has_room: bool,
-    pub(super) is_issued: F,
+    pub(super) is_token_settled: F,
 }
 
 pub(super) struct WaitingRoom {
@@ -145,7 +144,7 @@ impl WaitingRoom {
     pub(super) fn take_ready(
         &mut self,
         now: Moment,
-        news: &News<impl Fn(FencingToken) -> bool>,
+        news: &News<impl Fn(&ClientRequest) -> bool>,
         bytes_max: usize,
     ) -> Vec<Parked> {
         let mut ready = Vec::new();
@@ -153,9 +152,9 @@ impl WaitingRoom {
         for number in self.prefetcher.take_done() {
             ready.extend(self.queues[Reason::Disk as usize].parked.remove(&number));
         }
-        let has_token = |parked: &Parked| parked.request.operation.fence().is_some_and(|it| (news.is_issued)(it.token));
+        let is_settled = |parked: &Parked| (news.is_token_settled)(&parked.request);
         let tokens = &mut self.queues[Reason::Token as usize].parked;
-        ready.extend(tokens.extract_if(.., |_, it| has_token(it) || it.is_overdue(now)).map(|(_, parked)| parked));
+        ready.extend(tokens.extract_if(.., |_, it| is_settled(it) || it.is_overdue(now)).map(|(_, parked)| parked));
         for reason in Reason::ALL {
             let is_over = news.is_stopping
                 || match reason {

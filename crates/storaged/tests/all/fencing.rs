@@ -47,7 +47,7 @@ async fn a_partition_believes_only_tokens_that_were_issued() {
         let invented = put(&mut asker, "jobs", invented);
         let refused = asker.call(invented).await.unwrap().result.unwrap();
         let Outcome::Error(error) = refused else { panic!("{refused:?}") };
-        assert_eq!(ErrorCode::from_number(error.code), ErrorCode::Unavailable, "{}", error.message);
+        assert_eq!(ErrorCode::from_number(error.code), ErrorCode::Refused, "{}", error.message);
     }
     let holder = put(&mut asker, "jobs", 5);
     assert!(matches!(asker.insist(holder).await, Outcome::Written(_)));

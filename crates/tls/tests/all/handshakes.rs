@@ -214,9 +214,11 @@ async fn certificates_are_judged_by_the_agreed_time() {
 async fn a_server_that_is_cut_off_also_judges_servers_by_its_own_clock() {
     let (authority, today_s) = (authority(), now_s());
     for wrong_s in [today_s - 24 * 3600, today_s + 24 * 3600] {
-        for (identity, own_s, is_accepted) in
-            [(node(2), today_s, true), (node(2), today_s + 24 * 3600, false), (Identity::User("ada".into()), today_s, false)]
-        {
+        for (identity, own_s, is_accepted) in [
+            (node(2), today_s, true),
+            (node(2), today_s + 24 * 3600, false),
+            (Identity::User("ada".into()), today_s, false),
+        ] {
             let (server, client) = (credentials(&authority, &node(1), LONG), credentials(&authority, &identity, LONG));
             server.set_clock(move || tls::KnownTime { possible_s: wrong_s..=wrong_s, cut_off_s: Some(own_s) });
             assert_eq!(connect(&server, &client, Expected::Server).await.is_ok(), is_accepted, "{identity} at {own_s}");

@@ -5,6 +5,7 @@
 //! | `/` | the page, from the files in `page/` |
 //! | `/console/…` | its styles and scripts |
 //! | `/console/events` | the state of the cluster as server-sent events: first everything, then what changes |
+//! | `/console/keys` | keys with a prefix, or one value ([`keys`]) |
 //!
 //! Any viewleader serves the page. When its viewleader dies, the page in the browser continues with another one. So members
 //! answer pages that came from other members, and no other pages ([`origins`]).
@@ -13,6 +14,7 @@
 
 mod difference;
 mod feed;
+mod keys;
 mod origins;
 mod page;
 
@@ -55,6 +57,7 @@ pub(crate) fn router(service: LeadersService, stopping: CancellationToken) -> Ro
         .route("/", get(show_page))
         .route("/console/events", get(watch))
         .route("/console/{file}", get(page::file))
+        .merge(keys::router(console.service.clone()))
         .layer(from_fn_with_state(console.clone(), admit))
         .with_state(console)
 }

@@ -16,6 +16,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("cluster.js", SCRIPT, include_str!("page/cluster.js")),
     ("connection.js", SCRIPT, include_str!("page/connection.js")),
     ("format.js", SCRIPT, include_str!("page/format.js")),
+    ("keys.js", SCRIPT, include_str!("page/keys.js")),
     ("lists.js", SCRIPT, include_str!("page/lists.js")),
     ("nodes.js", SCRIPT, include_str!("page/nodes.js")),
     ("ring.js", SCRIPT, include_str!("page/ring.js")),

@@ -135,6 +135,11 @@ impl LeadersService {
         self.group.state()
     }
 
+    /// This member as a client of its own cluster.
+    pub(crate) fn as_client(&self) -> Result<client::Leaders, client::Error> {
+        client::Leaders::through(self.environment.connector(), &[self.group.address().to_owned()])
+    }
+
     pub(crate) fn introductions(&self) -> &Introductions {
         &self.introductions
     }

@@ -414,6 +414,7 @@ impl Session {
                     self.send(ToNode::GrantsEnded((&ended).into())).await?;
                 }
                 let clock_answer = self.compare_clocks(&heartbeat);
+                let (token_question, unknown_token) = (heartbeat.token_question, heartbeat.unknown_token);
                 let heartbeat = node_messages::heartbeat(heartbeat, count)?;
                 self.tell_leader(Event::Heartbeat(self.node, heartbeat)).await?;
                 // The node needs the members' addresses to find the next leader.
@@ -422,6 +423,9 @@ impl Session {
                     true => self.members.borrow_and_update().addresses().into_values().collect(),
                     false => Vec::new(),
                 };
+                // A later leader may have issued a token that this member doesn't know.
+                let is_known = unknown_token <= self.group.lock_table().read().locks().tokens_issued().0;
+                let is_settled = is_known || self.group.read_barrier().await.is_ok();
                 let (tokens_issued, tokens_retired) = {
                     let table = self.group.lock_table().read();
                     (table.locks().tokens_issued().0, table.retired_tokens().0)
@@ -433,6 +437,7 @@ impl Session {
                     tokens_issued,
                     low_space,
                     tokens_retired,
+                    token_answer: if is_settled { token_question } else { 0 },
                     clock_question,
                     clock_answer,
                 };

@@ -99,7 +99,7 @@ fn kill_the_pages_viewleader(playground: &Playground) -> Result<()> {
 /// Guards against the name of a lock that runs a script in the browser of everybody who looks at the page.
 #[test]
 #[ignore = "slow: needs Chromium and its driver"]
-fn names_of_locks_stay_text() -> Result<()> {
+fn names_of_locks_and_keys_and_values_stay_text() -> Result<()> {
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[])?;
     show_a_hostile_lock(&playground).with_context(|| playground.log_tails())
 }
@@ -113,6 +113,17 @@ fn show_a_hostile_lock(playground: &Playground) -> Result<()> {
         Command::new(playground::dhtctl()).args(["lock_get", name, name]).env("DHT_LEADERS", leaders).output()?;
     ensure!(taken.status.success(), "{taken:?}");
     browser.await_text("#lock-rows", |text| text.contains(name))?;
+    for key in [name, "another"] {
+        ensure!(
+            e2e::dhtctl_commands::command(&playground.leaders()?, "setr").args([key, key]).output()?.status.success()
+        );
+    }
+    browser.evaluate(
+        "document.querySelector('#prefix').value = '<', document.querySelector('#prefix-form').requestSubmit()",
+    )?;
+    browser.await_text("#key-rows", |text| text == name)?;
+    browser.evaluate("document.querySelector('#key-rows button').click()")?;
+    browser.await_text("#value", |text| text == name)?;
     ensure!(browser.evaluate("document.querySelectorAll('img').length")? == 0, "the name has become markup");
     Ok(())
 }

@@ -46,6 +46,19 @@ const REQUESTS: &[(u16, &str, &str, &str)] = &[
     (404, "GET", "/kvs/keys/none", ""),
     (200, "GET", "/kvs/keys?limit=1", ""),
     (400, "GET", "/kvs/keys?limit=none", ""),
+    (200, "GET", "/kvs/count?prefix=a", ""),
+    (400, "GET", "/kvs/count?prefx=a", ""),
+    (200, "DELETE", "/kvs/keys?prefix=a&dry_run=true", ""),
+    (400, "DELETE", "/kvs/keys?prefix=", ""),
+    (400, "DELETE", "/kvs/keys?prefix=a", r#"{"dry_run": true}"#),
+    (200, "PUT", "/kvs/ttl/a", r#"{"ttl_ms": 600000}"#),
+    (400, "PUT", "/kvs/ttl/a", r#"{"ttl_ms": 0}"#),
+    (200, "GET", "/kvs/ttl/a", ""),
+    (200, "DELETE", "/kvs/ttl/a", ""),
+    (404, "DELETE", "/kvs/ttl/none", ""),
+    (201, "PUT", "/kvs/keys/c", r#"{"value": {"base64": "/w=="}}"#),
+    (200, "POST", "/kvs/transactions", r#"{"then": [{"set": "c", "value": "x", "ttl_ms": 600000}]}"#),
+    (400, "POST", "/kvs/transactions", r#"{"then": [{"incr": "a"}, {"incr": "c"}], "all_or_nothing": true}"#),
     (200, "GET", "/kvs/key-count", ""),
     (200, "GET", "/kvs/shards", ""),
     (200, "GET", "/kvs/shards/7", ""),
@@ -87,7 +100,7 @@ fn routes_in(file: &str) -> Result<Vec<String>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates").join(file);
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let product = text.split("#[cfg(test)]").next().unwrap_or_default();
-    Ok(product.split(".route(").skip(1).filter_map(|rest| Some(rest.split('"').nth(1)?.to_owned())).collect())
+    Ok(product.split(".route(").skip(1).filter_map(|rest| Some(rest.split('"').nth(1)?.replace('*', ""))).collect())
 }
 
 /// Guards against a description that programs can't rely on: with routes that are missing or gone, or with answers that are

@@ -92,7 +92,13 @@ impl Node {
         let part = || TransactionPart { then: vec![(0, put.clone())], fence: fence.clone(), ..Default::default() };
         let id = RequestId { client: 1, counter: 9 };
         let parts = vec![(PartitionId(0), part()), (PartitionId(1), part())];
-        let proposal = TransactionProposal { id, stamp: Stamp(100_000), parts, forget_before: Stamp(40_000) };
+        let proposal = TransactionProposal {
+            id,
+            stamp: Stamp(100_000),
+            parts,
+            on_failure: Default::default(),
+            forget_before: Stamp(40_000),
+        };
         let token = self.token();
         self.step(Event::Transact { token, proposal: Box::new(proposal) });
         let own = AttemptId { home: PartitionId(0), term: Term(2), counter: 1 };

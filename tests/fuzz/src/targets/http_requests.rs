@@ -19,7 +19,7 @@ mod input;
 
 use browser_guard::HostNames;
 use event_id::Watched;
-use input::{DeleteBody, PutBody, ViewChangeBody, Wanted, cursor_of, key_of, parse, to_store};
+use input::{DeleteBody, PutBody, ViewChangeBody, Wanted, cursor_of, key_of, parse};
 use types::{ClusterId, PartitionId};
 
 pub(super) const TARGET: Target = Target { name: "http_requests", seeds, check };
@@ -43,7 +43,7 @@ fn seeds() -> Vec<Vec<u8>> {
 
 fn check(input: &[u8]) {
     if let Ok(PutBody { value: Some(value), .. }) = parse(input, "")
-        && let Ok(stored) = to_store(value)
+        && let Ok(stored) = client::json::to_bytes(value)
     {
         assert!(stored.len() <= 2 * input.len() + 64, "a value grows to {} bytes", stored.len());
     }

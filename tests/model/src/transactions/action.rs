@@ -150,7 +150,8 @@ fn ask(state: &mut WorldState, number: u8, token: Token) {
         }
     };
     let parts = Transaction { then: then.to_vec(), ..Transaction::default() }.split(count());
-    let proposal = Box::new(TransactionProposal { id, stamp, parts, forget_before: Stamp(0) });
+    let proposal =
+        Box::new(TransactionProposal { id, stamp, parts, on_failure: Default::default(), forget_before: Stamp(0) });
     step(state, home, vec![Event::Transact { token, proposal }]);
 }
 

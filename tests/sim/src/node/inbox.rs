@@ -225,7 +225,8 @@ impl Node {
             RequestBody::Transact { id, stamp, transaction } => {
                 let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
                 let (id, stamp, parts) = (*id, *stamp, transaction.split(count));
-                let proposal = Box::new(TransactionProposal { id, stamp, parts, forget_before });
+                let on_failure = crate::transaction_client::on_failure(id.counter);
+                let proposal = Box::new(TransactionProposal { id, stamp, parts, on_failure, forget_before });
                 Event::Transact { token, proposal }
             }
             RequestBody::Collect(keys) => Event::ReadKeys { token, keys: keys.clone() },

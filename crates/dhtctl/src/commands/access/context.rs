@@ -44,6 +44,7 @@ pub(crate) fn run(globals: &GlobalFlags, action: ContextAction) -> Result<Exit, 
     let name = match action {
         ContextAction::List => return list(globals, &contexts),
         ContextAction::Add(AddFlags { name, leaders }) => {
+            let leaders = daemon::input::addresses("--leaders", &leaders).map_err(Failure::usage)?;
             drop(Leaders::new(&leaders).map_err(to_failure)?);
             let token = globals.given_token()?.map(|token| token.reveal().to_owned());
             let identity_dir = globals.identity_dir.as_ref().map(std::path::absolute).transpose();

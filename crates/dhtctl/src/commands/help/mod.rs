@@ -2,4 +2,5 @@
 
 pub(crate) mod completion;
 pub(crate) mod examples;
+pub(crate) mod groups;
 pub(crate) mod man;

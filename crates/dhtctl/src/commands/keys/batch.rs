@@ -3,6 +3,7 @@
 //! The lines are spread over lanes by their keys, and each lane works through its lines in order. So a `get` sees the `put`
 //! before it. The results are printed in the order of the lines.
 
+use crate::commands::transfer::key_lines::LINE_BYTES_MAX;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers;
@@ -11,11 +12,12 @@ use crate::terminal::progress::Progress;
 use bytes::Bytes;
 use clap::Args;
 use client::{Client, DeleteOutcome, Error, Found};
+use daemon::input::{self, TextLines};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{BufRead, BufReader};
+use std::io::Read;
 use std::path::PathBuf;
 use tokio::sync::{mpsc, oneshot};
 use types::Condition;
@@ -24,10 +26,11 @@ use types::Condition;
 const LANES: usize = 64;
 /// Lines whose results have not been printed yet.
 const WAITING_MAX: usize = 4 * LANES;
+const READ_AHEAD_MAX: usize = 16;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Each line is one of:\n\
-    \x20 put KEY VALUE\n\
+    \x20 set KEY VALUE   (or put, setr)\n\
     \x20 get KEY\n\
     \x20 delete KEY\n\
     \x20 # a comment\n\
@@ -61,24 +64,16 @@ type Answer = oneshot::Receiver<Result<Outcome, Error>>;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: BatchFlags) -> Result<Exit, Failure> {
     let client = globals.connect(&flags.cluster).await?;
-    let lines = if flags.file.as_os_str() == "-" {
-        read_lines(BufReader::new(std::io::stdin()))
-    } else {
-        let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
-        read_lines(BufReader::new(std::fs::File::open(&flags.file).map_err(unreadable)?))
-    };
-    execute(client, globals.output, lines).await
+    let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
+    execute(client, globals.output, read_lines(input::open(&flags.file).map_err(unreadable)?)).await
 }
 
 /// Reads lines on a thread of its own, because standard input may block.
-fn read_lines(source: impl BufRead + Send + 'static) -> mpsc::Receiver<std::io::Result<String>> {
-    let (read, lines) = mpsc::channel(WAITING_MAX);
-    std::thread::spawn(move || {
-        for line in source.lines() {
-            if read.blocking_send(line).is_err() {
-                return;
-            }
-        }
+fn read_lines(source: impl Read + Send + 'static) -> mpsc::Receiver<std::io::Result<String>> {
+    let (read, lines) = mpsc::channel(READ_AHEAD_MAX);
+    std::thread::spawn(move || match input::decode(source, None) {
+        Ok(text) => TextLines::new(text, LINE_BYTES_MAX).try_for_each(|line| read.blocking_send(line)),
+        Err(error) => read.blocking_send(Err(error)),
     });
     lines
 }
@@ -97,8 +92,8 @@ async fn execute(
     for number in 1.. {
         let request = match lines.recv().await {
             None => break,
-            Some(Ok(line)) => parse(&line),
-            Some(Err(error)) => Err(format!("can't be read: {error}")),
+            Some(Ok(line)) => parse(&line, |warning| output::note(&format!("warning: line {number}: {warning}"))),
+            Some(Err(error)) => Err(error.to_string()),
         };
         match request {
             Ok(None) => continue,
@@ -177,15 +172,16 @@ impl Request {
 }
 
 /// `None` for an empty line.
-fn parse(line: &str) -> Result<Option<Request>, String> {
-    let words = parsers::words(line)?;
+fn parse(text: &str, warn: impl FnOnce(&str)) -> Result<Option<Request>, String> {
+    let line = parsers::line(text)?;
+    line.warning.map(warn);
     let bytes = |word: &String| Bytes::copy_from_slice(word.as_bytes());
-    match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => Ok(None),
-        ["put", _, _] => Ok(Some(Request::Put(bytes(&words[1]), bytes(&words[2])))),
-        ["get", _] => Ok(Some(Request::Get(bytes(&words[1])))),
-        ["delete", _] => Ok(Some(Request::Delete(bytes(&words[1])))),
-        _ => Err("expected `put KEY VALUE`, `get KEY` or `delete KEY`".to_owned()),
+    match line.request() {
+        None => Ok(None),
+        Some(("set", [key, value])) => Ok(Some(Request::Put(bytes(key), bytes(value)))),
+        Some(("get", [key])) => Ok(Some(Request::Get(bytes(key)))),
+        Some(("delete", [key])) => Ok(Some(Request::Delete(bytes(key)))),
+        _ => Err("expected `set KEY VALUE`, `get KEY` or `delete KEY`, with double quotes around spaces".to_owned()),
     }
 }
 
@@ -223,11 +219,12 @@ mod tests {
     /// Guards against a typo that is taken for another request.
     #[test]
     fn each_line_is_one_request() {
+        let parse = |text| parse(text, |warning| panic!("{warning}"));
         let key = Bytes::from_static(b"a b");
         assert_eq!(parse(r#"put "a b" 1"#), Ok(Some(Request::Put(key.clone(), Bytes::from_static(b"1")))));
         assert_eq!(parse(r#"get "a b" # comment"#), Ok(Some(Request::Get(key))));
         assert_eq!(parse("  # only a comment"), Ok(None));
-        for wrong in ["put a", "put a b c", "get", "set a 1", "delete a b", "get \"a"] {
+        for wrong in ["put a", "put a b c", "get", "sett a 1", "delete a b", "get \"a"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

@@ -2,9 +2,11 @@
 
 pub(crate) mod batch;
 pub(crate) mod incr;
+pub(crate) mod prefixes;
 pub(crate) mod range;
 pub(crate) mod scan;
 pub(crate) mod scratch;
 pub(crate) mod single_key;
+pub(crate) mod ttl;
 pub(crate) mod txn;
 pub(crate) mod watch;

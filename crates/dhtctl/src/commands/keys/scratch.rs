@@ -3,7 +3,7 @@
 
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::GlobalFlags;
-use crate::terminal::output::print as show;
+use crate::terminal::output::{note, print as show};
 use clap::Args;
 use client::{Scratch, Sender};
 use daemon::{Exit, Failure};
@@ -29,29 +29,40 @@ pub(crate) struct GetFlags {
 fn server(globals: &GlobalFlags) -> Result<Scratch, Failure> {
     // No context knows single servers.
     let token = globals.given_token()?;
-    let connector =
-        globals.connector(std::slice::from_ref(&globals.server), token.as_ref(), globals.identity_dir.clone())?;
-    let server = Scratch::at(&globals.server, &connector, globals.timeout).map_err(to_failure)?;
+    let connector = globals.connector(&[globals.server().to_owned()], token.as_ref(), globals.identity_dir.clone())?;
+    let server = Scratch::at(globals.server(), &connector, globals.timeout).map_err(to_failure)?;
     Ok(server.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token)))
+}
+
+/// In other stores, these commands are for the real keys.
+fn warn_without_server(globals: &GlobalFlags, command: &str) {
+    if globals.server.is_none() {
+        note(&format!(
+            "warning: `{command}` uses the scratch memory of one node, which is lost at its restart; use `setr` and `getr` for \
+             the cluster's keys, or name the node with --server"
+        ));
+    }
 }
 
 pub(crate) async fn print(globals: &GlobalFlags, flags: PrintFlags) -> Result<Exit, Failure> {
     let text = flags.words.join(" ");
     server(globals)?.print(text.clone()).await.map_err(to_failure)?;
-    show(globals.output, || format!("{} printed: {text}", globals.server), || json!({ "printed": text }), Vec::new)
+    show(globals.output, || format!("{} printed: {text}", globals.server()), || json!({ "printed": text }), Vec::new)
 }
 
 pub(crate) async fn set(globals: &GlobalFlags, flags: SetFlags) -> Result<Exit, Failure> {
     let SetFlags { name, value } = flags;
+    warn_without_server(globals, "set");
     server(globals)?.set(name.clone(), value).await.map_err(to_failure)?;
-    let text = || format!("set {name} in the scratch memory of {}", globals.server);
+    let text = || format!("set {name} in the scratch memory of {}", globals.server());
     show(globals.output, text, || json!({ "name": name, "outcome": "done" }), Vec::new)
 }
 
 pub(crate) async fn get(globals: &GlobalFlags, flags: GetFlags) -> Result<Exit, Failure> {
     let name = flags.name;
+    warn_without_server(globals, "get");
     let Some(value) = server(globals)?.get(name.clone()).await.map_err(to_failure)? else {
-        let message = format!("{name} is not in the scratch memory of {}; getr reads the cluster", globals.server);
+        let message = format!("{name} is not in the scratch memory of {}; getr reads the cluster", globals.server());
         return Err(Failure::new(Exit::NotFound, message));
     };
     show(globals.output, || value.clone(), || json!({ "name": name, "value": value }), || vec![value.clone()])

@@ -1,6 +1,7 @@
 //! `setr`, `getr` and `delr`: write, read and delete one key.
 
 use crate::commands::coordination::lease;
+use crate::commands::keys::prefixes;
 use crate::connection::client_errors::{error_json, to_failure};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers;
@@ -11,7 +12,7 @@ use client::{DeleteOutcome, Error, Found, PutOutcome, Written};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -51,6 +52,10 @@ pub(crate) struct SetrFlags {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "A file or pipe gets the value's bytes. One line of text also gets a line end, unless you use --output raw. A \
+                  terminal shows unprintable values in base64."
+)]
 pub(crate) struct GetrFlags {
     /// The key, 1 to 1024 bytes.
     key: OsString,
@@ -61,7 +66,17 @@ pub(crate) struct GetrFlags {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DelrFlags {
     /// The key, 1 to 1024 bytes.
-    key: OsString,
+    #[arg(required_unless_present = "many", conflicts_with_all = ["many", "dry_run"])]
+    key: Option<OsString>,
+    /// Delete all keys that begin with this, one by one.
+    #[arg(long, group = "many", conflicts_with_all = ["condition", "fence"])]
+    prefix: Option<OsString>,
+    /// Delete every key of the cluster.
+    #[arg(long, group = "many", conflicts_with_all = ["condition", "fence"])]
+    all: bool,
+    /// Only show what --prefix or --all would delete.
+    #[arg(long)]
+    dry_run: bool,
     /// Only if the key's value has this version.
     #[arg(long, value_name = "N", group = "condition")]
     if_version: Option<u64>,
@@ -79,7 +94,7 @@ pub(crate) async fn setr(globals: &GlobalFlags, flags: SetrFlags) -> Result<Exit
     let value = match (flags.value, &flags.value_file) {
         (_, Some(path)) => {
             let cannot = |error| Failure::usage(format!("can't read {}: {error}; check --value-file", path.display()));
-            read_value(&mut std::fs::File::open(path).map_err(cannot)?).map_err(cannot)?
+            read_value(&mut daemon::input::open(path).map_err(cannot)?).map_err(cannot)?
         }
         (Some(value), None) if value == "-" => read_value(&mut std::io::stdin().lock())
             .map_err(|error| Failure::usage(format!("can't read standard input: {error}")))?,
@@ -127,7 +142,13 @@ pub(crate) async fn getr(globals: &GlobalFlags, flags: GetrFlags) -> Result<Exit
 }
 
 pub(crate) async fn delr(globals: &GlobalFlags, flags: DelrFlags) -> Result<Exit, Failure> {
-    let key = bytes(flags.key);
+    let Some(key) = flags.key.map(bytes) else {
+        let prefix = bytes(flags.prefix.unwrap_or_default());
+        if prefix.is_empty() && !flags.all {
+            return Err(Failure::usage("the prefix is empty; to delete every key, use --all"));
+        }
+        return prefixes::delete(globals, &flags.cluster, prefix, flags.dry_run).await;
+    };
     let condition = condition(flags.if_version, flags.if_value);
     let outcome = globals.connect(&flags.cluster).await?.delete_fenced(key.clone(), condition, flags.fence).await;
     finish(
@@ -162,6 +183,9 @@ fn finish(format: Format, key: &[u8], settled: Outcome) -> Result<Exit, Failure>
             _ => {}
         },
         Format::Table => match &settled {
+            Outcome::Found(found) if !std::io::stdout().is_terminal() && !is_one_line(&found.value) => {
+                output::write(&found.value)?;
+            }
             Outcome::Found(found) => output::line(&output::text_bytes(&found.value))?,
             Outcome::Written(verb, written) => output::text(&written_text(verb, key, written))?,
             _ => {}
@@ -177,6 +201,11 @@ fn finish(format: Format, key: &[u8], settled: Outcome) -> Result<Exit, Failure>
         }
         Outcome::Failed(error) => Err(to_failure(error)),
     }
+}
+
+/// Scripts read such a value as a line, so it gets a line end also in a pipe.
+fn is_one_line(value: &[u8]) -> bool {
+    !value.contains(&b'\n') && output::text_bytes(value).as_bytes() == value
 }
 
 fn written_text(verb: &str, key: &[u8], written: &Written) -> String {

@@ -163,7 +163,8 @@ fn view_line(format: Format, before: Option<&View>, view: &View) -> String {
 
 /// Reads a cursor: a JSON object with a position for each partition. Returns `None` if the file does not exist.
 fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
-    let text = match std::fs::read_to_string(path) {
+    const BYTES_MAX: usize = 4 << 20;
+    let text = match daemon::input::read_text(path, BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => {

@@ -2,6 +2,7 @@
 
 use crate::commands::operation::node::wait_until_empty;
 use crate::commands::operation::rebalance::progress::replicas_left;
+use crate::commands::trial::playground::additions::{self, Addition};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{counted, print};
@@ -10,6 +11,7 @@ use clap::Args;
 use client::{Moves, Operation};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
+use rustix::process::{Pid, test_kill_process};
 use serde_json::json;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
@@ -34,14 +36,14 @@ pub(crate) struct RmServerFlags {
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The server runs in the background, also after this command ends. `dhtctl rm_server` ends it. For servers on \
-                  other machines, see deploy/README.md."
+    after_help = "The server runs in the background, also after this command ends. `dhtctl rm_server` ends it. In a playground, it \
+                  also stops and starts with the playground. For servers on other machines, see deploy/README.md."
 )]
 pub(crate) struct AddServerFlags {
     /// The address of the new server on this machine, or only its port.
     #[arg(value_name = "SERVER")]
     name: ServerName,
-    /// The directory for its data. [default: ~/.local/state/ringleader/PORT]
+    /// The directory for its data. [default: in the playground's directory, or ~/.local/state/ringleader/PORT]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -69,7 +71,7 @@ impl FromStr for ServerName {
         }
         match text.rsplit_once(':') {
             Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => {
-                Ok(ServerName::Address(text.to_owned()))
+                daemon::input::address(text).map(ServerName::Address).map_err(|_| "write an address as HOST:PORT")
             }
             _ => Err("expected an address such as 127.0.0.1:38003, a port, or a node ID such as n3"),
         }
@@ -148,13 +150,18 @@ pub(crate) async fn add(globals: &GlobalFlags, flags: AddServerFlags) -> Result<
         }
         known => {
             check_is_free_here(&address)?;
-            let directory = match flags.data_dir {
-                Some(directory) => directory,
-                None => default_directory(&address, known.is_some())?,
-            };
-            let leaders = globals.addresses(&flags.cluster)?.join(",");
-            let mut server = start(&address, &directory, &leaders)?;
-            wait_until_alive(&admin, &address, &mut server, &log_of(&directory)).await?
+            let data_dir = flags.data_dir.and_then(|directory| std::path::absolute(directory).ok());
+            let addition = Addition { address: address.clone(), data_dir, is_known: known.is_some() };
+            if let Some((process, log)) = additions::request(&globals.leaders(&flags.cluster)?, &addition).await {
+                let pid = Pid::from_raw(process.pid.cast_signed());
+                wait_until_alive(&admin, &address, || pid.is_none_or(|pid| test_kill_process(pid).is_err()), &log)
+                    .await?
+            } else {
+                let directory = addition.data_dir.map_or_else(|| default_directory(&address, known.is_some()), Ok)?;
+                let mut server = start(&address, &directory, &globals.addresses(&flags.cluster)?.join(","))?;
+                wait_until_alive(&admin, &address, || !matches!(server.try_wait(), Ok(None)), &log_of(&directory))
+                    .await?
+            }
         }
     };
     wait_until_complete(&admin, Epoch(0)).await?;
@@ -216,18 +223,23 @@ fn start(address: &str, directory: &Path, leaders: &str) -> Result<Child, Failur
         .map_err(cannot)
 }
 
-async fn wait_until_alive(admin: &Admin, address: &str, server: &mut Child, log: &Path) -> Result<NodeId, Failure> {
+async fn wait_until_alive(
+    admin: &Admin,
+    address: &str,
+    mut has_ended: impl FnMut() -> bool,
+    log: &Path,
+) -> Result<NodeId, Failure> {
     loop {
         let view = admin.view().await?;
         let is_there = |node: &&NodeInfo| node.address == address && node.alive && node.duty != Duty::Removed;
         if let Some(node) = view.nodes.values().find(is_there) {
             return Ok(node.id);
         }
-        if let Ok(status) = tokio::time::timeout(POLL_INTERVAL, server.wait()).await {
-            let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if has_ended() {
             let why = std::fs::read_to_string(log).ok().and_then(|log| log.lines().last().map(str::to_owned));
             let why = why.unwrap_or_else(|| format!("see {}", log.display()));
-            return Err(Failure::unavailable(format!("the server ended ({status}): {why}")));
+            return Err(Failure::unavailable(format!("the server ended: {why}")));
         }
     }
 }

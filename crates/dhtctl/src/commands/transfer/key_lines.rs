@@ -13,9 +13,9 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use client::json::{JsonKey, JsonValue};
 use daemon::plain_text::escape_json;
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 use types::{LeaseId, Lifetime, Seq};
 use wire::lifetimes::{lifetime_from_wire, lifetime_to_wire};
 use wire::requests::{check_key, check_value};
@@ -34,25 +34,33 @@ pub(crate) struct KeyLine {
     pub(crate) version: Option<Seq>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fields<'a> {
-    #[serde(borrow)]
+#[derive(Serialize)]
+struct Written<'a> {
     key: Text<'a>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Text<'a>>,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_zero")]
     ttl_ms: u64,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_zero")]
     lease: u64,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_zero")]
     version: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    key: JsonKey,
+    value: Option<JsonValue>,
+    ttl_ms: Option<u64>,
+    lease: Option<u64>,
+    version: Option<u64>,
+}
+
+#[derive(Serialize)]
 #[serde(untagged)]
 enum Text<'a> {
-    Utf8(#[serde(borrow)] Cow<'a, str>),
+    Utf8(&'a str),
     Binary { base64: String },
 }
 
@@ -64,28 +72,30 @@ fn is_zero(number: &u64) -> bool {
 impl<'a> Text<'a> {
     fn new(bytes: &'a [u8]) -> Text<'a> {
         match std::str::from_utf8(bytes) {
-            Ok(text) => Text::Utf8(Cow::Borrowed(text)),
+            Ok(text) => Text::Utf8(text),
             Err(_) => Text::Binary { base64: BASE64_STANDARD.encode(bytes) },
-        }
-    }
-
-    fn into_bytes(self) -> Result<Bytes, String> {
-        match self {
-            Text::Utf8(text) => Ok(text.into_owned().into()),
-            Text::Binary { base64 } => {
-                BASE64_STANDARD.decode(base64).map(Bytes::from).map_err(|_| "it contains invalid base64".to_owned())
-            }
         }
     }
 }
 
 impl KeyLine {
+    /// # Errors
+    /// One line if the store can't take it.
+    pub(crate) fn new(key: Bytes, value: Option<Bytes>, ttl_ms: Option<u64>, lease: u64) -> Result<KeyLine, String> {
+        check_key(&key).and_then(|()| check_value(value.as_deref().unwrap_or_default())).map_err(|e| e.to_string())?;
+        match (ttl_ms, lease) {
+            (Some(0), _) => Err("the TTL must be at least one millisecond; leave it out to keep the key".to_owned()),
+            (Some(_), 1..) => Err("a value can have ttl_ms or a lease, not both".to_owned()),
+            _ => Ok(KeyLine { key, value, lifetime: lifetime_from_wire(ttl_ms.unwrap_or(0), lease), version: None }),
+        }
+    }
+
     /// The line, with its end.
     pub(crate) fn to_line(&self) -> String {
         let (ttl_ms, lease) = lifetime_to_wire(self.lifetime);
         let version = self.version.map_or(0, |version| version.0);
         let value = self.value.as_deref().map(Text::new);
-        let fields = Fields { key: Text::new(&self.key), value, ttl_ms, lease, version };
+        let fields = Written { key: Text::new(&self.key), value, ttl_ms, lease, version };
         let line = serde_json::to_string(&fields).expect("text and numbers always have a form in JSON");
         format!("{}\n", escape_json(&line))
     }
@@ -99,17 +109,15 @@ impl KeyLine {
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err("it is not a JSON object like {\"key\":\"k\",\"value\":\"v\"}".to_owned());
         }
-        let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| match error.to_string() {
-            why if why.starts_with("unknown field") => format!("{why}; if a newer dhtctl has written it, use that one"),
-            why => why,
+        let Fields { key, value, ttl_ms, lease, version } = serde_json::from_slice(line).map_err(|error| {
+            // The caller knows the number of the line.
+            let why = error.to_string().replace(" at line 1 column ", " at column ");
+            let advice =
+                if why.starts_with("unknown field") { "; if a newer dhtctl has written it, use that one" } else { "" };
+            format!("{why:.300}{advice}")
         })?;
-        let (key, value) = (fields.key.into_bytes()?, fields.value.map(Text::into_bytes).transpose()?);
-        if fields.ttl_ms != 0 && fields.lease != 0 {
-            return Err("a value can have ttl_ms or a lease, not both".to_owned());
-        }
-        check_key(&key).and_then(|()| check_value(value.as_deref().unwrap_or_default())).map_err(|e| e.to_string())?;
-        let lifetime = lifetime_from_wire(fields.ttl_ms, fields.lease);
-        Ok(KeyLine { key, value, lifetime, version: (fields.version != 0).then_some(Seq(fields.version)) })
+        let line = KeyLine::new(key.0, value.map(|value| value.0), ttl_ms, lease.unwrap_or(0))?;
+        Ok(KeyLine { version: version.filter(|version| *version != 0).map(Seq), ..line })
     }
 
     /// Leases end with their cluster, so a value that depends on one can't be stored elsewhere.
@@ -158,7 +166,7 @@ mod tests {
             r#"["a", "1"]"#,
             r#"{"key":"","value":"1"}"#,
             r#"{"key":"a","valeu":"1"}"#,
-            r#"{"key":"a","value":1}"#,
+            r#"{"key":"a","value":"1","ttl_ms":0}"#,
             r#"{"key":"a","value":{"base64":"?"}}"#,
             r#"{"key":"a","value":"1","ttl_ms":1,"lease":1}"#,
             r#"{"key":"a","value":"1"} x"#,

@@ -3,6 +3,6 @@
 pub(crate) mod backup;
 pub(crate) mod export;
 pub(crate) mod import;
-mod key_lines;
+pub(crate) mod key_lines;
 mod key_writer;
 pub(crate) mod restore;

@@ -111,9 +111,11 @@ impl Primary {
         let outcome = evaluation::combine(succeeded, &own.result, Some(next), std::iter::empty());
         let seen = own.seen;
         let mut changes = own.into_branch(succeeded);
-        if changes.is_empty() {
+        let failed = evaluation::cancelling_step(proposal.on_failure, &outcome, proposal.parts.iter().map(|it| &it.1));
+        if changes.is_empty() || failed.is_some() {
             let seen = self.keep_token(local, new_token).unwrap_or(seen);
-            return self.answer_as_read(token, self.transacted(outcome), seen);
+            let answer = failed.map_or_else(|| self.transacted(outcome), Answer::Cancelled);
+            return self.answer_as_read(token, answer, seen);
         }
         let TransactionProposal { id, stamp, forget_before, .. } = proposal;
         if !self.can_remember(local, *forget_before) {
@@ -144,20 +146,33 @@ impl Primary {
             return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
         }
         own.seen = self.keep_token(local, new_token).unwrap_or(own.seen);
-        let TransactionProposal { id: request, stamp, parts, forget_before } = proposal;
+        let TransactionProposal { id: request, stamp, parts, on_failure, forget_before } = proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
         let mut parts = parts.into_iter();
         let part = parts.next().map(|(_, part)| part).unwrap_or_default();
         let keys: Vec<_> = part.keys().into_iter().map(|(key, exclusive)| (key.clone(), exclusive)).collect();
-        let fence = part.fence.map(|fence| fence.name);
+        let fence = part.fence.as_ref().map(|fence| fence.name.clone());
         let attempt = self.own_attempt(local, counter);
         self.transactions.locks.lock(attempt, &keys, fence.as_ref());
         let participants =
             parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
         let timer = ResendTimer::new(local.settings.resend_ticks);
         let tokens = vec![token];
-        let begun = Attempt { tokens, request, stamp, forget_before, own, keys, fence, participants, timer, ticks: 0 };
+        let begun = Attempt {
+            tokens,
+            request,
+            stamp,
+            forget_before,
+            own,
+            part,
+            on_failure,
+            keys,
+            fence,
+            participants,
+            timer,
+            ticks: 0,
+        };
         self.transactions.attempts.insert(counter, begun);
         self.transactions.by_request.insert(request, counter);
         self.ask_for_votes(local, counter);
@@ -249,6 +264,8 @@ impl Primary {
         let next = local.data.log.last().seq.next();
         let outcome = evaluation::combine(succeeded, own, Some(next), votes().map(|(_, result)| result));
         let changes_nothing = !own.changes(succeeded) && !votes().any(|(_, result)| result.changes(succeeded));
+        let parts = attempt.participants.values().map(|participant| &*participant.part).chain([&attempt.part]);
+        let failed = evaluation::cancelling_step(attempt.on_failure, &outcome, parts);
         // Perhaps there is nothing to decide: then the answer, and the last entry that it depends on.
         let settled = match self.remembered_transaction(local, attempt.request) {
             // P28 (request IDs): another attempt of the same request was committed in the meantime.
@@ -261,6 +278,7 @@ impl Primary {
             {
                 Some((Answer::Error(ErrorCode::Invalid), None))
             }
+            None if failed.is_some() => failed.map(|step| (Answer::Cancelled(step), Some(attempt.own.seen))),
             // All keys are locked at this moment, so this is a consistent read. If it depends on an uncommitted entry,
             // the participants must keep their locks until that is committed. Then an empty decision is appended
             // instead.

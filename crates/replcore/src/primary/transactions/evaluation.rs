@@ -1,6 +1,7 @@
 //! Evaluates conditions and operations. P12 (conditions see appended entries): against the end of the log.
 
 use super::key_state::{KeyState, holds};
+use crate::effect::FailedStep;
 use crate::partition_data::PartitionData;
 use crate::primary::key_expiry;
 use crate::state::{State, StateDamaged};
@@ -8,7 +9,9 @@ use crate::transaction_message::PartResult;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX};
-use types::{Change, OperationResult, RecordKey, Seq, TransactionOperation, TransactionOutcome, TransactionPart};
+use types::{
+    Change, OnFailure, OperationResult, RecordKey, Seq, TransactionOperation, TransactionOutcome, TransactionPart,
+};
 
 /// One partition's part of a transaction, evaluated.
 #[derive(Clone, Hash, Debug)]
@@ -130,4 +133,18 @@ pub(super) fn combine<'a>(
     results.extend(others.flat_map(|part| part.branch(succeeded).iter().cloned()));
     results.sort_unstable_by_key(|(index, _)| *index);
     TransactionOutcome { succeeded, results: results.into_iter().map(|(_, result)| result).collect() }
+}
+
+/// P26 (the decision): the step that cancels the transaction, if there is one.
+pub(super) fn cancelling_step<'a>(
+    on_failure: OnFailure,
+    outcome: &TransactionOutcome,
+    parts: impl Iterator<Item = &'a TransactionPart>,
+) -> Option<FailedStep> {
+    let (index, error) = (0..).zip(&outcome.results).find_map(|(index, result)| match result {
+        OperationResult::Refused(error) if on_failure == OnFailure::Cancel => Some((index, *error)),
+        _ => None,
+    })?;
+    let step = parts.flat_map(|part| part.branch(outcome.succeeded)).find(|(place, _)| *place == index);
+    Some(FailedStep { index, key: step.map(|(_, step)| step.key().clone()).unwrap_or_default(), error })
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
-use types::{AttemptId, PartitionId, RequestId, Seq, Stamp, TransactionPart};
+use types::{AttemptId, OnFailure, PartitionId, RequestId, Seq, Stamp, TransactionPart};
 
 /// An unfinished transaction, as this partition's primary sees it. For operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +48,8 @@ pub(super) struct Attempt {
     pub(super) forget_before: Stamp,
     /// The home's own part. Its keys, and the name of its fencing token, are locked since.
     pub(super) own: EvaluatedPart,
+    pub(super) part: TransactionPart,
+    pub(super) on_failure: OnFailure,
     pub(super) keys: Vec<LockedKey>,
     pub(super) fence: Option<Bytes>,
     pub(super) participants: BTreeMap<PartitionId, Participant>,

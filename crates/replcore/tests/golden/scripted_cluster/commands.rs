@@ -9,8 +9,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use types::{
     Condition, Configuration, Edit, EndedGrants, Epoch, Excerpt, Fence, FencingToken, Lifetime, Mutation, MutationKind,
-    NodeId, OnlyIf, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, Transaction, TransactionOperation,
-    TransactionPart,
+    NodeId, OnFailure, OnlyIf, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, Transaction,
+    TransactionOperation, TransactionPart,
 };
 
 /// The commands of a script. Nodes are numbers. A link is `FROM-TO`; a single node stands for all its links.
@@ -95,9 +95,11 @@ pub(crate) enum Command {
     },
     /// `txn 1 a/1 b/2 c@ d- id=1 if="a/1 b/absent" else="a/3" fence=lock-7`: puts a and b, reads c, and deletes d if
     /// the conditions hold. A key's first letter tells its partition: a is 0, b is 1. The home is the partition of the
-    /// first key.
+    /// first key. With `cancels=true`, it is all or nothing.
     Txn {
         node: u64,
+        #[arg(key)]
+        cancels: Option<bool>,
         #[arg(many)]
         then: Vec<String>,
         #[arg(key)]
@@ -355,7 +357,7 @@ impl goldenscript::Runner for ScriptedCluster {
                 self.mutate(*node, proposal(*id, mutation, None, None), &mut out)?;
             }
             Command::Partition { number, nodes } => return self.partition(*number, &nodes.0),
-            Command::Txn { node, then, id, conditions, otherwise, stamp, fence: with } => {
+            Command::Txn { node, cancels, then, id, conditions, otherwise, stamp, fence: with } => {
                 let otherwise = otherwise.iter().flat_map(|list| list.split(' ')).map(operation);
                 let transaction = Transaction {
                     conditions: conditions.iter().flat_map(|list| list.split(' ')).map(condition).collect(),
@@ -367,6 +369,7 @@ impl goldenscript::Runner for ScriptedCluster {
                     id: RequestId { client: 1, counter: *id },
                     stamp: Stamp(stamp.unwrap_or(100_000)),
                     parts: by_first_letter(&transaction),
+                    on_failure: if *cancels == Some(true) { OnFailure::Cancel } else { OnFailure::Continue },
                     forget_before: Stamp(0),
                 };
                 self.transact(*node, proposal, &mut out)?;

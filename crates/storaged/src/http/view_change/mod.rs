@@ -12,13 +12,12 @@ mod members;
 mod slow_answer;
 
 use super::answer::{answer, bad_request, refusal};
-use super::gateway::Gateway;
+use super::gateway::{Gateway, TextBody};
 use super::input::{ViewChangeBody, parse};
 use super::visitors::denial;
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use client::{Error, Leaders, Operation, Sender};
 use daemon::gate::Visitor;
 use futures::FutureExt;
@@ -41,7 +40,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) async fn change(
     State(gateway): State<Arc<Gateway>>,
     Extension(mut visitor): Extension<Visitor>,
-    body: Bytes,
+    TextBody(body): TextBody,
 ) -> Response {
     if let Err(denied) = visitor.check(&Action::Operate) {
         return denial("PUT", &denied);
@@ -51,8 +50,8 @@ pub(super) async fn change(
         Ok(body) => body,
         Err(error) => return bad_request("PUT", &error),
     };
-    let names: Vec<String> = view.split(',').map(|name| name.trim().to_owned()).collect();
-    if names.iter().any(|name| name.is_empty() || name.len() > ADDRESS_BYTES_MAX) {
+    let names: Vec<String> = daemon::input::addresses("view", &[view]).unwrap_or_default();
+    if names.is_empty() || names.iter().any(|name| name.len() > ADDRESS_BYTES_MAX) {
         return bad_request("PUT", "`view` must list the HTTP addresses of all members, separated by commas");
     }
     if let Err(not_accepted) = gateway.status() {

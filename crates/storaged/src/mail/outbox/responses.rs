@@ -48,6 +48,7 @@ fn answer_to_wire(answer: Answer) -> Wire {
             version: version.map_or(0, |version| version.0),
         }),
         Answer::Fenced { newest } => Wire::Fenced(v1::WriteFenced { newest: newest.0 }),
+        Answer::Cancelled(step) => Wire::Error(error(ErrorCode::Invalid, step.to_string())),
         Answer::Error(code) => Wire::Error(error(code, String::new())),
     }
 }

@@ -75,7 +75,12 @@ mod tests {
         let put = |key: &'static str| TransactionOperation::Put { key: key.into(), value: Bytes::new() };
         let delete = |key: &'static str| TransactionOperation::Delete { key: key.into() };
         let transact = |then, otherwise| {
-            ClientOperation::Transact(Box::new(Transaction { then, otherwise, ..Transaction::default() }), id, stamp)
+            ClientOperation::Transact(
+                Box::new(Transaction { then, otherwise, ..Transaction::default() }),
+                Default::default(),
+                id,
+                stamp,
+            )
         };
         assert_eq!(stores_values_in(&transact(vec![delete("a")], vec![delete("b")]), &view), []);
         let both = transact(vec![delete("b"), put("a")], vec![put("c")]);

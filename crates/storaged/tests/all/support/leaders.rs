@@ -312,7 +312,8 @@ impl FakeLeaders {
             Up::Heartbeat(v1::Heartbeat { wants_ended_grants: true, .. }) => {
                 Some(Down::GrantsEnded(self.shared.ended_grants.lock().unwrap().clone()))
             }
-            Up::Heartbeat(_) => Some(Down::Heartbeat(v1::HeartbeatReply {
+            Up::Heartbeat(heartbeat) => Some(Down::Heartbeat(v1::HeartbeatReply {
+                token_answer: heartbeat.token_question,
                 tokens_issued: self.shared.tokens_issued.load(Ordering::SeqCst),
                 ..Default::default()
             })),

@@ -3,6 +3,7 @@
 import { cluster, learn } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
+import { browseKeys } from "./keys.js";
 import { showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
@@ -74,6 +75,7 @@ connect(message => {
   show();
 });
 setInterval(show, 1000);
+browseKeys();
 
 $("key").addEventListener("input", () => {
   const key = $("key").value, tag = cluster.hash_tags && key.match(/^[^{]*\{([^}]+)\}/);

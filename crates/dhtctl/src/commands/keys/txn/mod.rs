@@ -10,13 +10,12 @@ use clap::Args;
 use client::{Error, Transacted};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
-use std::io::Read;
 use std::path::PathBuf;
 use types::limits::TRANSACTION_BYTES_MAX;
-use types::{OperationResult, Transaction, TransactionOperation};
+use types::{OnFailure, OperationResult, Transaction, TransactionOperation};
 
 /// Base64, quotes and keywords take up to a few times the size of the transaction.
-const FILE_BYTES_MAX: u64 = 8 * TRANSACTION_BYTES_MAX as u64;
+const FILE_BYTES_MAX: usize = 8 * TRANSACTION_BYTES_MAX;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "The file transfer.txt:\n\
@@ -28,11 +27,13 @@ const FILE_BYTES_MAX: u64 = 8 * TRANSACTION_BYTES_MAX as u64;
     \x20 if KEY version N  the key must have this version\n\
     \x20 if KEY absent     the key must not exist\n\
     \x20 if KEY present    the key must exist\n\
-    \x20 set KEY VALUE     write a key\n\
+    \x20 set KEY VALUE     write a key; with `ttl 30s` after the value, it expires\n\
     \x20 delete KEY        delete a key\n\
     \x20 get KEY           print the value that the key had before the transaction\n\
     \x20 incr KEY [N]      add N, or 1, to an integer\n\
     \x20 append KEY VALUE  add text to the end of the value\n\
+    \x20 expire KEY TIME   give a key a new TTL\n\
+    \x20 persist KEY       remove a key's TTL\n\
     \x20 else              the lines after this are executed if a condition does not hold\n\
     \x20 fence LOCK:TOKEN  fail if the lock was granted to another client since\n\
     \x20 # a comment\n\
@@ -42,7 +43,8 @@ const FILE_BYTES_MAX: u64 = 8 * TRANSACTION_BYTES_MAX as u64;
     \x20  \"then\": [{\"set\": \"a\", \"value\": \"5\"}, {\"delete\": \"b\"}, {\"get\": \"c\"}],\n\
     \x20  \"else\": [{\"get\": \"a\"}],\n\
     \x20  \"fence\": \"LOCK:TOKEN\"}\n\n\
-    The exit code is 1 if a condition did not hold.")]
+    The exit code is 1 if a condition did not hold. If a step fails, such as incr of a text, nothing is changed, and the exit \
+    code is 2.")]
 pub(crate) struct TxnFlags {
     /// The file with the transaction; `-` reads it from standard input.
     #[arg(value_name = "FILE|-")]
@@ -52,25 +54,15 @@ pub(crate) struct TxnFlags {
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: TxnFlags) -> Result<Exit, Failure> {
-    let text = if flags.file.as_os_str() == "-" {
-        let unreadable = |error| Failure::usage(format!("can't read standard input: {error}"));
-        read(&mut std::io::stdin().lock()).map_err(unreadable)?
-    } else {
-        let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
-        read(&mut std::fs::File::open(&flags.file).map_err(unreadable)?).map_err(unreadable)?
+    let unreadable = |error| Failure::usage(format!("can't read {}: {error}", flags.file.display()));
+    let text = daemon::input::read_text(&flags.file, FILE_BYTES_MAX).map_err(unreadable)?;
+    let (transaction, on_failure) = transaction_file::parse(&text, output::note).map_err(Failure::usage)?;
+    let client = globals.connect(&flags.cluster).await?;
+    let outcome = match on_failure {
+        OnFailure::Cancel => client.transact_all_or_nothing(transaction.clone()).await,
+        OnFailure::Continue => client.transact(transaction.clone()).await,
     };
-    let transaction = transaction_file::parse(&text).map_err(Failure::usage)?;
-    let outcome = globals.connect(&flags.cluster).await?.transact(transaction.clone()).await;
     finish(globals.output, &transaction, outcome)
-}
-
-fn read(source: &mut impl Read) -> std::io::Result<String> {
-    let mut text = String::new();
-    source.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(std::io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes; split the transaction")));
-    }
-    Ok(text)
 }
 
 /// Prints the outcome and returns its exit code.
@@ -151,7 +143,7 @@ mod tests {
     /// Guards against changes that break scripts.
     #[test]
     fn json_and_exit_codes_follow_the_outcome() {
-        let transaction = transaction_file::parse("if a = 1\nset a 2\nget b\nelse\nget a").unwrap();
+        let transaction = transaction_file::parse("if a = 1\nset a 2\nget b\nelse\nget a", output::note).unwrap().0;
         let done =
             |succeeded, results| Ok(Transacted { succeeded, results, durable_on: 2, term: Term(3), node: NodeId(1) });
         let put = OperationResult::Put { version: Some(Seq(7)), replaced: true };

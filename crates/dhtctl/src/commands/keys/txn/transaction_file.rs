@@ -15,78 +15,101 @@
 
 use crate::parsers;
 use bytes::Bytes;
-use types::{Condition, Edit, Seq, Transaction, TransactionOperation};
+use types::limits::TRANSACTION_STEPS_MAX;
+use types::{Condition, Edit, Lifetime, NewLifetime, OnFailure, OnlyIf, Seq, Transaction, TransactionOperation};
+
+const EXPECTED: &str = "expected `if KEY …`, `set KEY VALUE [ttl TIME]`, `delete KEY`, `get KEY`, `incr KEY [N]`, \
+                        `append KEY VALUE`, `fence LOCK:TOKEN` or `else`; see dhtctl txn --help";
 
 /// # Errors
 /// One line that says what is wrong, and where.
-pub(super) fn parse(text: &str) -> Result<Transaction, String> {
+pub(super) fn parse(text: &str, warn: impl Fn(&str)) -> Result<(Transaction, OnFailure), String> {
     if text.trim_start().starts_with('{') {
-        return client::json::transaction(text.as_bytes());
+        return client::json::transaction_request(text.as_bytes(), OnFailure::Cancel);
     }
     let mut transaction = Transaction::default();
     let mut in_else = false;
     for (number, line) in (1..).zip(text.lines()) {
         let at = |problem: String| format!("line {number}: {problem}");
-        let words = parsers::words(line).map_err(at)?;
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let bytes = |word: &str| Bytes::copy_from_slice(word.as_bytes());
-        let step = match words.as_slice() {
-            [] => continue,
-            ["else"] if !in_else => {
-                in_else = true;
-                continue;
+        let warn = |warning: &str| warn(&format!("warning: line {number}: {warning}"));
+        let line = parsers::line(line).map_err(at)?;
+        line.warning.map(warn);
+        match line.request() {
+            None => {}
+            Some(("else", [])) if !in_else => in_else = true,
+            Some(("if", _)) if in_else => {
+                return Err(
+                    at("conditions come first; an `if` after `else` needs a transaction of its own".to_owned()),
+                );
             }
-            ["if", key, condition @ ..] => {
-                let condition = match condition {
-                    ["=", value] => Condition::Value(bytes(value)),
-                    ["absent"] => Condition::Absent,
-                    ["present"] => Condition::Present,
-                    ["version", version] => {
-                        let invalid = |_| at(format!("`{version}` is not a version; versions are numbers"));
-                        Condition::Version(Seq(version.parse().map_err(invalid)?))
-                    }
-                    _ => {
-                        let expected = "after `if KEY` comes `= VALUE`, `version N`, `absent` or `present`";
-                        return Err(at(expected.to_owned()));
-                    }
-                };
-                transaction.conditions.push((bytes(key), condition));
-                continue;
-            }
-            ["fence", fence] => {
-                let fence = parsers::fence(fence).map_err(at)?;
-                if transaction.fence.replace(fence).is_some() {
-                    return Err(at("a transaction can have only one fence".to_owned()));
+            Some(("if", [key, kind, rest @ ..])) => {
+                if !transaction.then.is_empty() {
+                    warn("this condition also guards the steps above it; conditions come first");
                 }
-                continue;
+                transaction.conditions.push((bytes(key), condition(kind, rest).map_err(at)?));
             }
-            ["set", key, value] => TransactionOperation::Put { key: bytes(key), value: bytes(value) },
-            ["delete", key] => TransactionOperation::Delete { key: bytes(key) },
-            ["get", key] => TransactionOperation::Get { key: bytes(key) },
-            ["incr", key, by @ ..] if by.len() < 2 => {
-                let invalid = |_| at(format!("`{}` is not an integer", by.concat()));
-                let by = by.first().map_or(Ok(1), |by| by.parse()).map_err(invalid)?;
-                TransactionOperation::Edit { key: bytes(key), condition: Condition::None, edit: Edit::Add(by) }
+            Some(("fence", [_])) if transaction.fence.is_some() => {
+                return Err(at("a transaction can have only one fence".to_owned()));
             }
-            ["append", key, value] => TransactionOperation::Edit {
-                key: bytes(key),
-                condition: Condition::None,
-                edit: Edit::Append(bytes(value)),
-            },
-            _ => {
-                let expected = "expected `if KEY …`, `set KEY VALUE`, `delete KEY`, `get KEY`, `incr KEY [N]`, \
-                                `append KEY VALUE`, `fence LOCK:TOKEN` or `else`";
-                return Err(at(format!("{expected}; see dhtctl txn --help")));
+            Some(("fence", [fence])) => transaction.fence = Some(parsers::fence(fence).map_err(at)?),
+            Some((verb, [key, rest @ ..])) => {
+                let branch = if in_else { &mut transaction.otherwise } else { &mut transaction.then };
+                branch.push(step(verb, bytes(key), rest).map_err(at)?);
             }
-        };
-        if in_else { &mut transaction.otherwise } else { &mut transaction.then }.push(step);
+            Some(_) => return Err(at(EXPECTED.to_owned())),
+        }
+        if transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len() > TRANSACTION_STEPS_MAX {
+            return Err(at(format!(
+                "the limit is {TRANSACTION_STEPS_MAX} conditions and steps; split the transaction"
+            )));
+        }
     }
-    Ok(transaction)
+    Ok((transaction, OnFailure::Cancel))
+}
+
+fn condition(kind: &str, rest: &[String]) -> Result<Condition, String> {
+    match (kind.to_ascii_lowercase().as_str(), rest) {
+        ("=" | "==", [value]) => Ok(Condition::Value(bytes(value))),
+        ("absent", []) => Ok(Condition::Absent),
+        ("present", []) => Ok(Condition::Present),
+        ("version", [version]) => {
+            let invalid = |_| format!("`{version:.40}` is not a version; versions are numbers");
+            Ok(Condition::Version(Seq(version.parse().map_err(invalid)?)))
+        }
+        _ => Err("after `if KEY` comes `= VALUE`, `version N`, `absent` or `present`".to_owned()),
+    }
+}
+
+fn step(verb: &str, key: Bytes, rest: &[String]) -> Result<TransactionOperation, String> {
+    let lifetime = |time: &str| daemon::settings::duration(time).map(Lifetime::from);
+    let edit = match (verb, rest) {
+        ("set", [value]) => return Ok(TransactionOperation::Put { key, value: bytes(value) }),
+        ("delete", []) => return Ok(TransactionOperation::Delete { key }),
+        ("get", []) => return Ok(TransactionOperation::Get { key }),
+        ("set", [value, option, time]) if option.trim_start_matches("--").eq_ignore_ascii_case("ttl") => {
+            Edit::Set { value: bytes(value), lifetime: NewLifetime::Begins(lifetime(time)?) }
+        }
+        ("incr", []) => Edit::Add(1),
+        ("incr", [by]) => Edit::Add(by.parse().map_err(|_| format!("`{by:.40}` is not an integer"))?),
+        ("append", [value]) => Edit::Append(bytes(value)),
+        ("expire", [time]) => Edit::Expire { lifetime: lifetime(time)?, only: OnlyIf::Always },
+        ("persist", []) => Edit::Persist,
+        _ => return Err(EXPECTED.to_owned()),
+    };
+    Ok(TransactionOperation::Edit { key, condition: Condition::None, edit })
+}
+
+fn bytes(word: &str) -> Bytes {
+    Bytes::copy_from_slice(word.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<Transaction, String> {
+        super::parse(text, |_| ()).map(|(transaction, _)| transaction)
+    }
 
     const LINES: &str = "# a comment\n\
         if a = 10\n\

@@ -37,6 +37,9 @@ pub(crate) struct Process {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<String>,
     pub(crate) data_dir: PathBuf,
+    /// `add_server` has asked for this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) added: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,8 +64,9 @@ impl ClusterFile {
         self.processes.iter().filter(move |process| process.role == role)
     }
 
+    /// Without the nodes that were added.
     pub(crate) fn count(&self, role: Role) -> usize {
-        self.of(role).count()
+        self.of(role).filter(|process| !process.added).count()
     }
 
     /// The gRPC addresses of the viewleaders.
@@ -86,6 +90,7 @@ mod tests {
             http: "127.0.0.1:13800".into(),
             redis: Some("127.0.0.1:6379".into()),
             data_dir: "/data/s1".into(),
+            added: false,
         };
         let directory = tempfile::tempdir().unwrap();
         let cluster = ClusterFile { processes: vec![process] };

@@ -17,7 +17,8 @@ pub(crate) struct PlaygroundFlags {
     /// How many storage nodes to start.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) storage: u16,
-    /// Keep data and logs in this directory, and continue with them the next time. [default: a temporary directory]
+    /// Keep data and logs in this directory, and continue with them the next time. [default: a temporary directory,
+    /// which Ctrl-C deletes]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// The first port to use. [default: the usual ports, or the next free ones]

@@ -4,6 +4,7 @@
 //! with its data and addresses. Each server holds one end of a pipe to the playground and ends when the pipe closes, so
 //! no server is left behind, however the playground ends.
 
+pub(crate) mod additions;
 pub(crate) mod cluster_file;
 mod flags;
 mod ports;
@@ -15,13 +16,14 @@ pub(crate) use flags::PlaygroundFlags;
 use crate::connection::user_credentials::user_credentials;
 use crate::terminal::output::{self, counted};
 use client::Connector;
-use cluster_file::{ClusterFile, Role};
+use cluster_file::{ClusterFile, Process, Role};
 use daemon::identity_directory::IdentityDirectory;
 use daemon::{DataDirectory, Exit, Failure};
 use ports::Reservation;
-use processes::Processes;
+use processes::{Ended, Processes};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use types::View;
 
 pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
     let stop = daemon::shutdown::requested(false);
@@ -76,32 +78,63 @@ async fn serve(
     let (leaders, storage) = (usize::from(flags.leaders), usize::from(flags.storage));
     output::line(&format!("Starting {} and {} …", counted(leaders, "viewleader"), counted(storage, "storage node")))?;
     let cluster = processes.cluster().clone();
-    tokio::select! {
-        ready = startup::wait_until_ready(&cluster, connector, flags.preferred_primary) => ready?,
-        ended = processes.next_end() => return Err(processes.ended_early(&ended)),
-    }
+    let mut ready = std::pin::pin!(startup::wait_until_ready(&cluster, connector, flags.preferred_primary));
+    let client = loop {
+        tokio::select! {
+            client = &mut ready => break client?,
+            ended = processes.next_end() => if !processes.forget_if_removed(&ended)? {
+                return Err(processes.ended_early(&ended));
+            },
+        }
+    };
     output::note_debug_build();
     output::line(&format!(
         "Ready after {:.1} s.{}",
         started.elapsed().as_secs_f64(),
         console_hint(&cluster, processes.identity())
     ))?;
-    output::line(&format!("\n{}\n\nPress Ctrl-C to stop it.", processes_table(&cluster)))?;
+    output::line(&format!("\n{}\n", processes_table(processes.cluster(), &client.view())))?;
     if let Some(hint) = redis_hint(&cluster, processes.identity()) {
         output::line(&hint)?;
     }
-    let until = if flags.data_dir.is_some() { "" } else { " until then" };
-    output::line(&format!("Data and logs are in {}{until}.\n", directory.display()))?;
+    output::line(&format!("Data and logs are in {}.", directory.display()))?;
+    output::line(match flags.data_dir {
+        Some(_) => "Ctrl-C stops the cluster. The same command starts it again, with its data.\n",
+        None => "Ctrl-C stops the cluster and DELETES its data. To keep data, start with --data-dir DIR.\n",
+    })?;
     output::line(&format!("Paste this into another terminal:\n{}", lines_to_paste(&cluster, processes.identity())))?;
     loop {
-        let ended = processes.next_end().await;
-        output::note(&format!("{} (pid {}) {}", ended.name, ended.pid, processes.describe_end(&ended)));
-        if flags.restart {
-            let restarted = processes.restart(&ended).await?;
-            output::note(&format!("{} was restarted (pid {})", restarted.name, restarted.pid));
-        } else if processes.all_ended() {
-            return Err(Failure::unavailable("all processes have ended; start the playground again"));
+        tokio::select! {
+            ended = processes.next_end() => on_end(processes, &ended, &client.view(), flags.restart).await?,
+            (addition, file) = additions::next(directory) => {
+                processes.add(addition).unwrap_or_else(|failure| output::note(&failure.message));
+                // `add_server` may have withdrawn it.
+                let _gone = std::fs::remove_file(file);
+            }
         }
+    }
+}
+
+async fn on_end(processes: &mut Processes, ended: &Ended, view: &View, restarts: bool) -> Result<(), Failure> {
+    let Some(process) = processes.cluster().processes.iter().find(|process| process.name == ended.name) else {
+        return Ok(());
+    };
+    let name = name_for_people(process, view);
+    output::note(&format!("{name} (pid {}) {}", ended.pid, processes.describe_end(ended)));
+    if !processes.forget_if_removed(ended)? && restarts {
+        output::note(&format!("{name} was restarted (pid {})", processes.restart(ended).await?.pid));
+    } else if processes.all_ended() {
+        return Err(Failure::unavailable("all processes have ended; start the playground again"));
+    }
+    Ok(())
+}
+
+/// As `dhtctl status` calls it. A storage node gets its ID only when it registers, so its files have another name.
+fn name_for_people(process: &Process, view: &View) -> String {
+    let node = view.nodes.values().filter(|node| node.address == process.grpc).map(|node| node.id).max();
+    match process.role {
+        Role::Viewleader => process.name.clone(),
+        Role::Storaged => node.map_or_else(|| process.grpc.clone(), |node| node.to_string()),
     }
 }
 
@@ -136,13 +169,20 @@ fn redis_hint(cluster: &ClusterFile, identity: Option<&IdentityDirectory>) -> Op
     Some(format!("Redis clients can connect, too: redis-cli -p {port}{}", tls.unwrap_or_default()))
 }
 
-fn processes_table(cluster: &ClusterFile) -> String {
-    let row = |process: &cluster_file::Process| {
-        let (name, role) = (process.name.clone(), process.role.program().to_owned());
-        vec![name, role, process.grpc.clone(), process.http.clone(), process.pid.to_string()]
+fn processes_table(cluster: &ClusterFile, view: &View) -> String {
+    let row = |process: &Process| {
+        let (name, role) = (name_for_people(process, view), process.role.program().to_owned());
+        vec![
+            name,
+            role,
+            process.grpc.clone(),
+            process.http.clone(),
+            process.pid.to_string(),
+            format!("{}.log", process.name),
+        ]
     };
     let rows: Vec<_> = cluster.processes.iter().map(row).collect();
-    output::table(&["name", "program", "gRPC", "HTTP", "pid"], &rows)
+    output::table(&["name", "program", "gRPC", "HTTP", "pid", "log"], &rows)
 }
 
 /// The playground's output ends with these lines.
@@ -167,8 +207,10 @@ fn plan(flags: &PlaygroundFlags, directory: &Path) -> Result<(ClusterFile, Reser
             directory.display()
         )));
     }
-    // The directory may have been moved.
-    for process in &mut cluster.processes {
+    // The directory may have been moved. A node from `add_server --data-dir` is somewhere else.
+    let before =
+        cluster.processes.first().and_then(|first| first.data_dir.parent()).map(Path::to_owned).unwrap_or_default();
+    for process in cluster.processes.iter_mut().filter(|process| process.data_dir == before.join(&process.name)) {
         process.data_dir = directory.join(&process.name);
     }
     let ports = ports::reserve(&cluster)?;
@@ -178,7 +220,6 @@ fn plan(flags: &PlaygroundFlags, directory: &Path) -> Result<(ClusterFile, Reser
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_file::Process;
 
     fn flags(leaders: u16) -> PlaygroundFlags {
         PlaygroundFlags {
@@ -205,6 +246,7 @@ mod tests {
             http: format!("127.77.0.1:{}", 40_000 + ports.next().unwrap_or(0)),
             redis: None,
             data_dir: directory.join(name),
+            added: false,
         };
         ClusterFile { processes: vec![process("v1", Role::Viewleader), process("s1", Role::Storaged)] }
     }

@@ -157,7 +157,7 @@ fn processes_of(role: Role, grpc: &[u16], http: &[u16], directory: &Path) -> Vec
         let name = format!("{letter}{}", turn + 1);
         let data_dir = directory.join(&name);
         let [grpc, http] = [grpc, http].map(|port| format!("127.0.0.1:{port}"));
-        Process { name, role, pid: 0, grpc, http, redis: None, data_dir }
+        Process { name, role, pid: 0, grpc, http, redis: None, data_dir, added: false }
     };
     grpc.iter().zip(http).enumerate().map(process).collect()
 }

@@ -1,5 +1,6 @@
 //! The playground's processes: starts, watches, restarts and stops them.
 
+use super::additions::Addition;
 use super::cluster_file::{ClusterFile, Process, Role};
 use super::flags::PlaygroundFlags;
 use crate::terminal::output;
@@ -112,6 +113,22 @@ impl Processes {
         self.spawn(index)?;
         self.cluster.write(&self.directory)?;
         Ok(self.cluster.processes[index].clone())
+    }
+
+    /// Starts a storage node for `add_server`.
+    pub(super) fn add(&mut self, addition: Addition) -> Result<(), Failure> {
+        let index = addition.enter(&mut self.cluster, &self.directory)?;
+        self.spawn(index)?;
+        self.cluster.write(&self.directory)
+    }
+
+    /// Forgets an added node that the cluster has sent away, so that it is not started again. Returns whether this is one.
+    pub(super) fn forget_if_removed(&mut self, ended: &Ended) -> Result<bool, Failure> {
+        let is_refused = ended.status.and_then(|status| status.code()) == Some(daemon::Exit::Denied.code().into());
+        let found = self.cluster.processes.iter().position(|process| process.name == ended.name && process.added);
+        let Some(index) = found.filter(|_| is_refused) else { return Ok(false) };
+        self.cluster.processes.remove(index);
+        self.cluster.write(&self.directory).map(|()| true)
     }
 
     /// For people: how a process has ended.

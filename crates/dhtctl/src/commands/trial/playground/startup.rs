@@ -17,7 +17,7 @@ pub(super) async fn wait_until_ready(
     cluster: &ClusterFile,
     connector: &Connector,
     has_preferred_node: bool,
-) -> Result<(), Failure> {
+) -> Result<Client, Failure> {
     let too_late = |_| {
         let seconds = READY_TIMEOUT.as_secs();
         Failure::unavailable(format!(
@@ -27,7 +27,11 @@ pub(super) async fn wait_until_ready(
     tokio::time::timeout(READY_TIMEOUT, become_ready(cluster, connector, has_preferred_node)).await.map_err(too_late)?
 }
 
-async fn become_ready(cluster: &ClusterFile, connector: &Connector, has_preferred_node: bool) -> Result<(), Failure> {
+async fn become_ready(
+    cluster: &ClusterFile,
+    connector: &Connector,
+    has_preferred_node: bool,
+) -> Result<Client, Failure> {
     let leaders = Leaders::through(connector.clone(), &cluster.leaders()).map_err(to_failure)?;
     loop {
         if let Ok(status) = leaders.status().await
@@ -45,9 +49,9 @@ async fn become_ready(cluster: &ClusterFile, connector: &Connector, has_preferre
     for number in 0..TEST_READS {
         match client.get(format!("probe-{number}")).await {
             // A playground that was stopped and started again may have users. It serves them.
-            Err(Error::NotDone { code: ErrorCode::Refused, .. }) => return Ok(()),
+            Err(Error::NotDone { code: ErrorCode::Refused, .. }) => break,
             found => drop(found.map_err(to_failure)?),
         }
     }
-    Ok(())
+    Ok(client)
 }

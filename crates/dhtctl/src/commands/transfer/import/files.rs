@@ -1,0 +1,161 @@
+//! Unpacks a file, and recognises its format by its first bytes.
+
+use super::sink::Sink;
+use super::{json, table};
+use daemon::input::{self, Encoding};
+use flate2::read::MultiGzDecoder;
+use std::io::{self, BufRead, Cursor, Read};
+
+/// The beginnings of files that can't be imported, and what to do with them.
+const OTHERS: [(&[u8], &str); 6] = [
+    (b"PK\x03\x04", "a workbook or a ZIP archive; save it as CSV, or unpack it"),
+    (b"\xd0\xcf\x11\xe0", "a workbook; save it as CSV"),
+    (b"\xfd7zXZ", "compressed with xz; unpack it"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd; unpack it"),
+    (b"BZh91AY", "compressed with bzip2; unpack it"),
+    (b"REDIS00", "a dump of Redis; start a Redis with it, and use --from redis://HOST:PORT"),
+];
+/// Enough to see the name of the first field. Less than any line of JSON has, so a slow pipe is not kept waiting.
+const SIGNIFICANT_BYTES: usize = 10;
+const HEAD_BYTES_MAX: u64 = 64 << 10;
+
+/// # Errors
+/// One line that says what is wrong, and where.
+pub(super) fn read(source: impl Read, encoding: Option<&'static Encoding>, sink: &Sink) -> Result<(), String> {
+    let unreadable = |error| format!("can't read the input: {error}");
+    let mut text = unpack(source, encoding).map_err(unreadable)?;
+    let (mut head, mut significant) = (Vec::new(), Vec::new());
+    for byte in (&mut text).take(HEAD_BYTES_MAX).bytes() {
+        head.push(byte.map_err(unreadable)?);
+        significant.extend(head.last().filter(|byte| !byte.is_ascii_whitespace()));
+        if significant.len() == SIGNIFICANT_BYTES {
+            break;
+        }
+    }
+    let is_indented = matches!(head.trim_ascii_start(), [b'{', b'\r' | b'\n', ..]);
+    let begins = |text: &str| significant.starts_with(text.as_bytes());
+    let text = Cursor::new(head).chain(text);
+    if [r#"{"header""#, r#"{"kvs""#, r#"{"count""#, "[{", "[]", "[[", "[\""].into_iter().any(begins) {
+        json::read_documents(text, sink)
+    } else if is_indented {
+        json::read_objects(text, sink)
+    } else if significant.is_empty() || ["{\"", "{'", "{}", "{key:"].into_iter().any(begins) {
+        json::read_lines(text, sink)
+    } else {
+        // A key with a hash tag begins with a brace, too.
+        table::read(text, sink)
+    }
+}
+
+fn unpack<'a>(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> io::Result<Box<dyn BufRead + 'a>> {
+    let (head, source) = input::peek(source, 7)?;
+    match OTHERS.iter().find(|(magic, _)| head.starts_with(magic)) {
+        Some((_, what)) => Err(io::Error::other(format!("it is {what}"))),
+        None if head.starts_with(b"\x1f\x8b") => input::decode(MultiGzDecoder::new(source), encoding),
+        None => input::decode(source, encoding),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::sink::Found;
+    use super::*;
+    use crate::commands::transfer::key_lines::KeyLine;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use std::io::Write;
+
+    fn keys_from(source: impl Read, first_number: u64) -> Result<Vec<KeyLine>, String> {
+        let (sender, mut found) = tokio::sync::mpsc::channel(1000);
+        read(source, None, &Sink::new(sender, first_number))?;
+        let key = |found| if let Found::Key(_, line) = found { Some(line) } else { None };
+        Ok(std::iter::from_fn(|| found.try_recv().ok()).filter_map(key).collect())
+    }
+
+    fn line(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> KeyLine {
+        KeyLine::new(key.into(), Some(value.into()), None, 0).unwrap()
+    }
+
+    fn gzip(text: &str) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(text.as_bytes()).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    #[test]
+    fn all_formats_are_recognised() {
+        for text in [
+            "\u{feff}{\"key\":\"n\",\"value\":\"Zoë\",\"ttl_ms\":null}\r\n\r\n{\"key\":\"p\",\"value\":8080}  \r\n",
+            r#"[{"key":"n","value":"Zoë"}, {"key":"p","value":"8080"}]"#,
+            "{\n \"key\": \"n\",\n \"value\": \"Zoë\"\n}\n{\n \"key\": \"p\",\n \"value\": 8080\n}\n",
+            r#"{"header":{"revision":3},"kvs":[{"key":"bg==","version":1,"value":"Wm/Dqw=="},
+                {"key":"bw==","value":"MQ==","lease":7},{"key":"cA==","value":"ODA4MA=="}],"count":3}"#,
+            r#"[{"key":"n","flags":0,"value":"Wm/Dqw=="},{"Key":"p","Flags":0,"LockIndex":0,"Value":"ODA4MA=="}]"#,
+            "key,value\nn,Zoë\np,8080\n",
+            "Settings, 2026;;\r\n;;\r\nNote;Value;Key\r\nx;Zoë;n\r\n;;\r\n;\"8080\";p",
+            "sep=;\rkey;value\rn;Zoë\rkey;value\rp;8080\r",
+            "key, value\nn, Zoë\np, 8080\n",
+            "n\tZoë\np\t8080\n",
+        ] {
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for saved in [text.as_bytes(), &utf16, &gzip(text)] {
+                assert_eq!(keys_from(saved, 1), Ok(vec![line("n", "Zoë"), line("p", "8080")]), "{text}");
+            }
+        }
+        assert_eq!(keys_from(&br#"{"key":"a","value":{"x": 1}}"#[..], 1), Ok(vec![line("a", r#"{"x":1}"#)]));
+    }
+
+    #[test]
+    fn mistakes_are_refused_with_their_place() {
+        let packed = gzip("key,value\na,1\n");
+        for (text, expected) in [
+            (&b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"val"[..], "line 2 is cut off"),
+            (br#"{"key":"a","value":"1","ttl_ms":0}"#, "line 1: the TTL"),
+            (br#"[{"key":"a","value":"1"},{"key":"b"}]"#, "entry 2: it has no value"),
+            (br#"[{"key":"a","value":"1"}"#, "cut off"),
+            (br#"{"count":3,"items":[]}"#, "`items`"),
+            (b"key,value\r\n\r\na,\"x\r\ny\"\r\nb,1,5\r\n", "line 5: it has more cells"),
+            (b"key,value\na,\"x\nb,2\n", "line 2: a quote"),
+            (b"key,value\na,\"x\nb,\"2\"\n", "line 2: a quote"),
+            (b"key,value\na\n", "line 2: it has no value"),
+            (b"key,value,ttl\na,1,60\n", "line 2: the TTL"),
+            (b"key,value,value\na,1,2\n", "twice"),
+            (b"key,value\na,Zo\xeb\n", "--encoding"),
+            (b"a;1,5\nb;2,5\n", "key and value"),
+            (b"a,b,c\n", "key and value"),
+            (b"PK\x03\x04", "save it as CSV"),
+            (&packed[..packed.len() - 3], "can't read"),
+        ] {
+            let error = keys_from(text, 1).unwrap_err();
+            assert!(error.contains(expected), "{}: {error}", text.escape_ascii());
+        }
+        assert_eq!(keys_from(&b"{\"ke\n\xff\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
+    }
+
+    #[test]
+    fn no_format_reads_an_endless_value() {
+        for beginning in [r#"{"key":""#, r#"[{"key":""#, "key,value\na,"] {
+            let error = keys_from(beginning.as_bytes().chain(io::repeat(b'x')), 1).unwrap_err();
+            assert!(error.contains("limit"), "{error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn an_export_reads_back(keys in vec((vec(any::<u8>(), 1..9), any::<String>(), proptest::option::of(1..u64::MAX)), 0..5)) {
+            let new = |(key, value, ttl): (Vec<u8>, String, _)| KeyLine::new(key.into(), Some(value.into()), ttl, 0).unwrap();
+            let lines: Vec<KeyLine> = keys.into_iter().map(new).collect();
+            let text: String = lines.iter().map(KeyLine::to_line).collect();
+            prop_assert_eq!(keys_from(text.as_bytes(), 1), Ok(lines));
+        }
+
+        #[test]
+        fn a_table_reads_back(rows in vec(("a[ a,;\t\"é]{0,5}", "[ a,;\t\"\r\né]{0,6}"), 0..5), delimiter in "[,;\t]") {
+            let mut table = csv::WriterBuilder::new().delimiter(delimiter.as_bytes()[0]).from_writer(Vec::new());
+            table.write_record(["key", "value"]).unwrap();
+            rows.iter().for_each(|(key, value)| table.write_record([key, value]).unwrap());
+            let lines = rows.into_iter().map(|(key, value)| line(key, value)).collect();
+            prop_assert_eq!(keys_from(&table.into_inner().unwrap()[..], 1), Ok(lines));
+        }
+    }
+}

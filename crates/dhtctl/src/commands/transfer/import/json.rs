@@ -1,0 +1,183 @@
+//! The formats in JSON: ours, etcd's and Consul's. Only one entry is in memory at a time.
+
+use super::sink::{Found, NOT_UTF8, Sink};
+use crate::commands::transfer::key_lines::{KeyLine, LINE_BYTES_MAX};
+use client::json::from_base64;
+use daemon::input::TextLines;
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+use std::cell::Cell;
+use std::io::{self, BufRead, BufReader, Read};
+
+pub(super) fn read_lines(text: impl BufRead, sink: &Sink) -> Result<(), String> {
+    sink.send(Found::Format("JSON lines"));
+    let mut lines = TextLines::new(text, LINE_BYTES_MAX);
+    for number in 1.. {
+        let Some(line) = lines.next_bytes().map_err(|error| format!("line {number}: {error}"))? else { break };
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        sink.key("line", number, KeyLine::parse(&line)).map_err(|why| {
+            if serde_json::from_slice::<IgnoredAny>(&line).is_err_and(|error| error.is_eof()) {
+                format!("line {number} is cut off; get a complete copy of the file")
+            } else if std::str::from_utf8(&line).is_err() {
+                format!("line {number}: {NOT_UTF8}")
+            } else {
+                why
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// JSON lines that were indented, as by `jq`.
+pub(super) fn read_objects(text: impl Read, sink: &Sink) -> Result<(), String> {
+    let entries = Entries::new(sink);
+    let mut objects = serde_json::Deserializer::from_reader(entries.limit(text)).into_iter::<Box<RawValue>>();
+    objects.try_for_each(|entry| entries.take(&entry.map_err(|error| explain(&error))?))
+}
+
+/// Arrays of entries, and answers of etcd.
+pub(super) fn read_documents(text: impl Read, sink: &Sink) -> Result<(), String> {
+    sink.send(Found::Format("JSON"));
+    let entries = Entries::new(sink);
+    let mut documents = serde_json::Deserializer::from_reader(entries.limit(text));
+    loop {
+        entries
+            .deserialize(&mut documents)
+            .map_err(|error| entries.failure.take().unwrap_or_else(|| explain(&error)))?;
+        match documents.end() {
+            Err(error) if error.is_syntax() => {} // another document follows
+            end => return end.map_err(|error| explain(&error)),
+        }
+    }
+}
+
+fn explain(error: &serde_json::Error) -> String {
+    match error.to_string() {
+        _ if error.is_eof() => format!("the JSON is cut off in line {}; get a complete copy of the file", error.line()),
+        why if why.starts_with("invalid unicode code point") => format!("line {}: {NOT_UTF8}", error.line()),
+        why => format!("the JSON is not understood: {why:.300}"),
+    }
+}
+
+/// An entry of etcd or Consul. Both encode values, and leave out empty ones.
+#[derive(Deserialize)]
+struct ForeignEntry {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(alias = "Value")]
+    value: Option<String>,
+    /// All entries of Consul have this.
+    #[serde(alias = "Flags")]
+    flags: Option<u64>,
+    lease: Option<serde_json::Value>,
+}
+
+struct Entries<'a> {
+    sink: &'a Sink,
+    count: Cell<u64>,
+    /// What was read since the last entry.
+    bytes: Cell<usize>,
+    is_etcd: Cell<bool>,
+    /// The error of an entry, without the place that serde adds.
+    failure: Cell<Option<String>>,
+}
+
+impl Entries<'_> {
+    fn new(sink: &Sink) -> Entries<'_> {
+        Entries { sink, count: Cell::new(0), bytes: Cell::new(0), is_etcd: Cell::new(false), failure: Cell::new(None) }
+    }
+
+    fn limit(&self, source: impl Read) -> impl Read {
+        BufReader::new(Limited { source, bytes: &self.bytes })
+    }
+
+    fn take(&self, entry: &RawValue) -> Result<(), String> {
+        self.bytes.set(0);
+        self.count.set(self.count.get() + 1);
+        let (format, line) = match serde_json::from_str::<ForeignEntry>(entry.get()) {
+            foreign if self.is_etcd.get() => {
+                ("etcd", foreign.map_err(|error| explain(&error)).and_then(|entry| self.of_etcd(entry)))
+            }
+            Ok(entry) if entry.flags.is_some() => ("Consul", self.of_consul(entry)),
+            _ => ("JSON", KeyLine::parse(entry.get().as_bytes())),
+        };
+        if self.count.get() == 1 {
+            self.sink.send(Found::Format(format));
+        }
+        self.sink.key("entry", self.count.get(), line)
+    }
+
+    fn of_etcd(&self, entry: ForeignEntry) -> Result<KeyLine, String> {
+        if entry.value.is_none() {
+            self.sink.remark("some values are empty; if you used etcdctl with --keys-only, import again without it");
+        }
+        let value = from_base64(entry.value.unwrap_or_default().as_bytes())?;
+        let has_lease = entry.lease.is_some_and(|lease| lease != 0 && lease != "0");
+        KeyLine::new(from_base64(entry.key.as_bytes())?, Some(value), None, has_lease.into())
+    }
+
+    fn of_consul(&self, entry: ForeignEntry) -> Result<KeyLine, String> {
+        if entry.flags != Some(0) {
+            self.sink.remark("some keys have flags of Consul, which are not imported");
+        }
+        KeyLine::new(entry.key.into(), Some(from_base64(entry.value.unwrap_or_default().as_bytes())?), None, 0)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &Entries<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &Entries<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an array of keys")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        while let Some(entry) = entries.next_element::<Box<RawValue>>()? {
+            self.take(&entry).inspect_err(|why| self.failure.set(Some(why.clone()))).map_err(A::Error::custom)?;
+        }
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut answer: A) -> Result<(), A::Error> {
+        self.is_etcd.set(true);
+        while let Some(field) = answer.next_key::<String>()? {
+            match field.as_str() {
+                "kvs" => answer.next_value_seed(self)?,
+                "more" => {
+                    if answer.next_value()? {
+                        self.sink.remark("etcd has more keys than these; use etcdctl without --limit");
+                    }
+                }
+                "header" | "count" => answer.next_value().map(|IgnoredAny| ())?,
+                other => return Err(A::Error::unknown_field(other, &["header", "kvs", "more", "count"])),
+            }
+        }
+        self.is_etcd.set(false);
+        Ok(())
+    }
+}
+
+struct Limited<'a, R> {
+    source: R,
+    bytes: &'a Cell<usize>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.bytes.get() > LINE_BYTES_MAX {
+            return Err(io::Error::other(format!("an entry is longer than the limit of {} MiB", LINE_BYTES_MAX >> 20)));
+        }
+        self.source.read(buffer).inspect(|count| self.bytes.set(self.bytes.get() + count))
+    }
+}

@@ -1,0 +1,61 @@
+//! Where the readers of all formats put what they find.
+
+use crate::commands::transfer::key_lines::KeyLine;
+use daemon::Failure;
+use tokio::sync::mpsc;
+
+/// No program can tell which of the many older encodings a file has.
+pub(super) const NOT_UTF8: &str =
+    "it is not UTF-8; name its encoding, for example --encoding windows-1252 for a western European Excel";
+
+#[derive(Debug)]
+pub(super) enum Found {
+    Format(&'static str),
+    /// With the number of its line or entry.
+    Key(u64, KeyLine),
+    /// A key that can't be imported. The text follows "left out 3 keys".
+    LeftOut(String),
+    /// Something that the user may not expect. It is shown once.
+    Remark(String),
+    End(Result<(), Failure>),
+}
+
+pub(super) struct Sink {
+    sender: mpsc::Sender<Found>,
+    first_number: u64,
+}
+
+impl Sink {
+    pub(super) fn new(sender: mpsc::Sender<Found>, first_number: u64) -> Sink {
+        Sink { sender, first_number }
+    }
+
+    pub(super) fn send(&self, found: Found) {
+        // The process is ending then.
+        let _failed = self.sender.blocking_send(found);
+    }
+
+    pub(super) fn remark(&self, text: impl Into<String>) {
+        self.send(Found::Remark(text.into()));
+    }
+
+    /// Takes the line or entry with this number. Before `--from-line`, even a wrong one is skipped.
+    pub(super) fn key(&self, unit: &str, number: u64, line: Result<KeyLine, String>) -> Result<(), String> {
+        match line {
+            _ if number < self.first_number => {}
+            Err(why) => return Err(format!("{unit} {number}: {why}")),
+            Ok(KeyLine { value: None, .. }) => {
+                return Err(format!("{unit} {number}: it has no value; add one, or remove the {unit}"));
+            }
+            Ok(line) if line.lease().is_some() => {
+                self.send(Found::LeftOut("that depended on leases of the old cluster".to_owned()));
+            }
+            Ok(line) => self.send(Found::Key(number, line)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn end(&self, outcome: Result<(), Failure>) {
+        self.send(Found::End(outcome));
+    }
+}

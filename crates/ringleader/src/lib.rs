@@ -1,0 +1,60 @@
+//! The client library for Ringleader. It finds the right node for each key, retries safely, and says when an outcome is unknown.
+//!
+//! Start a cluster with `dhtctl playground`, and connect to it:
+//!
+//! ```no_run
+//! use ringleader::{Client, Condition, Error, Options};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Error> {
+//!     let client = Client::connect(&["127.0.0.1:39000".to_owned()], Options::default()).await?;
+//!     client.put("hello", "world", Condition::None).await?;
+//!     if let Some(found) = client.get("hello").await? {
+//!         // Compare-and-set: only if the key has not changed since.
+//!         client.put("hello", "there", Condition::Version(found.version)).await?;
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Transactions
+//!
+//! Several keys change together, or none does:
+//!
+//! ```no_run
+//! # use ringleader::{Client, Error};
+//! # async fn transfer(client: Client) {
+//! match client.transaction().increment("alice", -5).increment("bob", 5).commit().await {
+//!     Ok(_) => println!("done"),
+//!     Err(Error::Unknown { .. }) => println!("it may or may not take effect"),
+//!     Err(error) => println!("nothing was changed: {error}"),
+//! }
+//! # }
+//! ```
+//!
+//! # Scans and TTLs
+//!
+//! ```no_run
+//! # use ringleader::{Client, Error, ScanOptions};
+//! # use std::time::Duration;
+//! # async fn prolong(client: Client) -> Result<(), Error> {
+//! let mut sessions = client.scan(ScanOptions { prefix: "session/".into(), ..ScanOptions::default() });
+//! while let Some(session) = sessions.next().await? {
+//!     client.set_ttl(session.key, Some(Duration::from_secs(3600))).await?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`Client::watch`] streams changes, and [`Coordination`] has leases, locks and elections. For an encrypted cluster, give
+//! [`Leaders::through`] a [`Connector`] with [`Credentials`]. For one with users, give [`Leaders::on_behalf_of`] a token.
+
+pub use bytes::Bytes;
+#[doc(inline)]
+pub use client::*;
+pub use tls::{Credentials, CredentialsFile};
+pub use types;
+pub use types::{
+    Condition, Edit, EditError, ErrorCode, Excerpt, Fence, FencingToken, HashEdit, LeaseId, Lifetime, NewLifetime,
+    NodeId, OnlyIf, OperationResult, PartitionId, Record, Seq, Transaction, TransactionOperation, View, limits,
+};

@@ -1,0 +1,65 @@
+//! Counts and deletes all keys with a prefix.
+
+use super::answer::{answer, bad_request};
+use super::gateway::{Gateway, client_failure};
+use axum::extract::{Extension, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{Response, Result};
+use bytes::Bytes;
+use daemon::gate::Visitor;
+use serde::Deserialize;
+use serde_json::json;
+use std::sync::Arc;
+use types::access::Action;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Counted {
+    #[serde(default)]
+    prefix: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Deleted {
+    #[serde(default)]
+    prefix: String,
+    /// An empty prefix is more often an unset variable.
+    #[serde(default)]
+    all: bool,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(super) async fn count(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(visitor): Extension<Visitor>,
+    Query(Counted { prefix }): Query<Counted>,
+) -> Result<Response> {
+    let _turn = gateway.listings.acquire().await;
+    let client = gateway.client("GET", &visitor, &[Action::Read(prefix.as_bytes())]).await?;
+    let count = client.count(prefix).await.map_err(|error| client_failure("GET", &error))?;
+    Ok(answer(StatusCode::OK, json!({ "message": "Keys counted successfully", "count": count })))
+}
+
+pub(super) async fn delete(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(visitor): Extension<Visitor>,
+    Query(Deleted { prefix, all, dry_run }): Query<Deleted>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response> {
+    if prefix.is_empty() != all || !body.is_empty() || headers.contains_key(header::IF_MATCH) {
+        let error = "give either ?prefix=P or ?all=true, optionally &dry_run=true, and no body or condition";
+        return Ok(bad_request("DELETE", error));
+    }
+    let _turn = gateway.listings.acquire().await;
+    let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];
+    let client = gateway.client("DELETE", &visitor, &actions).await?;
+    let (message, count) = match dry_run {
+        true => ("Nothing was deleted, because this is a dry run", client.count(prefix).await),
+        false => ("Deleted successfully", client.delete_prefix(prefix).await),
+    };
+    let count = count.map_err(|error| client_failure("DELETE", &error))?;
+    Ok(answer(StatusCode::OK, json!({ "message": message, "count": count })))
+}

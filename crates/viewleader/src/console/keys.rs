@@ -1,0 +1,79 @@
+//! The console's list of keys. The viewleader reads them from the storage nodes, with the visitor's permissions.
+
+use super::origins;
+use crate::services::LeadersService;
+use axum::extract::{Extension, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use bytes::Bytes;
+use client::json::{JsonKey, from_bytes};
+use client::{Client, Error, Options, ScanOptions};
+use daemon::gate::Visitor;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use types::access::Action;
+
+const PAGE_KEYS: usize = 50;
+const SCAN_BYTES_MAX: usize = 4 << 20;
+/// Each request has connections to all nodes.
+const REQUESTS_MAX: usize = 2;
+
+type Refusal = (StatusCode, String);
+
+/// `key` and `after` are JSON, as an answer has named the key.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wanted {
+    #[serde(default)]
+    prefix: String,
+    after: Option<String>,
+    key: Option<String>,
+}
+
+pub(super) fn router<S>(service: LeadersService) -> Router<S> {
+    Router::new().route("/console/keys", get(browse)).with_state((service, Arc::new(Semaphore::new(REQUESTS_MAX))))
+}
+
+async fn browse(
+    State((service, turns)): State<(LeadersService, Arc<Semaphore>)>,
+    Extension(mut visitor): Extension<Visitor>,
+    Query(Wanted { prefix, after, key }): Query<Wanted>,
+    headers: HeaderMap,
+) -> Result<Response, Refusal> {
+    origins::reader(&headers, &[]).map_err(|why| (StatusCode::FORBIDDEN, why.to_owned()))?;
+    let (prefix, after, key) = (Bytes::from(prefix), parse_key(after.as_deref())?, parse_key(key.as_deref())?);
+    let allowed = visitor.check(&Action::Read(key.as_ref().unwrap_or(&prefix)));
+    allowed.map_err(|denied| (StatusCode::FORBIDDEN, denied.to_string()))?;
+    let _turn = turns.acquire().await;
+    let read = async {
+        let leaders = service.as_client()?.on_behalf_of(visitor.sender());
+        let client = Client::connect_through(leaders, Options::default()).await?;
+        match key {
+            Some(key) => Ok(json!({ "value": client.get(key).await?.map(|found| from_bytes(&found.value)) })),
+            None => list(&client, prefix, after.unwrap_or_default()).await,
+        }
+    };
+    let found = read.await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let headers = [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    Ok((headers, Json(found)).into_response())
+}
+
+fn parse_key(json: Option<&str>) -> Result<Option<Bytes>, Refusal> {
+    let key = json.map(|json| serde_json::from_str(json).map(|JsonKey(key)| key)).transpose();
+    key.map_err(|error| (StatusCode::BAD_REQUEST, format!("write a key as JSON: {error}")))
+}
+
+async fn list(client: &Client, prefix: Bytes, after: Bytes) -> Result<Value, Error> {
+    let (limit, memory_bytes_max) = (Some(PAGE_KEYS as u64 + 1), SCAN_BYTES_MAX);
+    let mut scan =
+        client.scan(ScanOptions { prefix, after, limit, keys_only: true, with_lifetimes: false, memory_bytes_max });
+    let mut keys = Vec::new();
+    while let Some(item) = scan.next().await? {
+        keys.push(from_bytes(&item.key));
+    }
+    Ok(json!({ "more": keys.len() > PAGE_KEYS, "keys": keys[..keys.len().min(PAGE_KEYS)] }))
+}

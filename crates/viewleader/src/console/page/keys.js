@@ -1,0 +1,57 @@
+// Lists keys by prefix, and shows a value. Both are users' text, and never become markup.
+
+import { $, put, rows } from "./rows.js";
+
+/** @typedef {string | {base64: string}} Bytes */
+
+/** @type {Bytes[]} */
+let keys = [];
+let prefix = "", requests = 0;
+
+/** @param {Bytes} bytes @returns {string} */
+const text = bytes => typeof bytes === "string" ? bytes : `base64:${bytes.base64}`;
+
+/**
+ * Shows the answer, unless a later request has begun.
+ * @param {Record<string, string>} query
+ * @param {(answer: any) => void} show
+ */
+async function ask(query, show) {
+  const request = ++requests;
+  try {
+    const response = await fetch(`${location.origin}/console/keys?${new URLSearchParams(query)}`);
+    if (!response.ok) throw new Error(await response.text());
+    const answer = await response.json();
+    if (request === requests) show(answer);
+  } catch (error) {
+    if (request === requests) put($("keys-sum"), error.message);
+  }
+}
+
+/** @param {{keys: Bytes[], more: boolean}} page */
+function addPage(page) {
+  keys.push(...page.keys);
+  rows("key-rows", keys, JSON.stringify, key => ({ name: text(key) }));
+  $("more-keys").hidden = !page.more;
+  put($("keys-sum"), `${page.more ? "the first " : ""}${keys.length} ${keys.length === 1 ? "key" : "keys"}`);
+}
+
+/** Begins to react to the form and the list. */
+export function browseKeys() {
+  $("prefix-form").addEventListener("submit", event => {
+    event.preventDefault();
+    [prefix, keys] = [$("prefix").value, []];
+    addPage({ keys: [], more: false });
+    put($("value"));
+    put($("keys-sum"), "looking …");
+    ask({ prefix }, addPage);
+  });
+  $("more-keys").addEventListener("click", () => ask({ prefix, after: JSON.stringify(keys.at(-1)) }, addPage));
+  $("key-rows").addEventListener("click", ({ target }) => {
+    if (!target.dataset.key) return;
+    for (const row of $("key-rows").children) row.setAttribute("aria-pressed", row === target);
+    put($("value"));
+    ask({ key: target.dataset.key }, ({ value }) =>
+      value === null ? put($("keys-sum"), "this key no longer exists") : put($("value"), text(value)));
+  });
+}
