@@ -33,7 +33,7 @@ use wire::transactions::step_bytes;
 use wire::v1::kv_client::KvClient;
 use wire::{Connector, v1};
 
-/// A batch takes no more requests once it has this size.
+/// The size of a batch. A larger request travels alone.
 const BATCH_BYTES: usize = 1 << 20;
 /// An upper estimate of what a request needs on the wire in addition to its key and value.
 const REQUEST_OVERHEAD_BYTES: usize = 64;
@@ -375,7 +375,7 @@ impl Stream for Outbound {
         let fits = state.outbox.iter().take_while(|request| {
             let before = bytes;
             bytes += request_bytes(request);
-            before < BATCH_BYTES
+            before == 0 || bytes <= BATCH_BYTES
         });
         let count = fits.count();
         let requests = if count == state.outbox.len() {

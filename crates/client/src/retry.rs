@@ -149,7 +149,7 @@ impl<'a> RetriedRequest<'a> {
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<(oneshot::Receiver<Reply>, Option<PendingReceipt>)> {
-        let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(10));
+        let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(self.operation.time_factor() << self.timeouts.min(10));
         let attempt_deadline = self.deadline.min(now + attempt_timeout);
         let remaining_ms = self.deadline.duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         let operation = Some(self.operation.to_wire());

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::outcome::{CollectedKey, Found, Transacted};
 use crate::retry::Answer;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{
@@ -248,11 +248,8 @@ impl Client {
     async fn read_without_locks(&self, transaction: &Transaction) -> Result<Option<Transacted>, Error> {
         let count = self.view().partition_count;
         let mut by_partition: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
-        for key in transaction.keys() {
-            let keys = by_partition.entry(count.partition_of(key)).or_default();
-            if !keys.contains(key) {
-                keys.push(key.clone());
-            }
+        for key in BTreeSet::from_iter(transaction.keys()) {
+            by_partition.entry(count.partition_of(key)).or_default().push(key.clone());
         }
         let mut previous: Option<Vec<Vec<CollectedKey>>> = None;
         for _ in 0..UNLOCKED_READS_MAX {

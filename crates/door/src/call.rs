@@ -62,8 +62,8 @@ impl Door {
 
     /// Sends an operation to its partition's primary.
     ///
-    /// Repeats it while the partition changes hands or another transaction has its keys. P28 (request IDs): also if the outcome
-    /// is unknown, because the next attempt gets the answer to the first one.
+    /// Repeats it while the partition changes hands, is overloaded, or another transaction has its keys. P28 (request IDs): also
+    /// if the outcome is unknown, because the next attempt gets the answer to the first one.
     pub async fn call(&self, visitor: &Visitor, operation: Operation, patience: Patience) -> Answered {
         use ErrorCode::{Conflict, NotPrimary, Overloaded, StampTooOld, Unavailable, Unknown};
         let mut operation = operation.identified(|| self.next_identity());
@@ -101,7 +101,10 @@ impl Door {
             may_be_done |= failure.code == Unknown;
             let is_momentary = match failure.code {
                 NotPrimary | Unavailable | Conflict | Unknown => self.node.status().is_some(),
-                Overloaded => !std::mem::replace(&mut reserves, true),
+                Overloaded => {
+                    reserves = true;
+                    true
+                }
                 StampTooOld if !may_be_done => restamp(&mut operation, failure.stamp),
                 _ => false,
             };
@@ -166,7 +169,7 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Status;
+    use crate::node::{KeyCount, Peer, Status};
     use daemon::gate::Gate;
     use futures::FutureExt;
     use futures::future::BoxFuture;
@@ -201,8 +204,12 @@ mod tests {
             async {}.boxed()
         }
 
-        fn count_keys(&self, _: BTreeSet<PartitionId>) -> BoxFuture<'_, u64> {
-            async { 0 }.boxed()
+        fn peers(&self) -> Vec<Peer> {
+            Vec::new()
+        }
+
+        fn count_keys(&self, _: BTreeSet<PartitionId>) -> BoxFuture<'_, KeyCount> {
+            async { KeyCount::default() }.boxed()
         }
     }
 
@@ -250,9 +257,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_read_reserves_memory_only_after_it_has_found_none() {
-        let (result, asked) = call(Operation::Get("k".into()), &[Answer::Error(ErrorCode::Overloaded)]).await;
+        let answers = [Answer::Error(ErrorCode::Overloaded), Answer::Error(ErrorCode::Overloaded), Answer::NotFound];
+        let (result, asked) = call(Operation::Get("k".into()), &answers).await;
         let reserved: Vec<bool> = asked.iter().map(|(_, is_reserved)| *is_reserved).collect();
-        assert_eq!((result, reserved), (Err(ErrorCode::Overloaded), vec![false, true]));
+        assert_eq!((result, reserved), (Ok(Answer::NotFound), vec![false, true, true]));
     }
 
     #[tokio::test]

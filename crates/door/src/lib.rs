@@ -8,6 +8,7 @@
 
 mod call;
 mod cluster_client;
+mod database;
 mod held_body;
 pub mod memory;
 mod node;
@@ -16,8 +17,9 @@ mod response;
 
 pub use call::{Answered, Backoff, Door, Patience};
 pub use cluster_client::ClusterClient;
+pub use database::Database;
 pub use held_body::HeldBody;
-pub use node::{Node, Status};
+pub use node::{KeyCount, Node, Peer, Status};
 pub use operation::{Operation, answer_bytes_max, is_repeatable_read};
 pub use replcore::{Answer, KeyState, KeyVersion};
 pub use response::{Failure, Response, ResponseSlot};

@@ -1,5 +1,6 @@
 //! What the door needs of its node.
 
+use crate::database::Database;
 use crate::response::ResponseSlot;
 use daemon::gate::Visitor;
 use futures::future::BoxFuture;
@@ -26,8 +27,27 @@ pub trait Node: Send + Sync {
         slot: ResponseSlot,
     ) -> BoxFuture<'a, ()>;
 
-    /// Counts the keys of these partitions, with every write that was acknowledged before.
-    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, u64>;
+    /// Counts the keys of these partitions.
+    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, KeyCount>;
+
+    /// The other storage nodes that this one has met.
+    fn peers(&self) -> Vec<Peer>;
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyCount {
+    pub by_database: [u64; Database::COUNT],
+    /// It has every write that was acknowledged before. Otherwise, a primary has not answered in time.
+    pub is_exact: bool,
+}
+
+/// What another storage node says about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    pub node: NodeId,
+    /// It runs release 0.2 or older, and takes only small transactions.
+    pub is_older: bool,
+    pub redis_port: Option<u16>,
 }
 
 /// An accepted node at one moment.

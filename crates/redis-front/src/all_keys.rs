@@ -3,7 +3,7 @@
 //! # How a scan misses nothing
 //!
 //! A client's cursor is a number, and any node must be able to continue from it. So a scan goes through the partitions, and
-//! through each of them in the order of the keys' hashes: the cursor is the partition with 48 bits of the last hash. A key that
+//! through each of them in the order of the keys' hashes: the cursor is the partition with 37 bits of the last hash. A key that
 //! exists throughout the scan has the same hash throughout, and is returned exactly once, whatever else is written.
 //!
 //! Partitions are stored in the order of their keys, so each page reads the names of the whole partition. Pages are therefore
@@ -16,10 +16,10 @@ use crate::glob;
 use crate::plan::{edit, read_header, type_of};
 use crate::reply::Reply;
 use bytes::Bytes;
-use door::{Answer, Operation};
+use door::{Answer, Database, Operation};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
-use types::limits::{PAGE_RECORDS_MAX, TRANSACTION_KEYS_MAX};
+use types::limits::{PAGE_RECORDS_MAX, SMALL_TRANSACTION_KEYS_MAX};
 use types::{Edit, PartitionCount, PartitionId, Position};
 
 /// Partitions read at the same time.
@@ -32,20 +32,19 @@ const PAGE_KEYS_MIN: usize = 512;
 const PAGE_KEYS_MAX: usize = 10_000;
 /// Most bytes of keys in an answer to `KEYS`.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The bits of a cursor that are a place within a partition.
-const PLACE_BITS: u32 = 48;
+/// The bits of a cursor that are a place within a partition. With the 16 of the partition, it fits into JavaScript's numbers.
+const PLACE_BITS: u32 = 37;
 
 /// Carries out one of these commands.
-pub(crate) async fn run(gateway: &Gateway, task: AllKeys, arguments: Arguments, may_delete: bool) -> Reply {
+pub(crate) async fn run(gateway: &Gateway, task: AllKeys, arguments: Arguments) -> Reply {
+    let database = arguments.database;
     let result = match task {
         AllKeys::Scan => scan(gateway, arguments).await,
         AllKeys::Match => matching(gateway, arguments).await,
-        AllKeys::Count => count(gateway).await,
-        AllKeys::Random => random(gateway).await,
-        AllKeys::Delete if may_delete => delete(gateway).await,
-        AllKeys::Delete => {
-            Err(Reply::error("NOPERM deleting all keys is switched off; start the nodes with --redis-flushall"))
-        }
+        AllKeys::Count => count(gateway, database).await,
+        AllKeys::Random => random(gateway, database).await,
+        AllKeys::DeleteDatabase => delete(gateway, Some(database)).await,
+        AllKeys::DeleteAll => delete(gateway, None).await,
     };
     result.unwrap_or_else(|error| error)
 }
@@ -59,7 +58,7 @@ fn place(key: &[u8], count: PartitionCount) -> u64 {
     (within as u64).max(1)
 }
 
-/// Passes the names of a partition's keys to `take`, page by page.
+/// Passes a partition's keys to `take`, page by page.
 async fn each_key(gateway: &Gateway, partition: u32, prefix: &[u8], mut take: impl FnMut(Bytes)) -> Result<(), Reply> {
     let mut after = Bytes::new();
     loop {
@@ -74,8 +73,26 @@ async fn each_key(gateway: &Gateway, partition: u32, prefix: &[u8], mut take: im
     }
 }
 
+/// As [`each_key`], with the names that the keys of one database have there.
+async fn each_name(
+    gateway: &Gateway,
+    partition: u32,
+    database: Database,
+    prefix: &[u8],
+    mut take: impl FnMut(Bytes),
+) -> Result<(), Reply> {
+    each_key(gateway, partition, &database.key(Bytes::copy_from_slice(prefix)), |key| {
+        let (found_in, name) = Database::split(&key);
+        if found_in == database {
+            take(key.slice_ref(name));
+        }
+    })
+    .await
+}
+
 /// The options of `SCAN`.
 struct Wanted {
+    database: Database,
     pattern: Option<Bytes>,
     count: usize,
     /// The name of a type, in any case.
@@ -83,7 +100,7 @@ struct Wanted {
 }
 
 fn wanted(arguments: &mut Arguments) -> Result<Wanted, Refusal> {
-    let mut wanted = Wanted { pattern: None, count: PAGE_KEYS_MIN, kind: None };
+    let mut wanted = Wanted { database: arguments.database, pattern: None, count: PAGE_KEYS_MIN, kind: None };
     while let Some(option) = arguments.option() {
         match option.as_str() {
             "MATCH" => wanted.pattern = Some(arguments.pattern()?),
@@ -104,6 +121,9 @@ async fn scan(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Repl
     let wanted = wanted(&mut arguments)?;
     let partitions = gateway.partition_count()?;
     let (mut partition, mut after) = ((cursor >> PLACE_BITS) as u32, cursor & ((1 << PLACE_BITS) - 1));
+    if partition >= partitions.get() {
+        return Err(Reply::error("ERR invalid cursor; begin the scan again with 0"));
+    }
     let mut keys: Vec<Bytes> = Vec::new();
     let mut at_once = 1;
     while partition < partitions.get() {
@@ -149,7 +169,7 @@ async fn first_by_place(
     let pattern = wanted.pattern.as_deref().unwrap_or(b"*");
     let mut first: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
     let (mut count, mut resume) = (0, None);
-    each_key(gateway, partition, glob::prefix(pattern), |key| {
+    each_name(gateway, partition, wanted.database, glob::prefix(pattern), |key| {
         let place = place(&key, partitions);
         if place <= after || resume.is_some_and(|resume| place > resume) || !glob::fits(pattern, &key) {
             return;
@@ -168,16 +188,17 @@ async fn first_by_place(
     .await?;
     let mut keys: Vec<Bytes> = first.into_values().flatten().collect();
     if let Some(kind) = &wanted.kind {
-        keys = of_type(gateway, &keys, kind).await?;
+        keys = of_type(gateway, wanted.database, &keys, kind).await?;
     }
     Ok(Page { keys, resume })
 }
 
 /// The keys whose values have this type. All keys must be in the same partition.
-async fn of_type(gateway: &Gateway, keys: &[Bytes], kind: &[u8]) -> Result<Vec<Bytes>, Reply> {
+async fn of_type(gateway: &Gateway, database: Database, keys: &[Bytes], kind: &[u8]) -> Result<Vec<Bytes>, Reply> {
     let mut found = Vec::new();
-    for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
-        let (headers, _memory) = gateway.carry_out(keys.iter().cloned().map(read_header).collect()).await?;
+    for keys in keys.chunks(SMALL_TRANSACTION_KEYS_MAX) {
+        let steps = keys.iter().map(|name| read_header(database.key(name.clone())));
+        let (headers, _memory) = gateway.carry_out(steps.collect()).await?;
         for (key, header) in keys.iter().zip(&headers) {
             if kind.eq_ignore_ascii_case(type_of(header).as_bytes()) {
                 found.push(key.clone());
@@ -189,12 +210,12 @@ async fn of_type(gateway: &Gateway, keys: &[Bytes], kind: &[u8]) -> Result<Vec<B
 
 /// `KEYS pattern`
 async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, Reply> {
-    let pattern = arguments.pattern()?;
+    let (database, pattern) = (arguments.database, arguments.pattern()?);
     let parts = (0..gateway.partition_count()?.get()).map(|partition| {
         let pattern = &pattern;
         async move {
             let (mut keys, mut bytes) = (Vec::new(), 0);
-            each_key(gateway, partition, glob::prefix(pattern), |key| {
+            each_name(gateway, partition, database, glob::prefix(pattern), |key| {
                 if bytes <= ANSWER_BYTES_MAX && glob::fits(pattern, &key) {
                     bytes += key.len() + size_of::<Reply>();
                     keys.push(Reply::Bytes(Bytes::copy_from_slice(&key)));
@@ -217,13 +238,13 @@ async fn matching(gateway: &Gateway, mut arguments: Arguments) -> Result<Reply, 
 }
 
 /// `DBSIZE`: has every write that was acknowledged before.
-async fn count(gateway: &Gateway) -> Result<Reply, Reply> {
+async fn count(gateway: &Gateway, database: Database) -> Result<Reply, Reply> {
     gateway.check_user()?;
-    Ok(Reply::Integer(i64::try_from(gateway.count_keys().await?).unwrap_or(i64::MAX)))
+    Ok(Reply::Integer(i64::try_from(gateway.count_keys().await?.by_database[database.number()]).unwrap_or(i64::MAX)))
 }
 
 /// `RANDOMKEY`: any key can be the answer, but not all are equally likely.
-async fn random(gateway: &Gateway) -> Result<Reply, Reply> {
+async fn random(gateway: &Gateway, database: Database) -> Result<Reply, Reply> {
     let number =
         getrandom::u64().map_err(|error| Reply::error(format!("ERR the system has no random numbers: {error}")))?;
     let partitions = gateway.partition_count()?;
@@ -231,7 +252,7 @@ async fn random(gateway: &Gateway) -> Result<Reply, Reply> {
     for step in 0..partitions.get() {
         let partition = first.wrapping_add(step) % partitions.get();
         let mut nearest: Option<(u64, Bytes)> = None;
-        each_key(gateway, partition, b"", |key| {
+        each_name(gateway, partition, database, b"", |key| {
             let distance = place(&key, partitions).wrapping_sub(begin);
             if nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest) {
                 nearest = Some((distance, Bytes::copy_from_slice(&key)));
@@ -245,18 +266,28 @@ async fn random(gateway: &Gateway) -> Result<Reply, Reply> {
     Ok(Reply::Null)
 }
 
-/// `FLUSHALL`: deletes every key that exists when it begins. Not atomic.
-async fn delete(gateway: &Gateway) -> Result<Reply, Reply> {
+/// `FLUSHDB`, or `FLUSHALL` without a database: deletes every key that exists when it begins. Not atomic.
+async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, Reply> {
+    if !gateway.settings.may_delete_all {
+        return Err(Reply::error("NOPERM deleting all keys is switched off; start the nodes with --redis-flushall"));
+    }
+    let prefix = &database.unwrap_or_default().key(Bytes::new());
     let parts = gateway.partition_count()?.ids().map(|PartitionId(partition)| async move {
         let mut keys = Vec::new();
-        each_key(gateway, partition, b"", |key| keys.push(Bytes::copy_from_slice(&key))).await?;
-        for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
+        each_key(gateway, partition, prefix, |key| keys.push(Bytes::copy_from_slice(&key))).await?;
+        keys.retain(|key| database.is_none_or(|database| Database::split(key).0 == database));
+        for keys in keys.chunks(SMALL_TRANSACTION_KEYS_MAX) {
             gateway.change(keys.iter().map(|key| edit(key.clone(), Edit::Delete)).collect()).await?;
         }
         Ok::<_, Reply>(())
     });
-    stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect::<()>().await?;
-    Ok(Reply::OK)
+    match stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect().await {
+        // P29 (honest outcomes).
+        Err(Reply::Error(why)) if why.starts_with("UNAVAILABLE") => {
+            Err(Reply::error(format!("UNKNOWN some keys may be deleted; for the others: {why}")))
+        }
+        deleted => deleted.map(|()| Reply::OK),
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::reply::Reply;
 use bytes::Bytes;
+use door::Database;
 use std::borrow::Cow;
 use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{Decimal, hash};
@@ -33,13 +34,15 @@ pub(crate) struct Arguments {
     pub(crate) command: &'static str,
     /// Milliseconds since 1970.
     pub(crate) now_ms: u64,
+    /// Where its keys are.
+    pub(crate) database: Database,
 }
 
 impl Arguments {
-    pub(crate) fn new(words: Vec<Bytes>, command: &'static str, now_ms: u64) -> Arguments {
+    pub(crate) fn new(words: Vec<Bytes>, command: &'static str, now_ms: u64, database: Database) -> Arguments {
         let mut words = words.into_iter();
         words.next();
-        Arguments { words, command, now_ms }
+        Arguments { words, command, now_ms, database }
     }
 
     /// How many are left.
@@ -68,16 +71,18 @@ impl Arguments {
         self.words.next().map(|word| String::from_utf8_lossy(&word).to_ascii_uppercase())
     }
 
+    /// The key as it is stored.
+    ///
     /// # Errors
-    /// If it is too long, or there is none.
+    /// As [`stored_key`], or if there is none.
     pub(crate) fn key(&mut self) -> Result<Bytes, Refusal> {
-        match self.word()? {
-            key if key.is_empty() => Err("ERR the key is empty; keys have 1 to 1024 bytes".into()),
-            key if key.len() > KEY_BYTES_MAX => {
-                Err(Refusal(format!("ERR the key has {} bytes, the limit is {KEY_BYTES_MAX}", key.len()).into()))
-            }
-            key => Ok(key),
-        }
+        stored_key(self.database, self.word()?)
+    }
+
+    /// # Errors
+    /// If it is not the number of a database, or there is none.
+    pub(crate) fn database_number(&mut self) -> Result<Database, Refusal> {
+        Database::new(self.integer()?).ok_or("ERR DB index is out of range".into())
     }
 
     /// A pattern or the name of a channel.
@@ -155,6 +160,18 @@ impl Arguments {
     /// The error for a lifetime that makes no sense.
     pub(crate) fn invalid_lifetime(&self) -> Refusal {
         Refusal(format!("ERR invalid expire time in '{}' command", self.command).into())
+    }
+}
+
+/// # Errors
+/// If the name is empty or too long.
+pub(crate) fn stored_key(database: Database, name: Bytes) -> Result<Bytes, Refusal> {
+    let (bytes, key) = (name.len(), database.key(name));
+    let limit = KEY_BYTES_MAX - (key.len() - bytes);
+    match bytes {
+        0 => Err("ERR the key is empty; keys have 1 to 1024 bytes".into()),
+        _ if bytes > limit => Err(Refusal(format!("ERR the key has {bytes} bytes, the limit is {limit}").into())),
+        _ => Ok(key),
     }
 }
 

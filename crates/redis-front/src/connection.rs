@@ -35,6 +35,11 @@ const PIPELINED_BYTES_MAX: usize = 128 << 10;
 /// How long a client may take to read a part of its replies, or to send the rest of a command.
 const PATIENCE: Duration = Duration::from_secs(15);
 
+const TOO_LARGE: &str =
+    "ERR request exceeds maximum allowed size (1 MiB for a value, 8 MiB or 65536 arguments together); split it";
+
+type Request = Result<Vec<Bytes>, ProtocolError>;
+
 struct Client {
     connection: Connection,
     session: Session,
@@ -44,6 +49,8 @@ struct Client {
     input_memory: Option<Held>,
     /// When the command of which a part has arrived must be complete.
     input_deadline: Option<Instant>,
+    /// The request that has ended a series of scripts.
+    peeked: Option<Request>,
     /// An understood command that waits for earlier ones.
     next: Option<(Begun, Protocol)>,
     running: Pipeline,
@@ -65,6 +72,7 @@ pub(crate) async fn serve(connection: Connection, session: Session) -> io::Resul
         input: BytesMut::new(),
         input_memory: None,
         input_deadline: None,
+        peeked: None,
         next: None,
         running: Pipeline::default(),
         window: RUNNING_MIN,
@@ -134,24 +142,44 @@ impl Client {
                 self.reply(messages);
                 continue;
             }
-            match self.parser.take(&mut self.input) {
-                Ok(None) => return true,
-                Ok(Some(words)) => self.understand(words),
-                Err(ProtocolError(what)) => {
-                    self.session.is_closing = true;
-                    self.reply(Reply::error(format!("ERR Protocol error: {what}")));
-                }
+            let Some(request) = self.take_request() else { return true };
+            let before = self.session.protocol;
+            self.session.set_pipelining(!self.running.is_empty() || !self.input.is_empty());
+            match self.understand(request) {
+                Begun::Done(reply) => self.reply(reply),
+                command => self.next = Some((command, before)),
             }
         }
         false
     }
 
-    fn understand(&mut self, words: Vec<Bytes>) {
+    fn take_request(&mut self) -> Option<Request> {
+        let request = self.peeked.take().or_else(|| self.parser.take(&mut self.input).transpose())?;
         self.input_deadline = None;
-        let before = self.session.protocol;
-        match self.session.begin(words) {
-            Begun::Done(reply) => self.reply(reply),
-            command => self.next = Some((command, before)),
+        Some(request)
+    }
+
+    fn understand(&mut self, request: Request) -> Begun {
+        match request {
+            Ok(words) if self.session.runs_script(&words) => {
+                let mut calls = vec![words];
+                while calls.len() < self.window {
+                    match self.take_request() {
+                        Some(Ok(words)) if self.session.runs_script(&words) => calls.push(words),
+                        other => {
+                            self.peeked = other;
+                            break;
+                        }
+                    }
+                }
+                self.session.begin_scripts(calls)
+            }
+            Ok(words) => self.session.begin(words),
+            Err(ProtocolError::TooLarge) => self.session.refuse(TOO_LARGE.into()),
+            Err(ProtocolError::Broken(what)) => {
+                self.session.is_closing = true;
+                Begun::Done(Reply::error(format!("ERR Protocol error: {what}")))
+            }
         }
     }
 
@@ -233,7 +261,7 @@ impl Client {
             if let Some(memory) = &mut self.input_memory {
                 memory.set(begun);
             }
-            self.input.reserve(INPUT_BYTES.max(begun.saturating_sub(self.input.len())));
+            self.input.reserve(INPUT_BYTES.max(self.parser.bytes_awaited().saturating_sub(self.input.len())));
             self.connection.read_buf(&mut self.input).await
         };
         let read = timeout_at(deadline, reading).await;

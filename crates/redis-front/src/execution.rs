@@ -4,10 +4,11 @@ use crate::gateway::{Answer, Gateway};
 use crate::optimistic;
 use crate::plan::Plan;
 use crate::reply::Reply;
+use crate::scripts::{self, Work};
 use crate::steps::REPLY_TOO_LARGE;
 use crate::watched_keys::WatchedKeys;
 use types::OperationResult;
-use types::limits::TRANSACTION_READ_BYTES_MAX;
+use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
 
 /// Carries out a single command.
 pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
@@ -21,7 +22,11 @@ pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> 
         return Ok(Answer { reply: results.map_or(Reply::Integer(0), reply), memory });
     }
     let (mut results, mut memory, mut bytes) = (Vec::with_capacity(steps.len()), Vec::new(), 0);
-    for part in Plan::parts(steps, is_divisible) {
+    let parts = match is_divisible && steps.len() > SMALL_TRANSACTION_KEYS_MAX {
+        true => steps.chunks(gateway.keys_max()).map(<[_]>::to_vec).collect(),
+        false => vec![steps],
+    };
+    for part in parts {
         let (more, held) = match gateway.carry_out(part).await {
             // P29 (honest outcomes): every other error would mean that nothing was done.
             Err(Reply::Error(why)) if results.iter().any(OperationResult::has_changed) => {
@@ -40,8 +45,12 @@ pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> 
 }
 
 /// Carries out the commands of a transaction together, if the watched keys have not changed.
-pub(crate) async fn run_together(gateway: &Gateway, watched: WatchedKeys, plans: Vec<Plan>) -> Result<Answer, Reply> {
+pub(crate) async fn run_together(gateway: &Gateway, watched: WatchedKeys, works: Vec<Work>) -> Result<Answer, Reply> {
     let Some(watched) = watched.into_conditions(gateway).await? else { return Ok(Reply::NullList.into()) };
+    if works.iter().any(Work::is_script) {
+        return Ok(scripts::run_transaction(gateway, watched, works).await);
+    }
+    let plans: Vec<Plan> = works.into_iter().filter_map(Work::into_plan).collect();
     if plans.iter().any(Plan::reads_first) {
         let (replies, memory) = optimistic::run(gateway, watched, plans).await?;
         return Ok(Answer { reply: replies.map_or(Reply::NullList, Reply::List), memory });

@@ -1,21 +1,29 @@
 //! The way from commands to the cluster: through the node's door.
 //!
-//! Client libraries repeat commands by themselves, for most of them after a timeout of 2 seconds or more. So every command is
-//! answered earlier, and says honestly what has happened (P29, honest outcomes):
-//! - `LOADING …`: nothing was done. Libraries know this error from Redis, and repeat the command.
-//! - `UNKNOWN …`: the command may or may not have taken effect. No library knows the word, so none repeats the command.
+//! Client libraries repeat commands by themselves after a timeout. So every command is answered earlier, and says honestly what has
+//! happened (P29, honest outcomes):
+//! - `UNAVAILABLE …`: nothing was done.
+//! - `UNKNOWN …`: the command may or may not have taken effect.
+//!
+//! No library knows these words, on purpose. After Redis's own, such as `LOADING` or `TRYAGAIN`, some send their whole pipeline
+//! again, with the writes that have succeeded.
 
 use crate::reply::Reply;
 use daemon::gate::Visitor;
 use door::memory::Held;
-use door::{Answered, Door, Operation, Patience, Status};
+use door::{Answered, Backoff, Door, KeyCount, Operation, Patience, Status};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 use types::access::Action;
+use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_KEYS_MAX};
 use types::{ErrorCode, PartitionCount};
 
-/// Every command is answered within this time.
+/// A single command is answered within this time. The shortest timeout of a library is 2 seconds.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(1_500);
+/// The same for pipelines, scripts and large transactions. Libraries that resend them wait for 5 seconds.
+pub(crate) const BULK_ANSWER_MAX: Duration = Duration::from_secs(4);
 
 /// A reply with the memory that it takes until it has left.
 pub(crate) struct Answer {
@@ -29,31 +37,56 @@ impl From<Reply> for Answer {
     }
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct Settings {
+    /// Where Redis clients connect.
+    pub(crate) port: u16,
+    pub(crate) may_delete_all: bool,
+}
+
 /// The way for one client.
 pub(crate) struct Gateway {
     door: Arc<Door>,
-    /// Where Redis clients connect.
-    port: u16,
+    pub(crate) settings: Settings,
     /// Who the client is.
     visitor: Visitor,
+    /// The client sends commands without waiting for replies.
+    is_pipelining: AtomicBool,
+    /// Replaces the usual time for each call.
+    deadline: Option<Instant>,
 }
 
 impl Gateway {
-    pub(crate) fn new(door: Arc<Door>, port: u16, visitor: Visitor) -> Gateway {
-        Gateway { door, port, visitor }
+    pub(crate) fn new(door: Arc<Door>, settings: Settings, visitor: Visitor) -> Gateway {
+        Gateway { door, settings, visitor, is_pipelining: AtomicBool::new(false), deadline: None }
     }
 
     /// The same way for another client.
     pub(crate) fn for_visitor(&self, visitor: Visitor) -> Gateway {
-        Gateway::new(self.door.clone(), self.port, visitor)
+        Gateway::new(self.door.clone(), self.settings, visitor)
+    }
+
+    /// The same way for a command whose calls must all end by this time.
+    pub(crate) fn until(&self, deadline: Instant) -> Gateway {
+        Gateway { deadline: Some(deadline), ..self.for_visitor(self.visitor.clone()) }
     }
 
     pub(crate) fn visitor(&self) -> &Visitor {
         &self.visitor
     }
 
-    pub(crate) fn port(&self) -> u16 {
-        self.port
+    pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
+        self.is_pipelining.store(is_pipelining, Ordering::Relaxed);
+    }
+
+    pub(crate) fn peers(&self) -> Vec<door::Peer> {
+        self.door.node.peers()
+    }
+
+    /// The most keys that every node takes in a transaction.
+    pub(crate) fn keys_max(&self) -> usize {
+        let has_older_node = self.peers().iter().any(|peer| peer.is_older);
+        if has_older_node { SMALL_TRANSACTION_KEYS_MAX } else { TRANSACTION_KEYS_MAX }
     }
 
     /// # Errors
@@ -65,10 +98,8 @@ impl Gateway {
     /// # Errors
     /// The reply if no viewleader has accepted the node yet.
     pub(crate) fn status(&self) -> Result<Status, Reply> {
-        self.door
-            .node
-            .status()
-            .ok_or_else(|| Reply::error("LOADING no viewleader has accepted this node yet; try again"))
+        let status = self.door.node.status();
+        status.ok_or_else(|| failure(ErrorCode::Unavailable, "no viewleader has accepted this node yet"))
     }
 
     /// # Errors
@@ -77,10 +108,22 @@ impl Gateway {
         Ok(self.status()?.view.partition_count)
     }
 
+    /// Has every write that was acknowledged before.
+    ///
     /// # Errors
-    /// As [`Gateway::status`].
-    pub(crate) async fn count_keys(&self) -> Result<u64, Reply> {
-        Ok(self.door.node.count_keys(self.partition_count()?.ids().collect()).await)
+    /// If a partition can't be counted.
+    pub(crate) async fn count_keys(&self) -> Result<KeyCount, Reply> {
+        // It only reads, so a client that times out and repeats it does no harm.
+        let mut backoff = Backoff::until(self.deadline.unwrap_or(Instant::now() + 2 * BULK_ANSWER_MAX));
+        loop {
+            let count = self.door.node.count_keys(self.partition_count()?.ids().collect()).await;
+            if count.is_exact {
+                return Ok(count);
+            }
+            if !backoff.pause().await {
+                return Err(failure(ErrorCode::Unavailable, "some partitions do not count their keys in time"));
+            }
+        }
     }
 
     /// Milliseconds since 1970.
@@ -91,7 +134,13 @@ impl Gateway {
     /// # Errors
     /// The reply that says why there is no answer.
     pub(crate) async fn call(&self, operation: Operation) -> Result<(door::Answer, Held), Reply> {
-        let patience = Patience { retries: ANSWER_MAX, answer: ANSWER_MAX };
+        let is_large = matches!(&operation, Operation::Transact(transaction, _) if !transaction.is_small());
+        let time = match self.deadline {
+            Some(deadline) => deadline - Instant::now(),
+            None if is_large || self.is_pipelining.load(Ordering::Relaxed) => BULK_ANSWER_MAX,
+            None => ANSWER_MAX,
+        };
+        let patience = Patience { retries: time, answer: time };
         let Answered { result, memory, .. } = self.door.call(&self.visitor, operation, patience).await;
         result.map(|answer| (answer, memory)).map_err(|door::Failure { code, message, .. }| {
             let mut visitor = self.visitor.clone();
@@ -118,6 +167,6 @@ pub(crate) fn failure(code: ErrorCode, message: &str) -> Reply {
         | ErrorCode::Damaged
         | ErrorCode::NotBootstrapped
         | ErrorCode::NoLeader
-        | ErrorCode::Conflict => format!("LOADING nothing was done, try again: {message}"),
+        | ErrorCode::Conflict => format!("UNAVAILABLE nothing was done, try again: {message}"),
     })
 }

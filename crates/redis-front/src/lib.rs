@@ -11,11 +11,13 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | `connection` | reads commands and writes replies; `session` is what it remembers |
+//! | `connection` | reads commands and writes replies; `session` is what it remembers, with the `queue` of `MULTI` |
 //! | `pipeline` | which commands run at the same time, and the order of their replies |
 //! | `commands` | the list of all commands, and one file for each family |
 //! | `all_keys` | `SCAN` and others that concern all partitions |
 //! | `notifications` | keyspace notifications and `CLIENT TRACKING` |
+//! | `scripts` | `EVAL`: Lua, and the transaction around it |
+//! | `server_info` | `INFO` with its `statistics`, and other questions about the server |
 //! | `cluster_info` | what clients for Redis Cluster ask |
 //! | `execution` | carries out plans, with `steps`, `single_request`, `watched_keys` and `optimistic` |
 //! | `gateway` | a client's way through the door, and honest errors |
@@ -34,11 +36,14 @@ mod notifications;
 mod optimistic;
 mod pipeline;
 mod plan;
+mod queue;
 mod reply;
 mod request_parser;
+mod scripts;
 mod server_info;
 mod session;
 mod single_request;
+mod statistics;
 mod steps;
 mod unknown_commands;
 mod watched_keys;
@@ -47,9 +52,11 @@ use daemon::connections::{self, Limits};
 use daemon::gate::Gate;
 use door::Door;
 use futures::StreamExt;
-use gateway::Gateway;
+use gateway::{Gateway, Settings};
 use notifications::{Hub, Subscriptions};
+use scripts::Scripts;
 use session::Session;
+use statistics::Statistics;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,32 +82,36 @@ pub struct RedisPort {
     pub may_delete_all: bool,
 }
 
+impl RedisPort {
+    pub fn number(&self) -> u16 {
+        self.listener.local_addr().map_or(0, |address| address.port())
+    }
+}
+
 /// Serves clients until `stop`.
-pub async fn serve(
-    RedisPort { listener, may_delete_all }: RedisPort,
-    door: Arc<Door>,
-    gate: Gate,
-    credentials: Credentials,
-    stop: CancellationToken,
-) {
-    let port = listener.local_addr().map_or(0, |address| address.port());
+pub async fn serve(port: RedisPort, door: Arc<Door>, gate: Gate, credentials: Credentials, stop: CancellationToken) {
     let hub = Arc::new(Hub::new(door.cluster.clone()));
+    let (scripts, statistics) = (Arc::new(Scripts::default()), Arc::new(Statistics::default()));
+    let settings = Settings { port: port.number(), may_delete_all: port.may_delete_all };
     let mut clients = JoinSet::new();
-    let mut accepted = pin!(connections::accept(listener, LIMITS, credentials, gate.audit()).enumerate());
+    let mut accepted = pin!(connections::accept(port.listener, LIMITS, credentials, gate.audit()).enumerate());
     loop {
+        statistics.set_clients(clients.len());
         tokio::select! {
             () = stop.cancelled() => break,
             Some(_) = clients.join_next() => {}
             next = accepted.next() => match next {
                 Some((number, Ok(mut connection))) => {
+                    statistics.count_connection();
+                    let (scripts, statistics) = (scripts.clone(), statistics.clone());
                     let (door, gate, id) = (door.clone(), gate.clone(), number as u64 + 1);
                     let subscriptions = Subscriptions::new(hub.clone(), id);
                     let serving = async move {
                         // After the first byte, it is known whose certificate the client has.
                         connection.first_byte().await?;
                         let handle = connection.connect_info();
-                        let gateway = Gateway::new(door, port, gate.visitor_on(&handle));
-                        let session = Session::new(Arc::new(gateway), handle, subscriptions, id, may_delete_all);
+                        let gateway = Gateway::new(door, settings, gate.visitor_on(&handle));
+                        let session = Session::new(Arc::new(gateway), handle, subscriptions, scripts, statistics, id);
                         connection::serve(connection, session).await
                     };
                     clients.spawn(async move {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_READ_BYTES_MAX};
 use types::{Condition, ErrorCode, Excerpt, OperationResult, TransactionOperation};
 
-type Copies = BTreeMap<Bytes, KeyState>;
+pub(crate) type Copies = BTreeMap<Bytes, KeyState>;
 
 /// What a command does in one attempt.
-struct Decision {
-    steps: Vec<TransactionOperation>,
+pub(crate) struct Decision {
+    pub(crate) steps: Vec<TransactionOperation>,
     /// `None` if the plan makes the reply from the results of the steps.
-    reply: Option<Reply>,
+    pub(crate) reply: Option<Reply>,
 }
 
 /// Returns a reply for each plan, or `None` if a watched key has changed.
@@ -35,10 +35,7 @@ pub(crate) async fn run(
     loop {
         let Some(copies) = read(gateway, watched.clone(), &keys).await? else { return Ok((None, Vec::new())) };
         let mut conditions = watched.clone();
-        for (key, copy) in &copies {
-            let unchanged = copy.record.as_ref().map_or(Condition::Absent, |record| Condition::Version(record.seq));
-            conditions.push((key.clone(), unchanged));
-        }
+        conditions.extend(copies.iter().map(|(key, copy)| (key.clone(), unchanged(copy))));
         let decisions = decide(&plans, copies, gateway.now_ms())?;
         let steps: Vec<_> = decisions.iter().flat_map(|decision| decision.steps.iter().cloned()).collect();
         let (results, memory) = match steps.is_empty() {
@@ -59,13 +56,18 @@ pub(crate) async fn run(
     }
 }
 
+/// The condition that a key is still as it was read.
+pub(crate) fn unchanged(copy: &KeyState) -> Condition {
+    copy.record.as_ref().map_or(Condition::Absent, |record| Condition::Version(record.seq))
+}
+
 fn keys_to_read(plans: &[Plan]) -> BTreeSet<Bytes> {
     let steps = plans.iter().filter(|plan| plan.reads_first()).flat_map(|plan| &plan.steps);
     steps.map(|step| step.key().clone()).collect()
 }
 
 /// Reads the keys at one instant. Returns `None` if a watched key has changed.
-async fn read(
+pub(crate) async fn read(
     gateway: &Gateway,
     watched: Vec<(Bytes, Condition)>,
     keys: &BTreeSet<Bytes>,
@@ -86,14 +88,17 @@ async fn read(
 /// If the steps or the copies grow too large.
 fn decide(plans: &[Plan], mut copies: Copies, now_ms: u64) -> Result<Vec<Decision>, Reply> {
     let (mut decisions, mut step_bytes) = (Vec::with_capacity(plans.len()), 0);
+    let mut copied_bytes: usize = copies.values().map(KeyState::length).sum();
     let last_reader = plans.iter().rposition(Plan::reads_first).unwrap_or(0);
     for (index, plan) in plans.iter().enumerate() {
         let mut decision = decide_one(plan, &copies);
-        if index < last_reader {
-            decision.steps.iter_mut().for_each(|step| apply(step, &mut copies, now_ms));
+        for step in decision.steps.iter_mut().filter(|_| index < last_reader) {
+            let Some(copy) = copies.get_mut(step.key()) else { continue };
+            copied_bytes -= copy.length();
+            apply(step, copy, now_ms);
+            copied_bytes += copy.length();
         }
         step_bytes += decision.steps.iter().map(TransactionOperation::value_bytes).sum::<usize>();
-        let copied_bytes: usize = copies.values().flat_map(|copy| &copy.record).map(|record| record.value.len()).sum();
         if step_bytes > TRANSACTION_BYTES_MAX || copied_bytes > TRANSACTION_READ_BYTES_MAX {
             return Err(Reply::error("ERR the transaction's values are too large; split it"));
         }
@@ -102,7 +107,7 @@ fn decide(plans: &[Plan], mut copies: Copies, now_ms: u64) -> Result<Vec<Decisio
     Ok(decisions)
 }
 
-fn decide_one(plan: &Plan, copies: &Copies) -> Decision {
+pub(crate) fn decide_one(plan: &Plan, copies: &Copies) -> Decision {
     let copy = |key: &Bytes| copies.get(key).cloned().unwrap_or_default();
     if let Some(rewrite) = &plan.rewrite {
         let (steps, reply) = rewrite(plan.steps.iter().map(|step| copy(step.key()).inspect(&Excerpt::Whole)).collect());
@@ -114,15 +119,17 @@ fn decide_one(plan: &Plan, copies: &Copies) -> Decision {
     }
 }
 
-/// Does to the copy what the primary will do to the key. Commands only write with edits.
-fn apply(step: &mut TransactionOperation, copies: &mut Copies, now_ms: u64) {
-    if let TransactionOperation::Edit { key, condition, edit } = step
-        && let Some(copy) = copies.get_mut(key)
-    {
-        // The primary has to arrive at the same expiry time.
-        if let Some(lifetime) = edit.lifetime_mut() {
-            lifetime.begin(now_ms);
+/// Does to the copy what the primary would do to the key. Commands only inspect and edit.
+pub(crate) fn apply(step: &mut TransactionOperation, copy: &mut KeyState, now_ms: u64) -> OperationResult {
+    match step {
+        TransactionOperation::Edit { condition, edit, .. } => {
+            // The primary has to arrive at the same expiry time.
+            if let Some(lifetime) = edit.lifetime_mut() {
+                lifetime.begin(now_ms);
+            }
+            copy.edit(condition, edit)
         }
-        copy.edit(condition, edit);
+        TransactionOperation::Inspect { value, .. } => copy.inspect(value),
+        _ => OperationResult::Skipped,
     }
 }

@@ -5,7 +5,6 @@
 use crate::arguments::RESERVED_PREFIX;
 use crate::reply::Reply;
 use bytes::Bytes;
-use types::limits::TRANSACTION_KEYS_MAX;
 use types::{Condition, Edit, EditError, Excerpt, OperationResult, TransactionOperation, hash};
 
 pub(crate) struct Plan {
@@ -21,7 +20,7 @@ pub(crate) struct Plan {
 }
 
 /// Gets a result for each step.
-pub(crate) type MakeReply = Box<dyn FnOnce(Vec<OperationResult>) -> Reply + Send>;
+pub(crate) type MakeReply = Box<dyn Fn(Vec<OperationResult>) -> Reply + Send + Sync>;
 
 /// Gets a result for each step. Returns what to write, and the reply. Nothing is written if a key has changed meanwhile; then the
 /// command begins again.
@@ -30,7 +29,7 @@ pub(crate) type Rewrite = Box<dyn Fn(Vec<OperationResult>) -> (Vec<TransactionOp
 impl Plan {
     pub(crate) fn new(
         steps: Vec<TransactionOperation>,
-        reply: impl FnOnce(Vec<OperationResult>) -> Reply + Send + 'static,
+        reply: impl Fn(Vec<OperationResult>) -> Reply + Send + Sync + 'static,
     ) -> Plan {
         Plan { conditions: Vec::new(), steps, is_divisible: false, reply: Box::new(reply), rewrite: None }
     }
@@ -42,12 +41,17 @@ impl Plan {
         Plan { rewrite: Some(Box::new(rewrite)), ..Plan::new(reads, |_| Reply::Null) }
     }
 
+    /// For a command that concerns no keys.
+    pub(crate) fn of_reply(reply: Reply) -> Plan {
+        Plan::new(Vec::new(), move |_| reply.clone())
+    }
+
     /// For a command with a single step.
     pub(crate) fn of_one(
         step: TransactionOperation,
-        reply: impl FnOnce(OperationResult) -> Reply + Send + 'static,
+        reply: impl Fn(OperationResult) -> Reply + Send + Sync + 'static,
     ) -> Plan {
-        Plan::new(vec![step], |results| results.into_iter().next().map_or_else(no_result, reply))
+        Plan::new(vec![step], move |results| results.into_iter().next().map_or_else(no_result, &reply))
     }
 
     /// For a command with many keys that promises nothing about all of them together.
@@ -58,14 +62,6 @@ impl Plan {
     /// Whether a transaction has to know the command's keys before it can choose the steps.
     pub(crate) fn reads_first(&self) -> bool {
         self.rewrite.is_some() || !self.conditions.is_empty()
-    }
-
-    /// The steps in parts that are small enough for a transaction.
-    pub(crate) fn parts(steps: Vec<TransactionOperation>, is_divisible: bool) -> Vec<Vec<TransactionOperation>> {
-        if !is_divisible || steps.len() <= TRANSACTION_KEYS_MAX {
-            return vec![steps];
-        }
-        steps.chunks(TRANSACTION_KEYS_MAX).map(<[_]>::to_vec).collect()
     }
 }
 

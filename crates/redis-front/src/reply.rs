@@ -15,6 +15,8 @@ pub(crate) enum Protocol {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Reply {
     Simple(&'static str),
+    /// As `Simple`, with a script's own text.
+    Status(String),
     /// Begins with a word that programs understand, such as `ERR`.
     Error(Cow<'static, str>),
     Integer(i64),
@@ -77,6 +79,8 @@ impl Reply {
             Reply::List(replies) | Reply::Push(replies) | Reply::Several(replies) => {
                 replies.iter().map(|reply| 16 + reply.bytes()).sum()
             }
+            Reply::Status(text) => text.len(),
+            Reply::Error(text) => text.len(),
             Reply::Map(pairs) => pairs.iter().map(|(_, reply)| 32 + reply.bytes()).sum(),
             _ => 0,
         }
@@ -85,6 +89,7 @@ impl Reply {
     pub(crate) fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         match self {
             Reply::Simple(text) => put_line(out, b'+', text.as_bytes()),
+            Reply::Status(text) => put_line(out, b'+', text.replace(['\r', '\n'], " ").as_bytes()),
             // A line break would end the error, and the rest would be taken for another reply.
             Reply::Error(text) if text.contains(['\r', '\n']) => {
                 put_line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes());
@@ -124,6 +129,17 @@ impl Reply {
             }
         }
     }
+}
+
+/// The strings in a [`Reply::Strings`].
+pub(crate) fn decode_strings(mut encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let start = encoded.iter().position(|byte| *byte == b'\n')? + 1;
+        let length: usize = std::str::from_utf8(&encoded[1..start - 2]).ok()?.parse().ok()?;
+        let string = &encoded[start..start + length];
+        encoded = &encoded[start + length + 2..];
+        Some(string)
+    })
 }
 
 fn put_string(out: &mut BytesMut, string: &[u8]) {

@@ -4,14 +4,16 @@
 //! `redis_requests` feeds this parser with garbage, and compares it with that of an established library.
 
 use bytes::{Buf, Bytes, BytesMut};
-use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};
+use types::limits::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// Most strings in a request: enough for an `HSET` of the largest hash.
-const ARGUMENTS_MAX: usize = 2 + 2 * HASH_FIELDS_MAX;
-/// Longest string. Commands refuse values that are too long for a key, which is friendlier than a closed connection.
+/// Most strings in a request.
+const ARGUMENTS_MAX: usize = 1 << 16;
+/// Longest string. Commands refuse values that are too long for a key, with an error of their own.
 const ARGUMENT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// Longest request.
-const REQUEST_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
+const REQUEST_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + VALUE_BYTES_MAX;
+/// A larger length or count is garbage, also for Redis.
+const NUMBER_MAX: i64 = 512 << 20;
 /// Longest line of words.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Longest line with a number.
@@ -19,12 +21,17 @@ const NUMBER_BYTES_MAX: usize = 32;
 /// Shorter strings are copied. Otherwise they could keep the whole buffer in memory.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
-/// What the client did wrong. It can't be understood after this.
+/// What the client did wrong.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ProtocolError(pub(crate) String);
+pub(crate) enum ProtocolError {
+    /// It can't be understood after this.
+    Broken(String),
+    /// The request was read to its end and dropped. The next one can follow.
+    TooLarge,
+}
 
 fn error<T>(what: impl Into<String>) -> Result<T, ProtocolError> {
-    Err(ProtocolError(what.into()))
+    Err(ProtocolError::Broken(what.into()))
 }
 
 /// The part of a request that has arrived.
@@ -36,6 +43,8 @@ pub(crate) struct RequestParser {
     missing: usize,
     /// The length of the next one, if that has arrived.
     length: Option<usize>,
+    /// The rest is dropped as it arrives.
+    is_too_large: bool,
 }
 
 impl RequestParser {
@@ -51,22 +60,28 @@ impl RequestParser {
             }
             let Some(count) = take_number(input, b'*')? else { return Ok(None) };
             match count {
-                Some(count) if count <= ARGUMENTS_MAX as i64 => self.missing = usize::try_from(count).unwrap_or(0),
+                Some(count) if count <= NUMBER_MAX => self.missing = usize::try_from(count).unwrap_or(0),
                 _ => return error("invalid multibulk length"),
             }
+            self.is_too_large = self.missing > ARGUMENTS_MAX;
         }
         while self.missing > 0 {
-            let length = match self.length {
+            let mut length = match self.length {
                 Some(length) => length,
                 None => {
                     let Some(length) = take_number(input, b'$')? else { return Ok(None) };
-                    let length = length.and_then(|length| usize::try_from(length).ok());
-                    let length = length
-                        .filter(|length| *length <= ARGUMENT_BYTES_MAX && self.bytes + *length <= REQUEST_BYTES_MAX);
+                    let length = length.filter(|length| *length <= NUMBER_MAX).and_then(|it| usize::try_from(it).ok());
                     let Some(length) = length else { return error("invalid bulk length") };
+                    self.is_too_large |= length > ARGUMENT_BYTES_MAX || self.bytes + length > REQUEST_BYTES_MAX;
                     *self.length.insert(length)
                 }
             };
+            if self.is_too_large {
+                let dropped = length.min(input.len());
+                input.advance(dropped);
+                length = *self.length.insert(length - dropped);
+                self.arguments.clear();
+            }
             if input.len() < length + 2 {
                 return Ok(None);
             }
@@ -88,12 +103,18 @@ impl RequestParser {
             self.length = None;
         }
         self.bytes = 0;
-        Ok(Some(std::mem::take(&mut self.arguments)))
+        let arguments = std::mem::take(&mut self.arguments);
+        if std::mem::take(&mut self.is_too_large) { Err(ProtocolError::TooLarge) } else { Ok(Some(arguments)) }
+    }
+
+    /// How much room the input needs for the string that is arriving.
+    pub(crate) fn bytes_awaited(&self) -> usize {
+        if self.is_too_large { LINE_BYTES_MAX } else { self.length.unwrap_or(0) }
     }
 
     /// How many bytes a request takes of which only a part has arrived, as far as that is known. 0 between requests.
     pub(crate) fn bytes_begun(&self) -> usize {
-        self.bytes + self.length.unwrap_or(0) + size_of_val(self.arguments.as_slice())
+        self.bytes + self.bytes_awaited() + size_of_val(self.arguments.as_slice())
     }
 }
 
@@ -216,19 +237,32 @@ mod tests {
     #[test]
     fn everything_has_a_limit() {
         for wrong in [
-            "*20003\r\n".to_owned(),
+            format!("*{}\r\n", NUMBER_MAX + 1),
             "*x\r\n".to_owned(),
             "*1\r\n:5\r\n".to_owned(),
             "*1\r\n$-1\r\n".to_owned(),
-            format!("*1\r\n${}\r\n", ARGUMENT_BYTES_MAX + 1),
+            format!("*1\r\n${}\r\n", NUMBER_MAX + 1),
             "*1\r\n$1\r\nabc\r\n".to_owned(),
             "x".repeat(LINE_BYTES_MAX + 1),
             format!("*{}", "1".repeat(NUMBER_BYTES_MAX + 1)),
         ] {
             assert!(all(wrong.as_bytes()).is_err(), "{:.40}", wrong);
         }
-        let large = format!("${ARGUMENT_BYTES_MAX}\r\n{}\r\n", "x".repeat(ARGUMENT_BYTES_MAX));
-        assert!(all(format!("*3\r\n{large}{large}$1\r\nx\r\n").as_bytes()).is_err());
         assert_eq!(all(b"*0\r\n*-1\r\n*1\r\n$4\r\nPING\r\n").unwrap(), [["PING"]]);
+    }
+
+    /// Guards against the bytes of an oversized value being kept, or taken for commands.
+    #[test]
+    fn an_oversized_request_is_skipped() {
+        for (count, length) in [(1, 10 * REQUEST_BYTES_MAX / 4), (12, ARGUMENT_BYTES_MAX), (ARGUMENTS_MAX + 1, 2)] {
+            let string = format!("${length}\r\n{}\r\n", "x\n".repeat(length / 2));
+            let (mut parser, mut input, mut taken) = (RequestParser::default(), BytesMut::new(), Vec::new());
+            for piece in format!("*{count}\r\n{}PING\r\n", string.repeat(count)).as_bytes().chunks(9_999) {
+                input.extend_from_slice(piece);
+                taken.extend(std::iter::from_fn(|| parser.take(&mut input).transpose()));
+                assert!(parser.bytes_begun() <= REQUEST_BYTES_MAX && input.len() <= ARGUMENT_BYTES_MAX + 1);
+            }
+            assert_eq!(taken, [Err(ProtocolError::TooLarge), Ok(vec!["PING".into()])]);
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! What clients ask about the server: `INFO`, `COMMAND`, `CONFIG` and `HELLO`.
 
 use crate::arguments::{Arguments, Refusal, unknown_subcommand};
-use crate::commands::{self, COMMANDS, Command};
+use crate::commands::{self, COMMANDS, Command, Word};
 use crate::gateway::Gateway;
 use crate::reply::{Protocol, Reply};
+use crate::statistics::Statistics;
 
 /// The version of Redis whose commands and replies clients can expect.
 const REDIS_VERSION: &str = "7.4.0";
@@ -20,8 +21,27 @@ pub(crate) fn hello(protocol: Protocol, connection: u64) -> Reply {
     ])
 }
 
+/// The reply to a command that needs nothing of its connection, so that scripts can use it too. `None` for other commands.
+pub(crate) fn plain_reply(word: Word, mut arguments: Arguments) -> Option<Reply> {
+    Some(match word {
+        Word::Ping if arguments.len() > 1 => Reply::error("ERR wrong number of arguments for 'ping' command"),
+        Word::Ping | Word::Echo => arguments.word().map_or(Reply::Simple("PONG"), Reply::Bytes),
+        Word::Time => {
+            let parts = [arguments.now_ms / 1_000, arguments.now_ms % 1_000 * 1_000];
+            Reply::List(parts.map(|part| Reply::text(part.to_string())).to_vec())
+        }
+        _ => return None,
+    })
+}
+
+/// Whether `INFO` asks for the number of keys.
+pub(crate) fn wants_keys(sections: Arguments) -> bool {
+    let has_keys = |name: &[u8]| matches!(name, b"keyspace" | b"all" | b"default" | b"everything");
+    sections.is_empty() || sections.rest().iter().any(|name| has_keys(&name.to_ascii_lowercase()))
+}
+
 /// `INFO [section …]`: always everything, because it is short.
-pub(crate) fn info(gateway: &Gateway) -> Result<Reply, Reply> {
+pub(crate) fn info(gateway: &Gateway, statistics: &Statistics) -> Result<Reply, Reply> {
     gateway.check_user()?;
     let door::Status { node, view, uptime } = gateway.status()?;
     let alive = view.nodes.values().filter(|node| node.alive).count();
@@ -30,7 +50,7 @@ pub(crate) fn info(gateway: &Gateway) -> Result<Reply, Reply> {
          uptime_in_seconds:{}\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:{}\r\n\r\n\
          # Cluster\r\ncluster_enabled:0\r\nringleader_cluster:{}\r\nringleader_node:{}\r\nringleader_epoch:{}\r\n\
-         ringleader_nodes_alive:{alive}\r\nringleader_partitions:{}\r\n",
+         ringleader_nodes_alive:{alive}\r\nringleader_partitions:{}\r\n\r\n{}",
         env!("CARGO_PKG_VERSION"),
         uptime.as_secs(),
         view.replication.saturating_sub(1),
@@ -38,6 +58,7 @@ pub(crate) fn info(gateway: &Gateway) -> Result<Reply, Reply> {
         node,
         view.epoch,
         view.partition_count.get(),
+        statistics.sections(),
     )))
 }
 
@@ -77,7 +98,7 @@ const NOTIFICATIONS: &str = "notify-keyspace-events";
 const SETTINGS: &[(&str, &str)] = &[
     ("appendfsync", "always"),
     ("appendonly", "yes"),
-    ("databases", "1"),
+    ("databases", "16"),
     ("maxmemory", "0"),
     (NOTIFICATIONS, "g$xKE"),
     ("save", ""),

@@ -7,19 +7,21 @@ use crate::commands::{self, Command, Task, Word};
 use crate::execution;
 use crate::gateway::{Answer, Gateway};
 use crate::notifications::Subscriptions;
-use crate::plan::Plan;
+use crate::queue::Queue;
 use crate::reply::{Protocol, Reply};
+use crate::scripts::{Scripts, Work};
 use crate::server_info;
+use crate::statistics::{self, Statistics};
 use crate::unknown_commands;
 use crate::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
+use door::Database;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use std::sync::Arc;
 use types::access::{Sender, Token};
-use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
 /// A command that has been understood.
 pub(crate) enum Begun {
@@ -54,23 +56,15 @@ impl Begun {
     }
 }
 
-/// The commands between `MULTI` and `EXEC`.
-#[derive(Default)]
-struct Queue {
-    plans: Vec<Plan>,
-    steps: usize,
-    bytes: usize,
-    /// A command was refused, so `EXEC` does nothing.
-    is_refused: bool,
-}
-
 pub(crate) struct Session {
     gateway: Arc<Gateway>,
     /// The gateway before `AUTH`.
     unnamed: Arc<Gateway>,
     connection: ConnectionHandle,
+    scripts: Arc<Scripts>,
+    statistics: Arc<Statistics>,
     id: u64,
-    may_delete_all: bool,
+    database: Database,
     pub(crate) protocol: Protocol,
     name: Bytes,
     /// The client library's name and version.
@@ -87,15 +81,18 @@ impl Session {
         gateway: Arc<Gateway>,
         connection: ConnectionHandle,
         subscriptions: Subscriptions,
+        scripts: Arc<Scripts>,
+        statistics: Arc<Statistics>,
         id: u64,
-        may_delete_all: bool,
     ) -> Session {
         Session {
             unnamed: gateway.clone(),
             gateway,
             connection,
+            scripts,
+            statistics,
             id,
-            may_delete_all,
+            database: Database::default(),
             protocol: Protocol::default(),
             name: Bytes::new(),
             library: Default::default(),
@@ -108,15 +105,34 @@ impl Session {
 
     /// Begins a command. `words` are not empty.
     pub(crate) fn begin(&mut self, words: Vec<Bytes>) -> Begun {
-        match self.understand(words) {
-            Ok(begun) => begun,
-            Err(refusal) => {
-                if let Some(queue) = &mut self.queue {
-                    *queue = Queue { is_refused: true, ..Queue::default() };
-                }
-                Begun::Done(refusal.into())
-            }
+        self.understand(words).unwrap_or_else(|refusal| self.refuse(refusal))
+    }
+
+    /// Refuses a command, and the transaction that it belongs to.
+    pub(crate) fn refuse(&mut self, refusal: Refusal) -> Begun {
+        if let Some(queue) = &mut self.queue {
+            queue.works = None;
         }
+        Begun::Done(refusal.into())
+    }
+
+    /// Whether this request is for [`Session::begin_scripts`].
+    pub(crate) fn runs_script(&self, words: &[Bytes]) -> bool {
+        self.queue.is_none() && commands::find(&words[0]).is_some_and(|it| matches!(it.task, Task::Script { .. }))
+    }
+
+    /// Begins scripts that the client has sent in a row. A script may touch any key, so other commands wait.
+    pub(crate) fn begin_scripts(&mut self, requests: Vec<Vec<Bytes>>) -> Begun {
+        let works = requests.into_iter().map(|words| match self.admit(words) {
+            Ok((command, arguments)) => self.scripts.work(command, arguments),
+            Err(refusal) => refusal.into(),
+        });
+        let works = works.collect();
+        Begun::Alone(self.scripts.clone().run_series(self.gateway.clone(), works).boxed())
+    }
+
+    pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
+        self.gateway.set_pipelining(is_pipelining);
     }
 
     /// The messages that wait for the client. If some were lost, an error, and the connection ends.
@@ -138,7 +154,9 @@ impl Session {
         self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0
     }
 
-    fn understand(&mut self, words: Vec<Bytes>) -> Result<Begun, Refusal> {
+    /// Checks that the command exists, and that this client may send it now.
+    fn admit(&mut self, words: Vec<Bytes>) -> Result<(&'static Command, Arguments), Refusal> {
+        self.statistics.count_command();
         let Some(command) = commands::find(&words[0]) else { return Err(unknown_commands::refuse(&words)) };
         if !command.takes(words.len()) {
             // Clients take the transaction to be over after any reply to `EXEC`.
@@ -159,35 +177,35 @@ impl Session {
             let allowed = "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             return Err(Refusal(format!("ERR Can't execute '{}': {allowed}", command.name).into()));
         }
-        let arguments = Arguments::new(words, command.name, self.gateway.now_ms());
-        match command.task {
-            Task::Keys(run) => self.begin_plan(run(arguments)?),
-            Task::AllKeys(_) if self.queue.is_some() => Err(not_in_transaction(command)),
-            Task::AllKeys(task) => {
-                let (gateway, may_delete) = (self.gateway.clone(), self.may_delete_all);
-                let running = async move { all_keys::run(&gateway, task, arguments, may_delete).await.into() };
-                Ok(Begun::Alone(running.boxed()))
-            }
-            Task::Connection(word) => self.begin_word(command, word, arguments),
-        }
+        let database = self.queue.as_ref().map_or(self.database, |queue| queue.database);
+        Ok((command, Arguments::new(words, command.name, self.gateway.now_ms(), database)))
     }
 
-    fn begin_plan(&mut self, plan: Plan) -> Result<Begun, Refusal> {
-        let Some(queue) = &mut self.queue else {
-            let (keys, gateway) = (plan.steps.iter().map(|step| step.key().clone()).collect(), self.gateway.clone());
-            let running = async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) };
-            return Ok(Begun::Keys(keys, running.boxed()));
-        };
-        queue.steps += plan.steps.len();
-        queue.bytes += plan.steps.iter().map(|step| step.key().len() + step.value_bytes()).sum::<usize>();
-        if queue.steps > TRANSACTION_STEPS_MAX || queue.bytes > TRANSACTION_BYTES_MAX {
-            let most = format!("{TRANSACTION_STEPS_MAX} commands and {TRANSACTION_BYTES_MAX} bytes");
-            return Err(Refusal(format!("ERR the transaction is too large, the limits are {most}; split it").into()));
-        }
-        if !queue.is_refused {
-            queue.plans.push(plan);
-        }
-        Ok(Begun::Done(Reply::Simple("QUEUED")))
+    fn understand(&mut self, words: Vec<Bytes>) -> Result<Begun, Refusal> {
+        let (command, arguments) = self.admit(words)?;
+        let gateway = self.gateway.clone();
+        Ok(match (command.task, &mut self.queue) {
+            (Task::Keys(plan), Some(queue)) => Begun::Done(queue.push(Work::Command(plan(arguments)?))?),
+            (Task::Keys(plan), None) => {
+                let plan = plan(arguments)?;
+                let keys: Vec<_> = plan.steps.iter().map(|step| step.key().clone()).collect();
+                self.scripts.failures.check(command.name, &keys)?;
+                let running = async move { execution::run(&gateway, plan).await.unwrap_or_else(Answer::from) };
+                Begun::Keys(keys, running.boxed())
+            }
+            (Task::Script { .. }, queue) => {
+                let work = self.scripts.work(command, arguments);
+                match queue {
+                    Some(queue) => Begun::Done(queue.push(work)?),
+                    None => Begun::Alone(self.scripts.clone().run_series(gateway, vec![work]).boxed()),
+                }
+            }
+            (Task::AllKeys(_), Some(_)) => return Err(not_in_transaction(command)),
+            (Task::AllKeys(task), None) => {
+                Begun::Alone(async move { all_keys::run(&gateway, task, arguments).await.into() }.boxed())
+            }
+            (Task::Connection(word), _) => self.begin_word(command, word, arguments)?,
+        })
     }
 
     fn begin_word(&mut self, command: &Command, word: Word, mut arguments: Arguments) -> Result<Begun, Refusal> {
@@ -197,7 +215,7 @@ impl Session {
                     // The transaction goes on.
                     return Ok(Begun::Done(Reply::error("ERR MULTI calls can not be nested")));
                 }
-                self.queue = Some(Queue::default());
+                self.queue = Some(Queue::new(self.database));
                 Reply::OK
             }
             Word::Exec => return self.execute(),
@@ -212,7 +230,7 @@ impl Session {
             }
             Word::Reset => {
                 (self.queue, self.protocol, self.name) = (None, Protocol::default(), Bytes::new());
-                self.watched = WatchedKeys::default();
+                (self.watched, self.database) = Default::default();
                 self.subscriptions.reset();
                 self.gateway = self.unnamed.clone();
                 Reply::Simple("RESET")
@@ -235,36 +253,43 @@ impl Session {
                 let starting = self.subscriptions.track(self.gateway.visitor().clone(), self.protocol, arguments)?;
                 return Ok(Begun::update(starting, |session, started| session.subscriptions.tracked(started)));
             }
-            // Other commands may be queued, too. They have their reply already, because they concern no keys.
+            Word::Script if self.queue.is_none() && arguments.len() == 2 && arguments.skip("LOAD") => {
+                return Ok(Begun::Alone(self.scripts.clone().load(arguments.word()?).boxed()));
+            }
+            Word::Info if self.queue.is_none() => {
+                let counting = server_info::wants_keys(arguments)
+                    .then(|| statistics::recount(self.statistics.clone(), self.gateway.clone()));
+                let info = |session: &mut Session, _| {
+                    server_info::info(&session.gateway, &session.statistics).unwrap_or_else(|error| error)
+                };
+                return Ok(Begun::update(OptionFuture::from(counting), info));
+            }
             _ => {
                 let reply = self.reply(command, word, arguments)?;
                 let Some(queue) = &mut self.queue else { return Ok(Begun::Done(reply)) };
-                queue.steps += 1;
-                queue.bytes += reply.bytes();
-                if queue.steps > TRANSACTION_STEPS_MAX || queue.bytes > TRANSACTION_BYTES_MAX {
-                    return Err("ERR the transaction is too large; split it".into());
-                }
-                if !queue.is_refused {
-                    queue.plans.push(Plan::new(Vec::new(), |_| reply));
-                }
-                Reply::Simple("QUEUED")
+                queue.push_reply(reply)?
             }
         };
         Ok(Begun::Done(reply))
     }
 
     fn execute(&mut self) -> Result<Begun, Refusal> {
-        let Some(queue) = self.queue.take() else { return Err("ERR EXEC without MULTI".into()) };
+        let Queue { works, database, .. } = self.queue.take().ok_or("ERR EXEC without MULTI")?;
         let watched = std::mem::take(&mut self.watched);
-        if queue.is_refused {
-            return Err("EXECABORT Transaction discarded because of previous errors.".into());
-        }
-        let steps = queue.plans.iter().flat_map(|plan| &plan.steps);
-        let keys = steps.map(|step| step.key().clone()).chain(watched.keys().cloned()).collect();
-        let gateway = self.gateway.clone();
+        let works = works.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
+        let keys = works.iter().flat_map(Work::keys).chain(watched.keys().cloned()).collect();
+        let (gateway, has_script) = (self.gateway.clone(), works.iter().any(Work::is_script));
         let running =
-            async move { execution::run_together(&gateway, watched, queue.plans).await.unwrap_or_else(Answer::from) };
-        Ok(Begun::Keys(keys, running.boxed()))
+            async move { execution::run_together(&gateway, watched, works).await.unwrap_or_else(Answer::from) };
+        if database == self.database {
+            return Ok(if has_script { Begun::Alone(running.boxed()) } else { Begun::Keys(keys, running.boxed()) });
+        }
+        Ok(Begun::update(running, move |session, answer| {
+            if matches!(answer.reply, Reply::List(_)) {
+                session.database = database;
+            }
+            answer.reply
+        }))
     }
 
     /// The reply to a command that concerns no keys.
@@ -273,16 +298,12 @@ impl Session {
             Word::Ping if self.only_listens() => {
                 Reply::List(vec![Reply::text("pong"), Reply::Bytes(arguments.word().unwrap_or_default())])
             }
-            Word::Ping => match arguments.len() {
-                0 => Reply::Simple("PONG"),
-                1 => Reply::Bytes(arguments.word()?),
-                _ => return Err("ERR wrong number of arguments for 'ping' command".into()),
-            },
-            Word::Echo => Reply::Bytes(arguments.word()?),
-            Word::Select => match arguments.integer()? {
-                0 => Reply::OK,
-                _ => return Err("ERR DB index is out of range; there is only database 0".into()),
-            },
+            Word::Ping | Word::Echo | Word::Time => server_info::plain_reply(word, arguments).ok_or(SYNTAX)?,
+            Word::Select => {
+                let selected = self.queue.as_mut().map_or(&mut self.database, |queue| &mut queue.database);
+                *selected = arguments.database_number()?;
+                Reply::OK
+            }
             // `EXEC` checks the watched keys before it runs queued commands.
             Word::Unwatch if self.queue.is_some() => Reply::OK,
             Word::Unwatch => {
@@ -296,17 +317,12 @@ impl Session {
             }
             Word::Hello => self.hello(arguments)?,
             Word::Client => self.client(arguments)?,
-            Word::Cluster => cluster_info::cluster(&self.gateway, arguments)?,
+            Word::Cluster => cluster_info::cluster(&self.gateway, &self.library[0], arguments)?,
             Word::ReadOnly => Reply::OK,
-            Word::Script => commands::scripts::manage(arguments)?,
+            Word::Script => self.scripts.store.manage(arguments)?,
             Word::Command => server_info::command(arguments)?,
             Word::Config => server_info::config(arguments)?,
-            Word::Info => server_info::info(&self.gateway).unwrap_or_else(|error| error),
-            Word::Time => {
-                let now_ms = arguments.now_ms;
-                let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
-                Reply::List(parts.map(|part| Reply::text(part.to_string())).to_vec())
-            }
+            Word::Info => server_info::info(&self.gateway, &self.statistics).unwrap_or_else(|error| error),
             // Every write was on a majority of the replicas' disks before it was answered.
             Word::Wait => match self.gateway.status() {
                 Ok(status) => Reply::Integer(i64::from(status.view.replication / 2)),
@@ -382,8 +398,10 @@ impl Session {
                 let protocol = if self.protocol == Protocol::Resp3 { 3 } else { 2 };
                 let [name, library, version] =
                     [&self.name, &self.library[0], &self.library[1]].map(|it| it.escape_ascii());
-                let id = self.id;
-                Reply::text(format!("id={id} name={name} db=0 resp={protocol} lib-name={library} lib-ver={version}\n"))
+                let (id, db) = (self.id, self.database.number());
+                Reply::text(format!(
+                    "id={id} name={name} db={db} resp={protocol} lib-name={library} lib-ver={version}\n"
+                ))
             }
             "SETINFO" => {
                 let place = match arguments.option().as_deref() {

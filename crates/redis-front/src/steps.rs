@@ -8,7 +8,7 @@ use door::memory::Held;
 use door::{Answer, KeyVersion, Operation};
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::limits::TRANSACTION_READ_BYTES_MAX;
 use types::{
     Condition, Excerpt, OnFailure, OperationResult, PartitionCount, PartitionId, Transaction, TransactionOperation,
@@ -156,11 +156,8 @@ impl Gateway {
 /// The keys of each partition, each key once.
 pub(crate) fn by_partition(count: PartitionCount, keys: &[Bytes]) -> BTreeMap<PartitionId, Vec<Bytes>> {
     let mut parts: BTreeMap<PartitionId, Vec<Bytes>> = BTreeMap::new();
-    for key in keys {
-        let part = parts.entry(count.partition_of(key)).or_default();
-        if !part.contains(key) {
-            part.push(key.clone());
-        }
+    for key in BTreeSet::from_iter(keys) {
+        parts.entry(count.partition_of(key)).or_default().push(key.clone());
     }
     parts
 }

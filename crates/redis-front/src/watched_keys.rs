@@ -25,6 +25,7 @@ pub(crate) enum Version {
     Unsettled,
 }
 
+pub(crate) type Conditions = Vec<(Bytes, Condition)>;
 pub(crate) type Versions = BTreeMap<Bytes, Version>;
 
 #[derive(Default)]
@@ -66,7 +67,7 @@ impl WatchedKeys {
     }
 
     /// The conditions for the transaction, or `None` if a key may have changed already.
-    pub(crate) async fn into_conditions(self, gateway: &Gateway) -> Result<Option<Vec<(Bytes, Condition)>>, Reply> {
+    pub(crate) async fn into_conditions(self, gateway: &Gateway) -> Result<Option<Conditions>, Reply> {
         if self.has_failed {
             return Ok(None);
         }

@@ -502,6 +502,11 @@ impl Replica {
         (!primary.lagging_followers(&self.local).contains(&learner)).then_some(learner)
     }
 
+    /// P22 (lock lifetime): the transactions that may be acknowledged, although this primary has not committed their writes.
+    pub fn hiding_attempts(&self) -> Vec<types::AttemptId> {
+        if let Role::Primary(primary) = &self.role { primary.hiding_attempts().collect() } else { Vec::new() }
+    }
+
     /// If this is the primary: its unfinished transactions.
     pub fn in_doubt(&self) -> Vec<InDoubt> {
         match &self.role {

@@ -102,6 +102,24 @@ pub enum OnlyIf {
     Shorter,
 }
 
+impl OnlyIf {
+    /// Whether the new lifetime replaces the current one. Both must have [begun](Lifetime::begin).
+    pub fn allows(self, current: Option<Lifetime>, new: Lifetime) -> bool {
+        // Nobody knows yet when a lease ends, so a key with one counts as living forever here.
+        let end = |lifetime: Option<Lifetime>| match lifetime {
+            Some(Lifetime::Until(time_ms)) => time_ms,
+            _ => u64::MAX,
+        };
+        match self {
+            OnlyIf::Always => true,
+            OnlyIf::Unlimited => current.is_none(),
+            OnlyIf::Limited => current.is_some(),
+            OnlyIf::Longer => end(Some(new)) > end(current),
+            OnlyIf::Shorter => end(Some(new)) < end(current),
+        }
+    }
+}
+
 /// Why an edit can't be applied to the current value. [`OnFailure`](crate::OnFailure) says what becomes of the other steps.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[repr(u8)]

@@ -52,16 +52,24 @@ pub const LOCK_QUEUE_MAX: usize = 1024;
 /// Most clients that hold or wait for a lock, over all locks.
 pub const LOCK_CLAIMS_MAX: usize = 100_000;
 /// Most distinct keys in a transaction.
-pub const TRANSACTION_KEYS_MAX: usize = 128;
+pub const TRANSACTION_KEYS_MAX: usize = 10_000;
 /// Most conditions and operations in a transaction, counting both branches.
-pub const TRANSACTION_STEPS_MAX: usize = 1024;
+pub const TRANSACTION_STEPS_MAX: usize = 4 * TRANSACTION_KEYS_MAX;
 /// Most bytes in a transaction's keys and values, including those in conditions.
-pub const TRANSACTION_BYTES_MAX: usize = 1 << 20;
-/// Most bytes that a branch of a transaction can write in one partition. Edits can write more than the request contains.
-pub const TRANSACTION_WRITE_BYTES_MAX: usize = 4 << 20;
+pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
+/// Most bytes that a transaction can lock and write in one partition, with both branches: they must fit into a message. Edits can
+/// write more than the request contains.
+pub const TRANSACTION_WRITE_BYTES_MAX: usize = 11 << 20;
+/// Most keys in a transaction while a storage node runs release 0.2 or older.
+pub const SMALL_TRANSACTION_KEYS_MAX: usize = 128;
+/// As [`SMALL_TRANSACTION_KEYS_MAX`], for conditions and operations.
+pub const SMALL_TRANSACTION_STEPS_MAX: usize = 1024;
+/// As [`SMALL_TRANSACTION_KEYS_MAX`], for bytes.
+pub const SMALL_TRANSACTION_BYTES_MAX: usize = 1 << 20;
 /// Most bytes that a transaction or a multi-key read can return, because the answer is a single message.
 pub const TRANSACTION_READ_BYTES_MAX: usize = 8 << 20;
-/// Most bytes that a transaction with writes can return. P28 (request IDs): the answer is stored with the request.
+/// Most bytes that a transaction with writes can return, besides a number for each step. P28 (request IDs): the answer is stored
+/// with the request.
 pub const TRANSACTION_RESULT_BYTES_MAX: usize = 64 << 10;
 /// How often a storage node sends a heartbeat to the leading viewleader. `--node-timeout` must be at least five times as long.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
@@ -70,4 +78,9 @@ pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(100);
 /// It grows by about a million each second, and stays below 2^53 for more than two centuries.
 pub fn numbers_unused_at(time_ms: u64) -> u64 {
     time_ms.saturating_mul(1 << 20) / 1000
+}
+
+/// P25 (prepare and vote): by what to multiply the timeouts for a transaction of this size. From 1 to 8.
+pub fn transaction_time_factor(steps: usize, bytes: usize) -> u32 {
+    (1 + steps / SMALL_TRANSACTION_KEYS_MAX / 2 + bytes / SMALL_TRANSACTION_BYTES_MAX).min(8) as u32
 }

@@ -16,7 +16,8 @@ use crate::edit::Edit;
 use crate::excerpt::Excerpt;
 use crate::ids::{PartitionId, Term};
 use crate::limits::{
-    KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_STEPS_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, SMALL_TRANSACTION_BYTES_MAX, SMALL_TRANSACTION_KEYS_MAX, SMALL_TRANSACTION_STEPS_MAX,
+    TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_STEPS_MAX, VALUE_BYTES_MAX,
 };
 use crate::position::PartitionCount;
 use crate::request::{Condition, Fence};
@@ -219,12 +220,25 @@ impl Transaction {
         !self.then.iter().chain(&self.otherwise).any(TransactionOperation::writes)
     }
 
+    /// The number of conditions and operations, in both branches.
+    pub fn steps(&self) -> usize {
+        self.conditions.len() + self.then.len() + self.otherwise.len()
+    }
+
+    /// Whether nodes of all releases accept its size.
+    pub fn is_small(&self) -> bool {
+        let has_few_keys = || self.keys().collect::<BTreeSet<_>>().len() <= SMALL_TRANSACTION_KEYS_MAX;
+        self.steps() <= SMALL_TRANSACTION_STEPS_MAX
+            && self.bytes() <= SMALL_TRANSACTION_BYTES_MAX
+            && (self.steps() <= SMALL_TRANSACTION_KEYS_MAX || has_few_keys())
+    }
+
     /// Checks all limits. Servers call this for every transaction they receive.
     ///
     /// # Errors
     /// [`InvalidTransaction`] with the first limit that the transaction exceeds.
     pub fn check(&self) -> Result<(), InvalidTransaction> {
-        let steps = self.conditions.len() + self.then.len() + self.otherwise.len();
+        let steps = self.steps();
         if steps > TRANSACTION_STEPS_MAX {
             return Err(InvalidTransaction::TooManySteps(steps));
         }
@@ -281,9 +295,10 @@ impl Transaction {
     /// Divides the transaction among the partitions of its keys. The home's part comes first.
     pub fn split(&self, count: PartitionCount) -> Vec<(PartitionId, TransactionPart)> {
         let mut parts: Vec<(PartitionId, TransactionPart)> = Vec::new();
+        let mut places = std::collections::BTreeMap::new();
         let mut part_of = |key: &Bytes| {
             let partition = count.partition_of(key);
-            parts.iter().position(|(p, _)| *p == partition).unwrap_or_else(|| {
+            *places.entry(partition).or_insert_with(|| {
                 parts.push((partition, TransactionPart { fence: self.fence.clone(), ..TransactionPart::default() }));
                 parts.len() - 1
             })
@@ -369,7 +384,7 @@ mod tests {
         let reads = (0..=TRANSACTION_STEPS_MAX).map(|_| TransactionOperation::Get { key: key("a") }).collect();
         assert_eq!(of(reads), Err(InvalidTransaction::TooManySteps(TRANSACTION_STEPS_MAX + 1)));
         let big = TransactionOperation::Put { key: key("a"), value: vec![0; VALUE_BYTES_MAX].into() };
-        assert_eq!(of(vec![big]), Err(InvalidTransaction::TooManyBytes(VALUE_BYTES_MAX + 1)));
+        assert_eq!(of(vec![big; 8]), Err(InvalidTransaction::TooManyBytes(TRANSACTION_BYTES_MAX + 8)));
     }
 
     /// Guards against a condition or an operation that is lost or duplicated, and against a wrong home.

@@ -183,6 +183,12 @@ impl ClientOperation {
         }
     }
 
+    /// By what to multiply the usual time for an attempt.
+    pub fn time_factor(&self) -> u32 {
+        let ClientOperation::Transact(transaction, ..) = self else { return 1 };
+        types::limits::transaction_time_factor(transaction.steps(), transaction.bytes())
+    }
+
     /// The fencing token, if the request has one.
     pub fn fence(&self) -> Option<&Fence> {
         match self {

@@ -308,6 +308,6 @@ mod tests {
         let with = |count: usize| format!(r#"{{"then": [{}{{"get": "a"}}]}}"#, r#"{"get": "a"},"#.repeat(count - 1));
         assert_eq!(transaction(with(TRANSACTION_STEPS_MAX).as_bytes()).unwrap().then.len(), TRANSACTION_STEPS_MAX);
         let error = transaction(with(TRANSACTION_STEPS_MAX + 1).as_bytes()).unwrap_err();
-        assert!(error.contains("at most 1024"), "{error}");
+        assert!(error.contains("at most 40000"), "{error}");
     }
 }

@@ -4,5 +4,5 @@ pub(crate) mod audit;
 pub mod durations;
 pub mod logging;
 pub(crate) mod metrics_page;
-mod process_metrics;
+pub(crate) mod process_metrics;
 pub mod traces;

@@ -8,18 +8,18 @@ use std::fs;
 const TICKS_PER_SECOND: f64 = 100.0;
 const KIB: f64 = 1024.0;
 
+/// The memory that this process uses.
+pub fn resident_bytes() -> Option<f64> {
+    Some(number_after("VmRSS:", &fs::read_to_string("/proc/self/status").ok()?)? * KIB)
+}
+
 /// In the Prometheus text format. The `metrics` crate has no counters with fractions.
 pub(crate) fn render() -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     // One of the open files is the directory itself.
     let open_files = fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1) as f64);
     let figures = [
-        (
-            "process_resident_memory_bytes",
-            "gauge",
-            "Memory",
-            number_after("VmRSS:", &read("status")).map(|kib| kib * KIB),
-        ),
+        ("process_resident_memory_bytes", "gauge", "Memory", resident_bytes()),
         ("process_cpu_seconds_total", "counter", "Processor time", cpu_seconds(&read("stat"))),
         ("process_open_fds", "gauge", "Open files and connections", open_files),
         ("process_max_fds", "gauge", "Limit of open files", number_after("Max open files", &read("limits"))),

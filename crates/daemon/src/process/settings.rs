@@ -111,8 +111,10 @@ fn stop(error: &clap::Error) -> Failure {
     use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     match error.kind() {
         DisplayHelp | DisplayVersion => match error.print() {
-            Ok(()) => Failure::new(Exit::Done, ""),
-            Err(error) => Failure::new(Exit::Unavailable, format!("cannot write to stdout: {error}")),
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Failure::new(Exit::Unavailable, format!("cannot write to stdout: {error}"))
+            }
+            _ => Failure::new(Exit::Done, ""),
         },
         DisplayHelpOnMissingArgumentOrSubcommand => match error.print() {
             Ok(()) => Failure::usage(""),

@@ -8,10 +8,10 @@ use prost_types::DescriptorProto;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
-use types::limits::PARTITIONS_MAX;
+use types::limits::{FIELD_OVERHEAD_BYTES, PARTITIONS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
-/// List elements in a message, at any depth. A batch of the client library has at most 210,000.
-const ELEMENTS_MAX: usize = 1 << 18;
+/// List elements in a message, at any depth. The largest transaction has so many steps and fields of hashes.
+const ELEMENTS_MAX: usize = TRANSACTION_STEPS_MAX + TRANSACTION_BYTES_MAX / FIELD_OVERHEAD_BYTES;
 /// Requests in a batch, or subscriptions of a watch, which needs one for each partition.
 const OUTERMOST_MAX: usize = PARTITIONS_MAX as usize;
 /// An element takes at least two bytes, so messages up to this length are always within the limits.

@@ -13,8 +13,8 @@ fn value(mut results: Vec<OperationResult>) -> Result<Bytes, Reply> {
 }
 
 /// A command that computes its reply from a string.
-fn of_string(key: Bytes, reply: impl FnOnce(Bytes) -> Reply + Send + 'static) -> Plan {
-    Plan::new(vec![read(key)], |results| value(results).map_or_else(|error| error, reply))
+fn of_string(key: Bytes, reply: impl Fn(Bytes) -> Reply + Send + Sync + 'static) -> Plan {
+    Plan::new(vec![read(key)], move |results| value(results).map_or_else(|error| error, &reply))
 }
 
 /// The byte that contains a bit, and the bit within it.

@@ -22,9 +22,9 @@ fn write(key: Bytes, change: HashEdit, reply: fn(OperationResult) -> Reply) -> P
 }
 
 /// `reply` may get more fields than the excerpt names. A missing key has no fields.
-fn read(key: Bytes, excerpt: Excerpt, reply: impl FnOnce(Fields<'_>) -> Reply + Send + 'static) -> Plan {
-    Plan::of_one(TransactionOperation::Inspect { key, value: excerpt }, |result| match result {
-        OperationResult::Inspected { value: Some(value), .. } => hash::decode(&value).map_or_else(refused, reply),
+fn read(key: Bytes, excerpt: Excerpt, reply: impl Fn(Fields<'_>) -> Reply + Send + Sync + 'static) -> Plan {
+    Plan::of_one(TransactionOperation::Inspect { key, value: excerpt }, move |result| match result {
+        OperationResult::Inspected { value: Some(value), .. } => hash::decode(&value).map_or_else(refused, &reply),
         _ => reply(Fields::new()),
     })
 }
@@ -131,8 +131,8 @@ pub(super) fn scan(mut arguments: Arguments) -> Result<Plan, Refusal> {
         }
     }
     Ok(read(key, Excerpt::Whole, move |mut fields| {
-        if let Some(pattern) = pattern {
-            fields.retain(|name, _| glob::fits(&pattern, name));
+        if let Some(pattern) = &pattern {
+            fields.retain(|name, _| glob::fits(pattern, name));
         }
         let found = match with_values {
             true => Reply::list_of(fields.into_iter().flat_map(|(name, value)| [name, value])),

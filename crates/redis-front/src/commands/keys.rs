@@ -1,6 +1,6 @@
 //! Commands for keys, whatever their values are.
 
-use crate::arguments::{Arguments, Refusal, SYNTAX};
+use crate::arguments::{Arguments, Refusal, SYNTAX, stored_key};
 use crate::plan::{Plan, edit, has_changed, inspect, read, read_header, type_of};
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -46,18 +46,18 @@ fn is_found(result: Option<&OperationResult>) -> bool {
     matches!(result, Some(OperationResult::Inspected { .. }))
 }
 
-/// `COPY source destination [DB 0] [REPLACE]`
+/// `COPY source destination [DB number] [REPLACE]`
 pub(super) fn copy(mut arguments: Arguments) -> Result<Plan, Refusal> {
-    let (from, to) = (arguments.key()?, arguments.key()?);
-    let mut replaces = false;
+    let (from, to) = (arguments.key()?, arguments.word()?);
+    let (mut database, mut replaces) = (arguments.database, false);
     while let Some(option) = arguments.option() {
         match option.as_str() {
             "REPLACE" => replaces = true,
-            "DB" if arguments.integer()? == 0 => {}
-            "DB" => return Err("ERR DB index is out of range; there is only database 0".into()),
+            "DB" => database = arguments.database_number()?,
             _ => return Err(SYNTAX.into()),
         }
     }
+    let to = stored_key(database, to)?;
     if from == to {
         return Err("ERR source and destination objects are the same".into());
     }

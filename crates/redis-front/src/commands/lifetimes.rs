@@ -3,6 +3,7 @@
 use crate::arguments::{Arguments, Refusal, SYNTAX};
 use crate::plan::{Plan, edit, has_changed, inspect};
 use crate::reply::Reply;
+use bytes::Bytes;
 use types::limits::TTL_MAX;
 use types::{Edit, Lifetime, OnlyIf, OperationResult};
 
@@ -65,34 +66,50 @@ fn expire(mut arguments: Arguments, unit: Unit) -> Result<Plan, Refusal> {
     let key = arguments.key()?;
     // Redis reports wrong options first.
     let lifetime = lifetime(&mut arguments, unit);
-    let mut only = OnlyIf::Always;
+    let mut options = Vec::new();
     while let Some(option) = arguments.option() {
-        let wanted = match option.as_str() {
+        let only = match option.as_str() {
             "NX" => OnlyIf::Unlimited,
             "XX" => OnlyIf::Limited,
             "GT" => OnlyIf::Longer,
             "LT" => OnlyIf::Shorter,
             _ => return Err(Refusal(format!("ERR Unsupported option {option}").into())),
         };
-        only = match (only, wanted) {
-            (OnlyIf::Always, wanted) => wanted,
-            (one, other) if one == other => one,
-            // Only a key with a lifetime can get a shorter one this way, and a longer one always needs one.
-            (OnlyIf::Limited, OnlyIf::Longer) | (OnlyIf::Longer, OnlyIf::Limited) => OnlyIf::Longer,
-            (OnlyIf::Longer, OnlyIf::Shorter) | (OnlyIf::Shorter, OnlyIf::Longer) => {
-                return Err("ERR GT and LT options at the same time are not compatible".into());
-            }
-            (OnlyIf::Unlimited, _) | (_, OnlyIf::Unlimited) => {
-                return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
-            }
-            _ => return Err("ERR XX and LT options at the same time are not supported; leave XX out".into()),
-        };
+        if !options.contains(&only) {
+            options.push(only);
+        }
     }
-    Ok(match (lifetime?, only) {
-        (None, OnlyIf::Always) => Plan::of_one(edit(key, Edit::Delete), has_changed),
-        // The key expires at once.
-        (None, only) => Plan::of_one(edit(key, Edit::Expire { lifetime: Lifetime::until(0), only }), has_changed),
-        (Some(lifetime), only) => Plan::of_one(edit(key, Edit::Expire { lifetime, only }), has_changed),
+    if options.contains(&OnlyIf::Unlimited) && options.len() > 1 {
+        return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
+    }
+    if options.contains(&OnlyIf::Longer) {
+        if options.contains(&OnlyIf::Shorter) {
+            return Err("ERR GT and LT options at the same time are not compatible".into());
+        }
+        // Only a key with a lifetime can get a longer one.
+        options = vec![OnlyIf::Longer];
+    }
+    let change = match (lifetime?, &options[..]) {
+        (None, []) => Edit::Delete,
+        (Some(lifetime), []) => Edit::Expire { lifetime, only: OnlyIf::Always },
+        (Some(lifetime), &[only]) => Edit::Expire { lifetime, only },
+        (mut lifetime, _) => {
+            lifetime.iter_mut().for_each(|lifetime| lifetime.begin(arguments.now_ms));
+            return Ok(expire_after_reading(key, lifetime, options));
+        }
+    };
+    Ok(Plan::of_one(edit(key, change), has_changed))
+}
+
+/// For what no single edit can say: two options, or an option for a lifetime that is over already.
+fn expire_after_reading(key: Bytes, new: Option<Lifetime>, options: Vec<OnlyIf>) -> Plan {
+    let change = new.map_or(Edit::Delete, |lifetime| Edit::Expire { lifetime, only: OnlyIf::Always });
+    let new = new.unwrap_or(Lifetime::until(0));
+    Plan::of_rewrite(vec![inspect(key.clone())], move |results| match results[..] {
+        [OperationResult::Inspected { lifetime, .. }] if options.iter().all(|only| only.allows(lifetime, new)) => {
+            (vec![edit(key.clone(), change.clone())], Reply::Integer(1))
+        }
+        _ => (Vec::new(), Reply::Integer(0)),
     })
 }
 

@@ -4,7 +4,6 @@ mod bits;
 mod hashes;
 mod keys;
 mod lifetimes;
-pub(super) mod scripts;
 mod strings;
 
 use super::arguments::{Arguments, Refusal};
@@ -31,6 +30,8 @@ pub(super) enum Task {
     Keys(fn(Arguments) -> Result<Plan, Refusal>),
     /// Concerns all keys.
     AllKeys(AllKeys),
+    /// Runs a script, which it names by its text or by its digest.
+    Script { by_digest: bool },
     /// Concerns the connection or the server.
     Connection(Word),
 }
@@ -41,7 +42,8 @@ pub(super) enum AllKeys {
     Match,
     Count,
     Random,
-    Delete,
+    DeleteDatabase,
+    DeleteAll,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,7 +92,12 @@ const fn write(name: &'static str, arity: i8, run: fn(Arguments) -> Result<Plan,
 }
 
 const fn all_keys(name: &'static str, arity: i8, task: AllKeys) -> Command {
-    Command { name, arity, keys: (0, 0, 0), writes: matches!(task, AllKeys::Delete), task: Task::AllKeys(task) }
+    let writes = matches!(task, AllKeys::DeleteDatabase | AllKeys::DeleteAll);
+    Command { name, arity, keys: (0, 0, 0), writes, task: Task::AllKeys(task) }
+}
+
+const fn script(name: &'static str, writes: bool, by_digest: bool) -> Command {
+    Command { name, arity: -3, keys: (0, 0, 0), writes, task: Task::Script { by_digest } }
 }
 
 const fn connection(name: &'static str, arity: i8, word: Word) -> Command {
@@ -113,15 +120,17 @@ pub(super) static COMMANDS: &[Command] = &[
     write("delex", -2, keys::delete_if),
     connection("discard", 1, Word::Discard),
     connection("echo", 2, Word::Echo),
-    on("eval", -3, (0, 0, 0), true, scripts::evaluate),
-    on("evalsha", -3, (0, 0, 0), true, scripts::evaluate_known),
+    script("eval", true, false),
+    script("eval_ro", false, false),
+    script("evalsha", true, true),
+    script("evalsha_ro", false, true),
     connection("exec", 1, Word::Exec),
     on("exists", -2, (1, -1, 1), false, keys::exist),
     write("expire", -3, lifetimes::expire_in_seconds),
     write("expireat", -3, lifetimes::expire_at_seconds),
     read("expiretime", 2, lifetimes::end_in_seconds),
-    all_keys("flushall", -1, AllKeys::Delete),
-    all_keys("flushdb", -1, AllKeys::Delete),
+    all_keys("flushall", -1, AllKeys::DeleteAll),
+    all_keys("flushdb", -1, AllKeys::DeleteDatabase),
     read("get", 2, strings::get),
     read("getbit", 3, bits::get),
     write("getdel", 2, strings::get_and_delete),

@@ -4,7 +4,7 @@
 //! *feed*. It ends with its last listener.
 
 use super::mailbox::Mailbox;
-use super::topic::{self, Event, Topic};
+use super::topic::{self, Event, Topic, covers};
 use crate::gateway::failure;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -75,16 +75,6 @@ impl Drop for Listening {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code under these locks leaves a collection half-changed.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Whether all keys of `part` belong to `whole`.
-fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
-    match (whole, part) {
-        (WatchTarget::Prefix(prefix), WatchTarget::Key(names) | WatchTarget::Prefix(names)) => {
-            names.starts_with(prefix)
-        }
-        (WatchTarget::Key(_), _) => whole == part,
-    }
 }
 
 impl Listener {
@@ -214,7 +204,7 @@ impl Audience {
                 listener.mailbox = Weak::new();
                 continue;
             }
-            for message in messages.iter().filter(|message| listener.topic.includes(&message.channel)) {
+            for message in messages.iter().filter(|message| listener.topic.includes(message)) {
                 mailbox.put((listener.topic.clone(), message.clone()));
             }
         }

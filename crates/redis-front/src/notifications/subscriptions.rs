@@ -22,7 +22,7 @@ const START_MAX: Duration = Duration::from_secs(10);
 
 /// The topics of one command. A topic that needs no new listener has none.
 #[derive(Default)]
-pub(crate) struct Started(Vec<(Topic, Option<Listening>)>);
+pub(crate) struct Started(Vec<(Topic, Vec<Listening>)>);
 
 type Starting = BoxFuture<'static, Result<Started, Reply>>;
 
@@ -33,8 +33,8 @@ pub(crate) struct Subscriptions {
     /// Most connections never need one.
     mailbox: Option<Arc<Mailbox>>,
     /// Channels and patterns.
-    channels: BTreeMap<Topic, Option<Listening>>,
-    prefixes: BTreeMap<Topic, Option<Listening>>,
+    channels: BTreeMap<Topic, Vec<Listening>>,
+    prefixes: BTreeMap<Topic, Vec<Listening>>,
     /// The ID of the client that gets the invalidations for `prefixes`.
     redirect: u64,
 }
@@ -129,7 +129,7 @@ impl Subscriptions {
     pub(crate) fn tracked(&mut self, started: Result<Started, Reply>) -> Reply {
         match started {
             Ok(Started(topics)) => {
-                self.prefixes.extend(topics.into_iter().filter(|(_, listening)| listening.is_some()));
+                self.prefixes.extend(topics.into_iter().filter(|(_, listening)| !listening.is_empty()));
                 Reply::OK
             }
             Err(error) => error,
@@ -137,7 +137,7 @@ impl Subscriptions {
     }
 
     /// Listens to all topics, or to none.
-    fn start(&self, topics: Vec<Topic>, visitor: Visitor, mailbox: Weak<Mailbox>) -> Result<Starting, Refusal> {
+    fn start(&self, topics: Vec<Topic>, mut visitor: Visitor, mailbox: Weak<Mailbox>) -> Result<Starting, Refusal> {
         if self.channels.len() + self.prefixes.len() + topics.len() > TOPICS_MAX {
             return Err(Refusal(
                 format!("ERR a connection has at most {TOPICS_MAX} subscriptions; use patterns").into(),
@@ -147,16 +147,16 @@ impl Subscriptions {
         for topic in
             topics.iter().filter(|topic| !self.channels.contains_key(topic) && !self.prefixes.contains_key(topic))
         {
-            targets.extend(topic.target()?.map(|target| (topic.clone(), target)));
+            targets.insert(topic.clone(), topic.targets(&mut visitor)?);
         }
         let hub = self.hub.clone();
         let starting = async move {
             let mut started = Vec::new();
             for topic in topics {
-                let mut listening = None;
-                if let Some((topic, target)) = targets.remove_entry(&topic) {
-                    let listener = Listener { topic, target, visitor: visitor.clone(), mailbox: mailbox.clone() };
-                    listening = Some(hub.listen(listener).await?);
+                let mut listening = Vec::new();
+                for target in targets.remove(&topic).unwrap_or_default() {
+                    let (topic, visitor, mailbox) = (topic.clone(), visitor.clone(), mailbox.clone());
+                    listening.push(hub.listen(Listener { topic, target, visitor, mailbox }).await?);
                 }
                 started.push((topic, listening));
             }

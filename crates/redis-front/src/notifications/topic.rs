@@ -4,19 +4,18 @@ use crate::arguments::Refusal;
 use crate::glob;
 use bytes::Bytes;
 use client::WatchTarget;
+use daemon::gate::Visitor;
+use door::Database;
+use types::access::Action;
 
-/// Followed by a key. Its messages are events.
-const KEYSPACE: &[u8] = b"__keyspace@0__:";
-/// How patterns often begin. There is only one database, so it means the same.
+/// How patterns for the keys of all databases begin.
 const ANY_KEYSPACE: &[u8] = b"__keyspace@*__:";
-/// Followed by an event. Its messages are keys.
-const KEYEVENT: &[u8] = b"__keyevent@0__:";
 /// Where RESP2 clients receive invalidations.
 pub(super) const INVALIDATIONS: Topic =
     Topic { kind: Kind::Channel, name: Bytes::from_static(b"__redis__:invalidate") };
 
 const NO_SUCH_CHANNEL: &str =
-    "ERR the only channels are __keyspace@0__:KEY, __keyevent@0__:set, :del and :expired, and __redis__:invalidate";
+    "ERR the only channels are __keyspace@DB__:KEY, __keyevent@DB__:set, :del and :expired, and __redis__:invalidate";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
@@ -56,40 +55,85 @@ pub(super) struct Message {
     pub(super) payload: Bytes,
 }
 
+/// A key's channel. Its messages are events.
+fn keyspace(database: Database, name: &[u8]) -> Bytes {
+    [format!("__keyspace@{}__:", database.number()).as_bytes(), name].concat().into()
+}
+
+/// An event's channel. Its messages are keys.
+fn keyevent(database: Database, event: Event) -> Bytes {
+    [format!("__keyevent@{}__:", database.number()).as_bytes(), event.name()].concat().into()
+}
+
 /// The message on the key's channel, and the one on the event's.
 pub(super) fn messages(key: &[u8], event: Event) -> [Message; 2] {
+    let (database, name) = Database::split(key);
     [
-        Message { channel: [KEYSPACE, key].concat().into(), payload: event.name().into() },
+        Message { channel: keyspace(database, name), payload: event.name().into() },
         // A copy, because the key shares its memory with the values that arrived with it.
-        Message { channel: [KEYEVENT, event.name()].concat().into(), payload: Bytes::copy_from_slice(key) },
+        Message { channel: keyevent(database, event), payload: Bytes::copy_from_slice(name) },
     ]
 }
 
+/// Whether all keys of `part` belong to `whole`.
+pub(super) fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
+    match (whole, part) {
+        (WatchTarget::Prefix(prefix), WatchTarget::Key(names) | WatchTarget::Prefix(names)) => {
+            names.starts_with(prefix)
+        }
+        (WatchTarget::Key(_), _) => whole == part,
+    }
+}
+
 impl Topic {
-    /// The keys to watch. `None` for [`INVALIDATIONS`], which carries what other connections track.
+    /// The keys to watch. None for [`INVALIDATIONS`], which carries what other connections track. A topic of several databases
+    /// leaves out those that the visitor may not watch.
     ///
     /// # Errors
     /// If no message could ever come. The client would wait in vain.
-    pub(super) fn target(&self) -> Result<Option<WatchTarget>, Refusal> {
-        let prefix = |prefix: &[u8]| WatchTarget::Prefix(Bytes::copy_from_slice(prefix));
-        let has_event = |event: Event| self.includes(&[KEYEVENT, event.name()].concat());
-        Ok(Some(match (self.kind, self.name.strip_prefix(KEYSPACE), self.name.strip_prefix(ANY_KEYSPACE)) {
-            (Kind::Prefix, ..) => prefix(&self.name),
-            (Kind::Channel, Some(key), _) => WatchTarget::Key(Bytes::copy_from_slice(key)),
-            (Kind::Pattern, Some(keys), _) | (Kind::Pattern, _, Some(keys)) => prefix(glob::prefix(keys)),
-            (Kind::Pattern, ..) if KEYSPACE.starts_with(glob::prefix(&self.name)) => prefix(b""),
-            _ if [Event::Set, Event::Deleted, Event::Expired].into_iter().any(has_event) => prefix(b""),
-            _ if *self == INVALIDATIONS => return Ok(None),
-            _ => return Err(NO_SUCH_CHANNEL.into()),
-        }))
+    pub(super) fn targets(&self, visitor: &mut Visitor) -> Result<Vec<WatchTarget>, Refusal> {
+        let mut may_watch = |(WatchTarget::Key(names) | WatchTarget::Prefix(names)): &WatchTarget| {
+            visitor.may_see(&Action::Watch(names))
+        };
+        let mut targets: Vec<_> = Database::all().filter_map(|database| self.target_in(database)).collect();
+        if targets.is_empty() && *self != INVALIDATIONS {
+            return Err(NO_SUCH_CHANNEL.into());
+        }
+        // One watch for all other databases instead of fifteen.
+        let others = WatchTarget::Prefix(Database::RESERVED_PREFIX.into());
+        if targets.len() > 1 && may_watch(&others) {
+            targets.retain(|target| !covers(&others, target));
+            targets.push(others);
+        }
+        if targets.iter().any(&mut may_watch) {
+            targets.retain(may_watch);
+        }
+        targets.dedup_by(|later, earlier| covers(earlier, later));
+        Ok(targets)
     }
 
-    /// Whether a subscriber gets the messages of this channel, for the keys of its target.
-    pub(super) fn includes(&self, channel: &[u8]) -> bool {
+    fn target_in(&self, database: Database) -> Option<WatchTarget> {
+        let key = |name: &[u8]| database.key(Bytes::copy_from_slice(name));
+        let prefix = |prefix: &[u8]| WatchTarget::Prefix(key(prefix));
+        let has_event =
+            |event: Event| self.includes(&Message { channel: keyevent(database, event), payload: "".into() });
+        let keyspace = keyspace(database, b"");
+        Some(match (self.kind, self.name.strip_prefix(&keyspace[..]), self.name.strip_prefix(ANY_KEYSPACE)) {
+            (Kind::Prefix, ..) => prefix(&self.name),
+            (Kind::Channel, Some(name), _) => WatchTarget::Key(key(name)),
+            (Kind::Pattern, Some(keys), _) | (Kind::Pattern, _, Some(keys)) => prefix(glob::prefix(keys)),
+            (Kind::Pattern, ..) if keyspace.starts_with(glob::prefix(&self.name)) => prefix(b""),
+            _ if [Event::Set, Event::Deleted, Event::Expired].into_iter().any(has_event) => prefix(b""),
+            _ => return None,
+        })
+    }
+
+    /// Whether a subscriber gets this message.
+    pub(super) fn includes(&self, Message { channel, payload }: &Message) -> bool {
         match self.kind {
             Kind::Channel => self.name == channel,
             Kind::Pattern => glob::fits(&self.name, channel),
-            Kind::Prefix => channel.starts_with(KEYEVENT),
+            Kind::Prefix => channel.starts_with(b"__keyevent@") && payload.starts_with(&self.name),
         }
     }
 }

@@ -63,8 +63,8 @@ impl Primary {
                 },
             }
         }
-        if !expired.is_empty() {
-            self.append_expiry(local, state, expired)?;
+        for keys in expired.chunks(KEYS_MAX) {
+            self.append_expiry(local, state, keys.to_vec())?;
         }
         Ok(obstacle)
     }

@@ -73,11 +73,10 @@ impl Kv for KvService {
     async fn sizes(&self, request: Request<v1::SizesRequest>) -> Result<Response<v1::SizesReply>, Status> {
         let node = self.admission.node();
         let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
-        let sizes = match request.into_inner().spares_busy_node {
-            true => sizes::served_unless_busy(node).await,
-            false => sizes::served(node).await,
-        };
-        Ok(Response::new(v1::SizesReply { sizes: sizes.into_values().collect() }))
+        Ok(Response::new(match request.into_inner().spares_busy_node {
+            true => sizes::recent(node).await,
+            false => sizes::exact(node).await,
+        }))
     }
 
     async fn hold_writes(

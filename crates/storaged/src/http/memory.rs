@@ -9,10 +9,10 @@ use axum::response::Response;
 use door::HeldBody;
 use door::memory::{CALLS, SMALL_BYTES, UPLOADS};
 use std::time::Duration;
-use types::limits::VALUE_BYTES_MAX;
+use types::limits::TRANSACTION_BYTES_MAX;
 
-/// JSON may write one byte as six.
-pub(super) const BODY_BYTES_MAX: usize = 6 * VALUE_BYTES_MAX + 1024;
+/// Room for the largest transaction in base64, and for a value of which JSON writes each byte as six.
+pub(super) const BODY_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 /// How long a large request waits for the bodies of others.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 

@@ -5,8 +5,8 @@ use super::gateway::{Gateway, NotAccepted};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use door::Status;
-use serde_json::json;
+use door::{KeyCount, Status};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{NodeId, PartitionId};
@@ -19,8 +19,16 @@ pub(super) async fn key_count(State(gateway): State<Arc<Gateway>>) -> Result<Res
     };
     let partitions: BTreeSet<PartitionId> = view.partition_count.ids().filter(is_here).collect();
     let count = gateway.door.node.count_keys(partitions).await;
-    let body = json!({ "message": "Key count retrieved successfully", "key-count": count });
-    Ok(answer(StatusCode::OK, body))
+    let body = json!({ "message": "Key count retrieved successfully" });
+    Ok(with_count(body, &count))
+}
+
+fn with_count(mut body: Value, count: &KeyCount) -> Response {
+    body["key-count"] = count.by_database.iter().sum::<u64>().into();
+    if !count.is_exact {
+        body["warning"] = "a primary did not answer, so the count may lack keys; ask again".into();
+    }
+    answer(StatusCode::OK, body)
 }
 
 pub(super) async fn list(State(gateway): State<Arc<Gateway>>) -> Result<Response, NotAccepted> {
@@ -44,8 +52,7 @@ pub(super) async fn describe(
     let body = json!({
         "message": "Shard information retrieved successfully",
         "shard-id": partition.0,
-        "key-count": count,
         "replicas": replicas,
     });
-    Ok(answer(StatusCode::OK, body))
+    Ok(with_count(body, &count))
 }

@@ -56,6 +56,8 @@ pub(crate) enum ShardInput {
     },
     /// A backup wants all writes to wait for a moment, or to continue, and asks how far each partition is.
     HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
+    /// Asks for the transactions whose writes readers are waiting for.
+    HidingAttempts(oneshot::Sender<Vec<types::AttemptId>>),
     /// A client's new subscriptions.
     Watch { watcher: Arc<WatcherOutbox>, subscriptions: Vec<Subscription> },
     /// A watcher whose queue was full has room again.

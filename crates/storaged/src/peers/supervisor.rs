@@ -48,6 +48,7 @@ pub(crate) struct PeerStreams {
     pub(crate) calendar: Calendar,
     pub(crate) history: Arc<OwnHistory>,
     pub(crate) marks: KnownMarks,
+    pub(crate) redis_port: Option<u16>,
 }
 
 impl PeerStreams {
@@ -97,7 +98,13 @@ impl PeerStreams {
             incarnation: self.identity.incarnation,
             synced: self.history.position.clone(),
             marks: self.marks.clone(),
+            redis_port: self.redis_port,
         }
+    }
+
+    /// The nodes of the view that have greeted this one.
+    pub(crate) fn introduced(&self) -> Vec<door::Peer> {
+        self.outboxes.all().iter().filter_map(|outbox| outbox.introduction()).collect()
     }
 
     pub(crate) async fn tell_shards(&self, peer: NodeId) {
@@ -221,6 +228,7 @@ impl PeerStreams {
         if greeting.synced == 0 {
             self.calendar.abstains(&address);
         }
+        outbox.introduce(greeting);
         Ok(from)
     }
 

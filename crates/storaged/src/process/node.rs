@@ -117,6 +117,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let routes = Routes::default();
     let examiner = Examiner::new("storaged", version, &config.data_dir, config.environment.clone());
     let examiner = examiner.with_routes(routes.clone());
+    let redis_port = redis.as_ref().map(RedisPort::number);
     let ports = Ports { grpc, http, host_names: config.host_names(), redis };
     let mut servers =
         Servers::start(&admission, known_view, gate, (progress.stalled(), examiner), ports, stop.clone())?;
@@ -187,6 +188,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
     let keeping_marks = AbortOnDropHandle::new(tokio::spawn(keeping_marks));
     let mut runtime = NodeRuntime::begin(
         config,
+        redis_port,
         joined,
         view,
         &admission,

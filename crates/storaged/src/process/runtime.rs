@@ -62,6 +62,7 @@ impl NodeRuntime {
     #[allow(clippy::too_many_arguments, reason = "called once, with one of each part")]
     pub(crate) async fn begin(
         config: &Config,
+        redis_port: Option<u16>,
         joined: JoinedDisk,
         durable_view: watch::Sender<Arc<View>>,
         admission: &Admission,
@@ -136,6 +137,7 @@ impl NodeRuntime {
             calendar: config.environment.calendar(),
             history,
             marks,
+            redis_port,
         });
         let streams = NodeStreams::through(connector);
         streams.set_cluster(identity.cluster);

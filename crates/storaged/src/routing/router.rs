@@ -60,6 +60,16 @@ pub(crate) fn route(
         let detail = "these keys belong to several partitions; collect them from each partition alone";
         return refused(Some(partition), ErrorCode::Invalid, Some(detail));
     }
+    if let ClientOperation::Transact(transaction, ..) = &operation
+        && !transaction.is_small()
+        && let Some(older) = node.peers.introduced().iter().find(|peer| peer.is_older)
+    {
+        let detail = format!(
+            "{} runs an older release, so a transaction has at most 128 keys, 1024 steps and 1 MiB; split it, or upgrade that node",
+            older.node
+        );
+        return refused(Some(partition), ErrorCode::Invalid, Some(&detail));
+    }
     let Some(configuration) = view.configuration(partition) else {
         return refused(Some(partition), ErrorCode::NotBootstrapped, None);
     };

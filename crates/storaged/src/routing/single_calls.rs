@@ -7,7 +7,7 @@ use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};
 use crate::routing::sizes;
 use daemon::gate::Visitor;
-use door::{ResponseSlot, Status};
+use door::{KeyCount, Peer, ResponseSlot, Status};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -51,10 +51,14 @@ impl door::Node for Admission {
         send(self, visitor, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
     }
 
-    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, u64> {
+    fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, KeyCount> {
         Box::pin(async move {
-            let Some(node) = self.node() else { return 0 };
-            sizes::of(node, &partitions).await.values().map(|size| size.keys).sum()
+            let Some(node) = self.node() else { return KeyCount::default() };
+            sizes::of(node, &partitions).await
         })
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        self.node().map(|node| node.peers.introduced()).unwrap_or_default()
     }
 }

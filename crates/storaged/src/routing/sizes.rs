@@ -1,44 +1,64 @@
 //! Counts keys, with every write that was acknowledged before somebody asked.
 //!
-//! Two things make that more than a look at the engine's counters. The engine gets committed changes late, so they are
-//! handed over first. And only a partition's primary knows at once what was acknowledged, so a node asks the primaries of
-//! the partitions that it does not serve itself.
+//! That is more than a look at the engine's counters. A transaction is acknowledged before its participants have written, and the
+//! engine gets committed changes late, so both are awaited. And only a partition's primary knows what was acknowledged, so a node
+//! asks the primaries of the partitions that it does not serve itself.
 
 use crate::control::storage_report::stored_sizes;
+use crate::mail::client_request::ClientRequest;
 use crate::mail::portion::Portion;
 use crate::mail::request_counts::RequestCounts;
+use crate::mail::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
+use bytes::Bytes;
+use door::{Answer, Database, KeyCount, ResponseSlot};
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use types::{NodeId, PartitionId};
-use wire::connection;
-use wire::v1;
+use tokio::time::timeout;
+use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
+use types::{NodeId, Page, PageQuery, PartitionId, RecordKind};
+use wire::requests::ClientOperation;
 use wire::v1::kv_client::KvClient;
+use wire::{connection, v1};
 
-type Sizes = BTreeMap<PartitionId, v1::PartitionSize>;
-
-/// How long to wait for an engine that has much to do. After that the counts are those of a moment ago.
+/// How long [`recent`] waits for an engine that has much to do.
 const APPLY_MAX: Duration = Duration::from_secs(1);
-/// How long another node may take. It waits for its own engine.
-const ANSWER_MAX: Duration = Duration::from_millis(1500);
+/// How long an exact count may take.
+const COUNT_MAX: Duration = Duration::from_secs(4);
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const PARTITIONS_AT_ONCE: usize = 32;
 /// A node is busy if it answers so many writes within this time.
 const BUSY_WRITES: u64 = 25;
 const BUSY_TIME: Duration = Duration::from_millis(25);
 
-/// Sizes of the partitions that this node serves as primary.
-pub(crate) async fn served(node: &AcceptedNode) -> Sizes {
-    let applied = tokio::time::timeout(APPLY_MAX, node.shards.apply_committed(Portion::All)).await;
-    if applied.is_err() {
-        tracing::debug!("the engine is busy: keys are counted without the newest writes");
+/// Sizes of the partitions that this node serves as primary. A busy node leaves its newest writes out: an operator who watches a
+/// cluster asks every second, and the engine would have to write much more.
+pub(crate) async fn recent(node: &AcceptedNode) -> v1::SizesReply {
+    if !is_busy(&node.reports.requests).await {
+        let _perhaps_late = timeout(APPLY_MAX, apply_acknowledged(node)).await;
     }
-    applied_and_served(node)
+    v1::SizesReply { sizes: stored(node, node.reports.serving_partitions()), databases: Vec::new() }
 }
 
-/// As [`served`], but a busy node does not hand its changes over early. An operator who watches a cluster asks every second,
-/// and the engine would have to write much more.
-pub(crate) async fn served_unless_busy(node: &AcceptedNode) -> Sizes {
-    if is_busy(&node.reports.requests).await { applied_and_served(node) } else { served(node).await }
+/// As [`recent`], with every acknowledged write. Leaves out the partitions for which that fails.
+pub(crate) async fn exact(node: &AcceptedNode) -> v1::SizesReply {
+    let mut reply = v1::SizesReply::default();
+    let counting = async {
+        let serving = node.reports.serving_partitions();
+        apply_acknowledged(node).await?;
+        let count = |size: v1::PartitionSize| async move { Some((by_database(node, size.partition).await?, size)) };
+        let mut counts = stream::iter(stored(node, serving)).map(count).buffer_unordered(PARTITIONS_AT_ONCE);
+        while let Some(counted) = counts.next().await {
+            let Some((keys, size)) = counted else { continue };
+            reply.databases.extend((!keys.is_empty()).then_some(v1::DatabaseSizes { partition: size.partition, keys }));
+            reply.sizes.push(size);
+        }
+        Some(())
+    };
+    let _perhaps_late = timeout(COUNT_MAX, counting).await;
+    reply
 }
 
 /// Only writes after the question count. So a client that has finished writing gets exact counts.
@@ -48,52 +68,95 @@ async fn is_busy(requests: &RequestCounts) -> bool {
     requests.all_writes() - before >= BUSY_WRITES
 }
 
-fn applied_and_served(node: &AcceptedNode) -> Sizes {
-    let mut stored = stored_sizes(node.engine.as_ref());
-    let serving = node.peers.reports.serving_partitions();
-    let size = |partition: PartitionId| {
-        let empty = v1::PartitionSize { partition: partition.0, ..Default::default() };
-        (partition, stored.remove(&partition).unwrap_or(empty))
-    };
-    serving.into_iter().map(size).collect()
+/// Waits until the engine has every acknowledged write. `None` if the node ends.
+async fn apply_acknowledged(node: &AcceptedNode) -> Option<()> {
+    let hiding =
+        || async { Some(BTreeSet::from_iter(node.shards.ask_all(ShardInput::HidingAttempts).await?.concat())) };
+    let awaited = hiding().await?;
+    while !hiding().await?.is_disjoint(&awaited) {
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+    node.shards.apply_committed(Portion::All).await.map(drop)
 }
 
-/// Sizes of these partitions, as their primaries count them. Where a primary does not answer, this node's own replica counts.
-pub(crate) async fn of(node: &AcceptedNode, partitions: &BTreeSet<PartitionId>) -> Sizes {
+fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>) -> Vec<v1::PartitionSize> {
+    let mut stored = stored_sizes(node.engine.as_ref());
+    let empty = |partition: PartitionId| v1::PartitionSize { partition: partition.0, ..Default::default() };
+    partitions.into_iter().map(|partition| stored.remove(&partition).unwrap_or_else(|| empty(partition))).collect()
+}
+
+/// The keys of each database. Empty if all are in database 0, and `None` unless this node is still the primary.
+async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
+    let partition = PartitionId(partition);
+    let reserved = list(node, partition, Database::RESERVED_PREFIX, Bytes::new()).await?;
+    if reserved.items.is_empty() && reserved.resume.is_none() {
+        return Some(Vec::new());
+    }
+    let (mut counts, mut resume) = (vec![0; Database::COUNT], Some(Bytes::new()));
+    while let Some(after) = resume {
+        let page = list(node, partition, "", after).await?;
+        page.items.iter().for_each(|item| counts[Database::split(&item.name).0.number()] += 1);
+        resume = page.resume;
+    }
+    Some(counts)
+}
+
+/// Needs no permission, because the names stay in the node.
+async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str, after: Bytes) -> Option<Page> {
+    let query = PageQuery {
+        kind: RecordKind::User,
+        prefix: prefix.into(),
+        after,
+        records_max: PAGE_RECORDS_MAX,
+        bytes_max: PAGE_BYTES_DEFAULT,
+        names_only: true,
+        with_lifetimes: false,
+    };
+    let operation = ClientOperation::Scan(partition, query);
+    let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
+    let request = ClientRequest { partition, operation, deadline, vouched_term: None, token_question: None };
+    let (slot, response) = ResponseSlot::new(false);
+    node.shards.of(partition).send(ShardInput::ClientRequest(slot, request)).await;
+    if let Ok(Answer::Page(page)) = response.await.0.result { Some(page) } else { None }
+}
+
+/// The keys of these partitions, as their primaries count them. Where a primary does not, this node's own replica counts.
+pub(crate) async fn of(node: &AcceptedNode, partitions: &BTreeSet<PartitionId>) -> KeyCount {
     let view = node.view.borrow().clone();
     let primary = |partition: &PartitionId| view.configuration(*partition)?.primary();
     let primaries: BTreeSet<NodeId> = partitions.iter().filter_map(primary).collect();
     let others = primaries.iter().filter(|primary| **primary != node.identity.node);
-    let others = others.filter_map(|primary| view.nodes.get(primary)).map(|other| ask(node, &other.address));
-    let (own, others) = tokio::join!(served(node), join_all(others));
-    let stored = stored_sizes(node.engine.as_ref());
-    let counted = stored.into_iter().chain(others.into_iter().flatten()).chain(own);
-    counted.filter(|(partition, _)| partitions.contains(partition)).collect()
+    let others = others.filter_map(|primary| view.nodes.get(primary));
+    let (own, others) =
+        tokio::join!(exact(node), join_all(others.map(|it| timeout(COUNT_MAX, ask(node, &it.address)))));
+    let mut counted = BTreeMap::new();
+    for reply in others.into_iter().filter_map(|reply| reply.ok()?).chain([own]) {
+        counted.extend(reply.sizes.into_iter().map(|size| (size.partition, vec![size.keys])));
+        counted.extend(reply.databases.into_iter().map(|sizes| (sizes.partition, sizes.keys)));
+    }
+    let is_exact = partitions.iter().all(|partition| counted.contains_key(&partition.0));
+    let mut by_database = [0; Database::COUNT];
+    for replica in stored(node, partitions.iter().copied()) {
+        let keys = counted.remove(&replica.partition).unwrap_or_else(|| vec![replica.keys]);
+        by_database.iter_mut().zip(keys).for_each(|(sum, keys)| *sum += keys);
+    }
+    KeyCount { by_database, is_exact }
 }
 
-async fn ask(node: &AcceptedNode, address: &str) -> Sizes {
+async fn ask(node: &AcceptedNode, address: &str) -> Option<v1::SizesReply> {
     let asking = async {
         let endpoint = connection::endpoint(address)?;
         let channel = node.peers.connector.connect(&endpoint).await.map_err(|error| connection::root_cause(&error))?;
         let reply = KvClient::new(channel).sizes(v1::SizesRequest::default()).await;
-        Ok::<_, String>(reply.map_err(|status| connection::status_text(&status))?.into_inner().sizes)
+        Ok::<_, String>(reply.map_err(|status| connection::status_text(&status))?.into_inner())
     };
-    let sizes = match tokio::time::timeout(ANSWER_MAX, asking).await {
-        Ok(Ok(sizes)) => sizes,
-        Ok(Err(why)) => {
-            tracing::debug!(address, why, "a node does not count its keys");
-            Vec::new()
-        }
-        Err(_) => Vec::new(),
-    };
-    sizes.into_iter().map(|size| (PartitionId(size.partition), size)).collect()
+    asking.await.inspect_err(|why| tracing::debug!(address, why, "a node does not count its keys")).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::mail::request_counts::Answered;
-    use wire::requests::ClientOperation;
 
     /// Guards against old counts after an import has ended, and against `dhtctl top` slowing down a busy node.
     #[tokio::test(start_paused = true)]

@@ -275,6 +275,9 @@ impl Shard {
                 // The backup may have gone.
                 let _gone = answer.send(reply);
             }
+            ShardInput::HidingAttempts(answer) => {
+                let _gone = answer.send(self.replicas.iter().flat_map(|it| it.replica.hiding_attempts()).collect());
+            }
             ShardInput::Watch { watcher, subscriptions } => self.watch(&watcher, subscriptions),
             ShardInput::WatcherHasRoom(watcher) => self.feeds.has_room(&watcher),
             ShardInput::ReportWatchProgress(watcher) => self.feeds.report_progress(&watcher),

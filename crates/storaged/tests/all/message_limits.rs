@@ -16,9 +16,9 @@ use wire::v1::request::Operation;
 async fn long_lists_are_refused_before_decoding() {
     let cluster = TestCluster::start(1, 4).await;
     let mut asker = cluster.asker(1);
-    asker.put("looks like a list", &"\x12\0".repeat(300_000)).await;
+    asker.put("looks like a list", &"\x12\0".repeat(310_000)).await;
     let collect = |count| Operation::Collect(v1::Collect { keys: vec![Default::default(); count] });
-    assert_eq!(asker.call(collect(300_000)).await.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(asker.call(collect(310_000)).await.unwrap_err().code(), Code::OutOfRange);
 
     let mut count_answers = async |batches: Vec<Vec<v1::Request>>| {
         let batches = batches.into_iter().map(|requests| v1::RequestBatch { requests, ..Default::default() });

@@ -95,5 +95,5 @@ async fn a_deposed_primary_gives_redis_clients_no_old_value() {
     while second.ask(&format!("SET {own} new")).await != "OK" {}
     // The first node learns of the change only if it has to register again.
     let reply = first.ask(&format!("GET {own}")).await;
-    assert!(reply.starts_with("(LOADING") || reply == "new", "{reply}");
+    assert!(reply.starts_with("(UNAVAILABLE") || reply == "new", "{reply}");
 }

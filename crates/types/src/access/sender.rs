@@ -6,7 +6,7 @@ use super::token::Token;
 pub const ON_BEHALF_OF_HEADER: &str = "ringleader-on-behalf-of";
 
 /// What a request says about its sender, in addition to what its connection proves.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Sender {
     /// Nothing.
     #[default]

@@ -15,7 +15,7 @@ const AUTHORITY_MARK: char = '.';
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=200;
 
 /// A user's secret. Nothing prints it by accident: it has no `Display`, and its `Debug` hides it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Token(Arc<str>);
 
 impl Token {

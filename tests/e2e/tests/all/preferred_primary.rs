@@ -76,7 +76,7 @@ async fn count(redis: &mut BufReader<TcpStream>, counters: &mut [Counter; KEYS])
     for (increments, key) in commands() {
         let (counter, mut reply) = (&mut counters[key], String::new());
         redis.read_line(&mut reply).await?;
-        if reply.starts_with("-LOADING") {
+        if reply.starts_with("-UNAVAILABLE") {
             continue;
         }
         counter.most += u64::from(increments);

@@ -14,11 +14,21 @@ use crate::primary::{Outcome, Primary};
 use crate::state::{State, StateDamaged};
 use crate::transaction_message::{PartResult, TransactionBody};
 use rustc_hash::FxHashSet;
-use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX};
+use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, transaction_time_factor};
 use types::{
     AttemptId, Batch, Change, ErrorCode, OperationResult, PartitionId, RecordKey, RecordKind, Remembered, RequestId,
-    Seq, Stamp, TransactionOutcome, WriteOutcome,
+    Seq, Stamp, TransactionOutcome, TransactionPart, WriteOutcome,
 };
+
+/// The encoded result of a step that returns an integer, at most.
+const NUMBER_BYTES: usize = 24;
+
+/// P25 (prepare and vote): a large transaction takes longer, and repeating its messages early would only slow it down.
+fn time_factor(parts: &[(PartitionId, TransactionPart)]) -> u32 {
+    let operations = || parts.iter().flat_map(|(_, part)| part.then.iter().chain(&part.otherwise));
+    let conditions: usize = parts.iter().map(|(_, part)| part.conditions.len()).sum();
+    transaction_time_factor(conditions + operations().count(), operations().map(|(_, it)| it.value_bytes()).sum())
+}
 
 impl Primary {
     /// A client's transaction with this partition as its home.
@@ -86,13 +96,10 @@ impl Primary {
             }
             return Ok(());
         }
-        let own = evaluation::evaluate(&local.data, state, part)?;
-        if own.is_too_large() {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Invalid));
-        } else if proposal.parts.len() == 1 {
-            self.transact_here(local, token, &proposal, own, new_token);
-        } else {
-            self.begin_attempt(local, token, proposal, own, new_token);
+        match evaluation::evaluate(&local.data, state, part)? {
+            None => local.outbox.reply(token, Answer::Error(ErrorCode::Invalid)),
+            Some(own) if proposal.parts.len() == 1 => self.transact_here(local, token, &proposal, own, new_token),
+            Some(own) => self.begin_attempt(local, token, proposal, own, new_token),
         }
         Ok(())
     }
@@ -149,6 +156,7 @@ impl Primary {
         let TransactionProposal { id: request, stamp, parts, on_failure, forget_before } = proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
+        let time_factor = time_factor(&parts);
         let mut parts = parts.into_iter();
         let part = parts.next().map(|(_, part)| part).unwrap_or_default();
         let keys: Vec<_> = part.keys().into_iter().map(|(key, exclusive)| (key.clone(), exclusive)).collect();
@@ -157,7 +165,7 @@ impl Primary {
         self.transactions.locks.lock(attempt, &keys, fence.as_ref());
         let participants =
             parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
-        let timer = ResendTimer::new(local.settings.resend_ticks);
+        let timer = ResendTimer::new(local.settings.resend_ticks * time_factor);
         let tokens = vec![token];
         let begun = Attempt {
             tokens,
@@ -169,8 +177,10 @@ impl Primary {
             on_failure,
             keys,
             fence,
+            votes: 0,
             participants,
             timer,
+            time_factor,
             ticks: 0,
         };
         self.transactions.attempts.insert(counter, begun);
@@ -209,9 +219,9 @@ impl Primary {
             return self.on_ask(local, id, from, prepared);
         };
         if let Some(participant) = attempt.participants.get_mut(&from) {
-            participant.yes = Some((prepared, result));
+            attempt.votes += usize::from(participant.yes.replace((prepared, result)).is_none());
         }
-        if attempt.silent().next().is_none() {
+        if attempt.votes == attempt.participants.len() {
             self.decide(local, id.counter);
         }
     }
@@ -336,7 +346,7 @@ impl Primary {
         (id, stamp, forget_before): (RequestId, Stamp, Stamp),
     ) -> Option<Seq> {
         let encoded = outcome.encode();
-        if encoded.len() > TRANSACTION_RESULT_BYTES_MAX {
+        if encoded.len() > TRANSACTION_RESULT_BYTES_MAX + NUMBER_BYTES * outcome.results.len() {
             return None;
         }
         let written = WriteOutcome { version: local.data.log.last().seq.next(), replaced: false };
@@ -421,7 +431,7 @@ impl Primary {
         let (mut to_repeat, mut to_give_up) = (Vec::new(), Vec::new());
         for (counter, attempt) in &mut self.transactions.attempts {
             attempt.ticks += 1;
-            if attempt.ticks >= local.settings.stuck_ticks {
+            if attempt.ticks >= local.settings.stuck_ticks * attempt.time_factor {
                 to_give_up.push(*counter);
             } else if attempt.timer.tick() {
                 to_repeat.push(*counter);

@@ -8,10 +8,18 @@ use crate::state::{State, StateDamaged};
 use crate::transaction_message::PartResult;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX};
-use types::{
-    Change, OnFailure, OperationResult, RecordKey, Seq, TransactionOperation, TransactionOutcome, TransactionPart,
+use types::limits::{
+    HASH_FIELDS_MAX, SMALL_TRANSACTION_STEPS_MAX, TRANSACTION_READ_BYTES_MAX, TRANSACTION_WRITE_BYTES_MAX,
 };
+use types::{
+    Change, Condition, Edit, Excerpt, HashEdit, OnFailure, OperationResult, RecordKey, Seq, TransactionOperation,
+    TransactionOutcome, TransactionPart, hash,
+};
+
+/// The present values of a part's keys are all in memory while it is evaluated.
+const LOADED_BYTES_MAX: usize = 128 << 20;
+/// Bounds the time for which a branch keeps its shard busy with hashes.
+const DECODED_FIELDS_MAX: usize = SMALL_TRANSACTION_STEPS_MAX * HASH_FIELDS_MAX;
 
 /// One partition's part of a transaction, evaluated.
 #[derive(Clone, Hash, Debug)]
@@ -25,31 +33,28 @@ pub(super) struct EvaluatedPart {
 }
 
 impl EvaluatedPart {
-    /// Whether a branch reads or writes more than it may.
-    pub(super) fn is_too_large(&self) -> bool {
-        let written = |changes: &[Change]| -> usize {
-            changes.iter().filter_map(|change| change.value.as_ref()).map(Bytes::len).sum()
-        };
-        self.result.read_bytes() > TRANSACTION_READ_BYTES_MAX
-            || written(&self.then).max(written(&self.otherwise)) > TRANSACTION_WRITE_BYTES_MAX
-    }
-
     /// What one branch writes here.
     pub(super) fn into_branch(self, succeeded: bool) -> Vec<Change> {
         if succeeded { self.then } else { self.otherwise }
     }
 }
 
-/// Evaluates one partition's part of a transaction.
+/// Evaluates one partition's part of a transaction. `None` if it reads or writes more than it may.
 pub(super) fn evaluate(
     data: &PartitionData,
     state: &dyn State,
     part: &TransactionPart,
-) -> Result<EvaluatedPart, StateDamaged> {
+) -> Result<Option<EvaluatedPart>, StateDamaged> {
     let mut seen = Seq(0);
     let mut before: BTreeMap<&Bytes, KeyState> = BTreeMap::new();
+    let (mut loaded_bytes, mut key_bytes) = (0, 0);
     for key in part.keys().into_keys() {
         let (record, seq) = data.newest(&RecordKey::user(key.clone()), state)?;
+        key_bytes += key.len();
+        loaded_bytes += record.as_ref().map_or(0, |record| record.value.len());
+        if loaded_bytes > LOADED_BYTES_MAX {
+            return Ok(None);
+        }
         seen = seen.max(seq);
         before.insert(key, KeyState { record, lifetime: None });
     }
@@ -63,46 +68,42 @@ pub(super) fn evaluate(
     }
     let record = |key: &Bytes| before.get(key).and_then(|key| key.record.as_ref());
     let holds = part.conditions.iter().all(|(key, condition)| holds(condition, record(key)));
-    let (then, then_changes) = if holds { branch(&before, &part.then) } else { Default::default() };
-    let (otherwise, otherwise_changes) = branch(&before, &part.otherwise);
+    let Some((then, then_changes)) = branch(&before, if holds { &part.then } else { &[] }) else { return Ok(None) };
+    let Some((otherwise, otherwise_changes)) = branch(&before, &part.otherwise) else { return Ok(None) };
     let result = PartResult { holds, then, otherwise };
-    Ok(EvaluatedPart { result, then: then_changes, otherwise: otherwise_changes, seen })
+    let bytes = |change: &Change| change.key.name.len() + change.value.as_ref().map_or(0, Bytes::len);
+    let staged_bytes = key_bytes + then_changes.iter().chain(&otherwise_changes).map(bytes).sum::<usize>();
+    let fits = result.read_bytes() <= TRANSACTION_READ_BYTES_MAX && staged_bytes <= TRANSACTION_WRITE_BYTES_MAX;
+    Ok(fits.then_some(EvaluatedPart { result, then: then_changes, otherwise: otherwise_changes, seen }))
 }
 
 /// The results of a branch's operations, and what they change.
-fn branch(
-    before: &BTreeMap<&Bytes, KeyState>,
-    operations: &[(u32, TransactionOperation)],
-) -> (Vec<(u32, OperationResult)>, Vec<Change>) {
+type Branch = (Vec<(u32, OperationResult)>, Vec<Change>);
+
+/// Returns `None` as soon as the branch takes too much memory or time.
+fn branch(before: &BTreeMap<&Bytes, KeyState>, operations: &[(u32, TransactionOperation)]) -> Option<Branch> {
     if operations.is_empty() {
-        return Default::default();
+        return Some(Branch::default());
     }
     let mut keys = before.clone();
-    let (mut results, mut written, mut read_bytes) = (Vec::with_capacity(operations.len()), Vec::new(), 0);
-    for (index, operation) in operations {
-        let Some(key) = keys.get_mut(operation.key()) else { continue };
-        let result = match operation {
-            TransactionOperation::Get { key } => {
-                let record = before.get(key).and_then(|key| key.record.clone());
-                record.map_or(OperationResult::NotFound, OperationResult::Found)
-            }
-            TransactionOperation::Put { value, .. } => {
-                let replaced = key.delete();
-                key.write(value.clone());
-                OperationResult::Put { version: None, replaced }
-            }
-            TransactionOperation::Delete { .. } => OperationResult::Deleted { existed: key.delete() },
-            TransactionOperation::Edit { condition, edit, .. } => key.edit(condition, edit),
-            TransactionOperation::Inspect { value, .. } => key.inspect(value),
-        };
-        if result.has_changed() && !written.contains(&operation.key()) {
-            written.push(operation.key());
+    let (mut results, mut written) = (Vec::with_capacity(operations.len()), Vec::new());
+    let (mut readable, mut growth, mut decodable) = (TRANSACTION_READ_BYTES_MAX, LOADED_BYTES_MAX, DECODED_FIELDS_MAX);
+    // A series of edits to one hash, or a single operation.
+    for series in operations.chunk_by(|a, b| hash_edit(a).and(hash_edit(b)).is_some() && a.1.key() == b.1.key()) {
+        let (index, operation) = &series[0];
+        let key = keys.get_mut(operation.key())?;
+        decodable = decodable.checked_sub(fields_decoded(operation, key))?;
+        growth += key.length();
+        if series.len() == 1 {
+            results.push((*index, carry_out(operation, key, before.get(operation.key())?)));
+        } else {
+            let edits: Vec<_> = series.iter().filter_map(hash_edit).collect();
+            results.extend(series.iter().map(|(index, _)| *index).zip(key.edit_hash(&edits)));
         }
-        read_bytes += result.value_bytes();
-        results.push((*index, result));
-        if read_bytes > TRANSACTION_READ_BYTES_MAX {
-            // The transaction will be refused. Each further value could be a copy.
-            break;
+        growth = growth.checked_sub(key.length())?;
+        for (_, result) in &results[results.len() - series.len()..] {
+            readable = readable.checked_sub(result.value_bytes())?;
+            written.extend(result.has_changed().then_some(operation.key()));
         }
     }
     let mut changes = Vec::with_capacity(written.len());
@@ -114,7 +115,42 @@ fn branch(
         }
         changes.extend(lifetime.map(|lifetime| key_expiry::hidden_change(key, lifetime)));
     }
-    (results, changes)
+    Some((results, changes))
+}
+
+fn hash_edit((_, operation): &(u32, TransactionOperation)) -> Option<&HashEdit> {
+    match operation {
+        TransactionOperation::Edit { condition: Condition::None, edit: Edit::Hash(edit), .. } => Some(edit),
+        _ => None,
+    }
+}
+
+/// How many fields of a hash the operation has to decode.
+fn fields_decoded(operation: &TransactionOperation, key: &KeyState) -> usize {
+    match operation {
+        TransactionOperation::Edit { edit: Edit::Hash(_), .. }
+        | TransactionOperation::Inspect { value: Excerpt::Fields(_), .. } => {
+            key.value().and_then(|value| hash::field_count(value).ok()).unwrap_or(0)
+        }
+        _ => 0,
+    }
+}
+
+/// `before` is the key as the transaction has found it.
+fn carry_out(operation: &TransactionOperation, key: &mut KeyState, before: &KeyState) -> OperationResult {
+    match operation {
+        TransactionOperation::Get { .. } => {
+            before.record.clone().map_or(OperationResult::NotFound, OperationResult::Found)
+        }
+        TransactionOperation::Put { value, .. } => {
+            let replaced = key.delete();
+            key.write(value.clone());
+            OperationResult::Put { version: None, replaced }
+        }
+        TransactionOperation::Delete { .. } => OperationResult::Deleted { existed: key.delete() },
+        TransactionOperation::Edit { condition, edit, .. } => key.edit(condition, edit),
+        TransactionOperation::Inspect { value, .. } => key.inspect(value),
+    }
 }
 
 /// Combines the results of all parts into those of the whole branch. The home's writes create `version`.

@@ -1,12 +1,10 @@
 //! A key in the middle of a transaction, and what edits do to it.
 
-use super::hash_edits::{self, EditedHash};
+use super::hash_edits::OpenHash;
 use super::sums::{add_decimal, add_integer};
 use bytes::{Bytes, BytesMut};
 use types::limits::VALUE_BYTES_MAX;
-use types::{
-    Condition, Edit, EditError, Excerpt, HashEdit, Lifetime, NewLifetime, OnlyIf, OperationResult, Record, Seq, hash,
-};
+use types::{Condition, Edit, EditError, Excerpt, HashEdit, Lifetime, NewLifetime, OperationResult, Record, Seq, hash};
 
 /// Whether a condition holds for a key with this record, in a transaction or in a write of one key.
 pub(crate) fn holds(condition: &Condition, current: Option<&Record>) -> bool {
@@ -77,7 +75,7 @@ impl KeyState {
                 self.edited(None)
             }
             Edit::Delete => OperationResult::Deleted { existed: self.delete() },
-            Edit::Hash(edit) => self.edit_hash(edit),
+            Edit::Hash(edit) => self.edit_hash(&[edit]).remove(0),
             Edit::Add(_) | Edit::AddDecimal(_) | Edit::Append(_) | Edit::Overwrite { .. } | Edit::UnlessHash(_)
                 if self.value().is_some_and(hash::is_hash) =>
             {
@@ -88,7 +86,7 @@ impl KeyState {
             Edit::AddDecimal(number) => self.write_sum(add_decimal(self.value(), *number)),
             Edit::Append(bytes) => self.overwrite(self.length(), bytes),
             Edit::Overwrite { offset, bytes } => self.overwrite(*offset as usize, bytes),
-            Edit::Expire { lifetime, only } if self.record.is_some() && applies(*only, self.lifetime, *lifetime) => {
+            Edit::Expire { lifetime, only } if self.record.is_some() && only.allows(self.lifetime, *lifetime) => {
                 self.lifetime = Some(*lifetime);
                 self.edited(None)
             }
@@ -97,11 +95,12 @@ impl KeyState {
         }
     }
 
-    fn value(&self) -> Option<&[u8]> {
+    pub(super) fn value(&self) -> Option<&[u8]> {
         self.record.as_ref().map(|record| &record.value[..])
     }
 
-    fn length(&self) -> usize {
+    /// Of the value; 0 without one.
+    pub fn length(&self) -> usize {
         self.record.as_ref().map_or(0, |record| record.value.len())
     }
 
@@ -109,18 +108,23 @@ impl KeyState {
         OperationResult::Edited { length: self.length() as u64, sum }
     }
 
-    fn edit_hash(&mut self, edit: &HashEdit) -> OperationResult {
-        match hash_edits::apply(self.value(), edit) {
-            Ok(Some(EditedHash { value, number })) => {
-                match value {
-                    Some(value) => self.write(value),
-                    None => *self = KeyState::default(),
-                }
-                self.edited(Some(number))
-            }
-            Ok(None) => OperationResult::Skipped,
-            Err(error) => OperationResult::Refused(error),
+    /// Carries out edits one after the other, but decodes and encodes the hash only once. Returns a result for each.
+    pub(super) fn edit_hash(&mut self, edits: &[&HashEdit]) -> Vec<OperationResult> {
+        self.try_edit_hash(edits).unwrap_or_else(|error| vec![OperationResult::Refused(error); edits.len()])
+    }
+
+    fn try_edit_hash(&mut self, edits: &[&HashEdit]) -> Result<Vec<OperationResult>, EditError> {
+        let mut hash = OpenHash::of(self.value())?;
+        let results: Vec<_> =
+            edits.iter().map(|edit| hash.apply(edit).unwrap_or_else(OperationResult::Refused)).collect();
+        if results.iter().any(OperationResult::has_changed) {
+            self.record = hash.close()?.map(|value| Record { seq: Seq(0), value });
         }
+        // The key was deleted with its last field.
+        if results.iter().any(|result| matches!(result, OperationResult::Edited { length: 0, .. })) {
+            self.lifetime = None;
+        }
+        Ok(results)
     }
 
     fn write_sum(&mut self, sum: Result<Bytes, EditError>) -> OperationResult {
@@ -149,21 +153,5 @@ impl KeyState {
         value[offset..end].copy_from_slice(bytes);
         self.write(value.freeze());
         self.edited(None)
-    }
-}
-
-/// Whether the new lifetime replaces the current one.
-fn applies(only: OnlyIf, current: Option<Lifetime>, new: Lifetime) -> bool {
-    // Nobody knows yet when a lease ends, so a key with one counts as living forever here.
-    let end = |lifetime: Option<Lifetime>| match lifetime {
-        Some(Lifetime::Until(time_ms)) => time_ms,
-        _ => u64::MAX,
-    };
-    match only {
-        OnlyIf::Always => true,
-        OnlyIf::Unlimited => current.is_none(),
-        OnlyIf::Limited => current.is_some(),
-        OnlyIf::Longer => end(Some(new)) > end(current),
-        OnlyIf::Shorter => end(Some(new)) < end(current),
     }
 }

@@ -147,6 +147,12 @@ impl LockTable {
         self.by_key.get(key).is_some_and(Lock::hides)
     }
 
+    /// The attempts for which readers wait, with repetitions.
+    pub(crate) fn hiding_attempts(&self) -> impl Iterator<Item = AttemptId> {
+        let locks = self.by_key.values();
+        locks.flat_map(|lock| lock.exclusive.iter().filter(|_| lock.exclusive_hides).chain(&lock.released)).copied()
+    }
+
     /// All keys whose readers must wait, in no particular order.
     pub(crate) fn hidden(&self) -> impl Iterator<Item = &Bytes> {
         self.by_key.iter().filter(|(_, lock)| lock.hides()).map(|(key, _)| key)

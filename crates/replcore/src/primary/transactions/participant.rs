@@ -13,6 +13,7 @@ use crate::primary::read_queue::{ReadKind, WaitingRead};
 use crate::primary::resend_timer::ResendTimer;
 use crate::state::{State, StateDamaged};
 use crate::transaction_message::{Age, TransactionBody};
+use std::collections::BTreeSet;
 use types::{AttemptId, Batch, Change, ErrorCode, RecordKey, RecordKind, Seq, TransactionPart};
 
 impl Primary {
@@ -29,7 +30,7 @@ impl Primary {
             // The question was repeated: the answer is lost, or an earlier primary of this partition owed it.
             if prepared.seq <= local.data.committed {
                 if prepared.result.is_none() {
-                    prepared.result = Some(evaluate(&local.data, state, &part)?.result);
+                    prepared.result = evaluate(&local.data, state, &part)?.map(|evaluated| evaluated.result);
                 }
                 self.vote_yes(local, id);
             }
@@ -73,10 +74,7 @@ impl Primary {
                 return Ok(());
             }
         }
-        let evaluated = evaluate(&local.data, state, &part)?;
-        if evaluated.is_too_large() {
-            return refuse(local, ErrorCode::Invalid);
-        }
+        let Some(evaluated) = evaluate(&local.data, state, &part)? else { return refuse(local, ErrorCode::Invalid) };
         self.prepare(local, id, age, *part, evaluated, new_token);
         Ok(())
     }
@@ -93,11 +91,11 @@ impl Primary {
     ) {
         let EvaluatedPart { result, then, otherwise, .. } = evaluated;
         let (mut read, mut unchanged) = (Vec::new(), Vec::new());
-        let is_staged = |key| then.iter().chain(&otherwise).any(|change| change.key.name == key);
+        let staged: BTreeSet<_> = then.iter().chain(&otherwise).map(|change| &change.key.name).collect();
         for (key, exclusive) in part.keys() {
             match exclusive {
                 false => read.push(key.clone()),
-                true if !is_staged(key) => unchanged.push(key.clone()),
+                true if !staged.contains(key) => unchanged.push(key.clone()),
                 true => {}
             }
         }

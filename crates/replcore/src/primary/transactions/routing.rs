@@ -137,6 +137,10 @@ impl Primary {
         self.time_out_attempts(local, tokens);
     }
 
+    pub(crate) fn hiding_attempts(&self) -> impl Iterator<Item = AttemptId> {
+        self.transactions.locks.hiding_attempts()
+    }
+
     /// Unfinished transactions, for operators.
     pub(crate) fn in_doubt(&self, local: &LocalReplica) -> Vec<InDoubt> {
         self.transactions.in_doubt(|counter| self.own_attempt(local, counter))

@@ -53,7 +53,11 @@ pub(super) struct Attempt {
     pub(super) keys: Vec<LockedKey>,
     pub(super) fence: Option<Bytes>,
     pub(super) participants: BTreeMap<PartitionId, Participant>,
+    /// How many of them have voted yes.
+    pub(super) votes: usize,
     pub(super) timer: ResendTimer,
+    /// Multiplies its timeouts.
+    pub(super) time_factor: u32,
     pub(super) ticks: u32,
 }
 

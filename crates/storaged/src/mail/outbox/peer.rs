@@ -37,6 +37,7 @@ pub(crate) struct SenderIdentity {
     /// P32 (stale copies): how far its log is synced, and what the other nodes have said about theirs.
     pub(crate) synced: LogPosition,
     pub(crate) marks: KnownMarks,
+    pub(crate) redis_port: Option<u16>,
 }
 
 #[derive(Debug)]
@@ -54,6 +55,8 @@ struct State {
     up: bool,
     /// The peer's start at the other end of the present stream. 0: not known yet.
     incarnation: Incarnation,
+    /// From the peer's latest greeting.
+    introduction: Option<door::Peer>,
     /// The next batch is the greeting.
     greet: bool,
     /// The next batch asks the peer to answer, or answers it.
@@ -98,6 +101,16 @@ impl PeerOutbox {
 
     pub(crate) fn peer(&self) -> NodeId {
         self.peer
+    }
+
+    /// What the peer has said about itself. `None` before its first greeting.
+    pub(crate) fn introduction(&self) -> Option<door::Peer> {
+        self.lock().introduction
+    }
+
+    pub(crate) fn introduce(&self, greeting: &v1::PeerBatch) {
+        let redis_port = u16::try_from(greeting.redis_port).ok().filter(|port| *port != 0);
+        self.lock().introduction = Some(door::Peer { node: self.peer, is_older: greeting.synced == 0, redis_port });
     }
 
     /// Takes all `messages`, or drops them if they can't leave.
@@ -274,6 +287,7 @@ impl PeerOutbox {
             let confirmed = self.sender.marks.of(self.peer).map(Into::into);
             return Poll::Ready(Some(v1::PeerBatch {
                 confirmed,
+                redis_port: self.sender.redis_port.map_or(0, u32::from),
                 ..self.batch(&mut state, Incarnation(0), Vec::new())
             }));
         }
@@ -326,6 +340,7 @@ impl PeerOutbox {
             pong: std::mem::take(&mut state.pong),
             synced: self.sender.synced.get(),
             confirmed: None,
+            redis_port: 0,
             clock_question: std::mem::take(&mut state.clock_question),
             clock_answer: state.clock_answer.take(),
             heard_ago_ms: state.heard.map_or(0, |heard| heard.elapsed().as_millis().try_into().unwrap_or(u32::MAX)),

@@ -156,3 +156,16 @@ async fn concurrent_increments_all_succeed() {
     futures::future::join_all(clients).await;
     assert_eq!(Redis::connect(&addresses[0]).await.ask("HVALS hot").await, "[150, 150]");
 }
+
+/// Guards against edits in a row that decode the hash each time, or that differ from single ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_fills_a_hash_field_by_field() {
+    let (_cluster, addresses) = cluster(1, 1).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    redis.expect(&[("HSET h old 1", "1"), ("EXPIRE h 1000", "1")]).await;
+    let sets: Vec<String> = (0..=10_000).map(|field| format!("HSET h {field} 5")).collect();
+    let sets = sets.iter().map(String::as_str);
+    let commands: Vec<_> = ["HDEL h old"].into_iter().chain(sets).chain(["HINCRBY h 7 1", "HLEN h", "TTL h"]).collect();
+    let reply = redis.transact(&commands).await.replace("1, ", "");
+    assert_eq!(reply, "[(ERR hash exceeds maximum allowed size (10000 fields, 512 KiB)), 6, 10000, -1]");
+}

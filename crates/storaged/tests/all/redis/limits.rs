@@ -19,7 +19,7 @@ async fn bad_input_is_refused() {
     let (_cluster, addresses) = cluster(1, 4).await;
     for (input, expected) in [
         ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$99999999999\r\n".to_owned(), "(ERR Protocol error: invalid bulk length)"),
-        ("*9999999\r\n".to_owned(), "(ERR Protocol error: invalid multibulk length)"),
+        ("*99999999999\r\n".to_owned(), "(ERR Protocol error: invalid multibulk length)"),
         ("x".repeat(1 << 20), "(ERR Protocol error: a line is too long)"),
         ("POST / HTTP/1.1\r\n".to_owned(), "(ERR Protocol error: this port speaks Redis, not HTTP)"),
     ] {
@@ -53,8 +53,8 @@ async fn bad_input_is_refused() {
 async fn a_client_watches_no_more_keys_than_a_transaction_has() {
     let (_cluster, addresses) = cluster(1, 4).await;
     let mut redis = Redis::connect(&addresses[0]).await;
-    redis.expect(&[(&format!("WATCH{}", keys(128, "")), "OK"), ("WATCH k0", "OK")]).await;
-    assert!(redis.ask("WATCH more").await.contains("at most 128"));
+    redis.expect(&[(&format!("WATCH{}", keys(10_000, "")), "OK"), ("WATCH k0", "OK")]).await;
+    assert!(redis.ask("WATCH more").await.contains("at most 10000"));
     assert_eq!(redis.transact(&["SET k0 1"]).await, "nil");
 }
 
@@ -80,15 +80,38 @@ async fn replies_have_a_limit() {
 async fn only_some_commands_are_carried_out_in_parts() {
     let (_cluster, addresses) = cluster(1, 4).await;
     let mut redis = Redis::connect(&addresses[0]).await;
-    assert!(redis.ask(&format!("MSET{}", keys(129, " x"))).await.contains("the limit is 128"));
+    assert!(redis.ask(&format!("MSET{}", keys(10_001, " x"))).await.contains("the limit is 10000"));
     assert_eq!(redis.ask("MULTI").await, "OK");
-    redis.expect(&[("INCR k0", "QUEUED"); 1024]).await;
+    redis.expect(&[(format!("MSET{}", keys(10_000, " x")).as_str(), "QUEUED"); 4]).await;
     assert!(redis.ask("INCR k0").await.contains("too large"));
     assert!(redis.ask("EXEC").await.starts_with("(EXECABORT"));
-    assert_eq!(redis.ask("MSET k1 x k299 x").await, "OK");
-    assert_eq!(redis.ask(&format!("MGET{}", keys(300, ""))).await.matches("nil").count(), 298);
-    assert_eq!(redis.ask(&format!("EXISTS{}", keys(300, ""))).await, "2");
-    assert_eq!(redis.ask(&format!("DEL{}", keys(300, ""))).await, "2");
+    assert_eq!(redis.ask("MSET k1 x k10299 x").await, "OK");
+    assert_eq!(redis.ask(&format!("MGET{}", keys(10_300, ""))).await.matches("nil").count(), 10_298);
+    assert_eq!(redis.ask(&format!("EXISTS{}", keys(10_300, ""))).await, "2");
+    assert_eq!(redis.ask(&format!("DEL{}", keys(10_300, ""))).await, "2");
+}
+
+/// Guards against a message or a record that has no room for the largest transaction, spread out or in one partition.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_largest_transaction_is_stored() {
+    let (_cluster, addresses) = cluster(3, 8).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    let spread = keys(9_999, &format!(" {}", "v".repeat(825)));
+    for (pairs, count) in [(spread.replace(" k", " {t}k"), "10000"), (spread, "19999")] {
+        assert_eq!(redis.insist(&format!("MSET home x{pairs}")).await, "OK");
+        assert_eq!(redis.insist("DBSIZE").await, count);
+    }
+    assert!(redis.insist("SCAN 0").await.split(['[', ',']).nth(1).unwrap().parse::<u64>().unwrap() < 1 << 53);
+}
+
+/// Guards against a transaction that goes on without its oversized command.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_oversized_value_keeps_the_connection() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let mut redis = Redis::connect(&addresses[0]).await;
+    redis.expect(&[("MULTI", "OK"), ("SET a 1", "QUEUED")]).await;
+    assert!(redis.ask(&format!("SET b {}", "x".repeat(10 << 20))).await.contains("maximum allowed size"));
+    assert!(redis.ask("EXEC").await.starts_with("(EXECABORT"));
 }
 
 /// Guards against an error that means "nothing was done" although keys are gone.
@@ -96,7 +119,7 @@ async fn only_some_commands_are_carried_out_in_parts() {
 async fn a_delete_that_fails_halfway_says_so() {
     let (cluster, addresses) = cluster(1, 4).await;
     let mut redis = connect_as_ann(&cluster, &addresses[0], "read write:k").await;
-    let delete = format!("DEL{} forbidden", keys(128, ""));
+    let delete = format!("DEL{} forbidden", keys(10_000, ""));
     assert!(redis.ask(&delete).await.starts_with("(NOPERM"));
     assert_eq!(redis.ask("SET k0 x").await, "OK");
     let reply = redis.ask(&delete).await;

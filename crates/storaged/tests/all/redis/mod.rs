@@ -1,9 +1,11 @@
 //! The Redis port: what docs/redis.md promises.
 
 mod arrival;
+mod databases;
 mod hashes;
 mod limits;
 mod notifications;
+mod scripts;
 mod transactions;
 
 use crate::permissions::{token, user};
@@ -72,10 +74,7 @@ const REPLIES: &[(&str, &str)] = &[
     ("COPY x y REPLACE", "1"),
     ("GET y", "6"),
     ("TTL y", "100"),
-    (
-        "EVAL \"return 1\" 1 x",
-        "(ERR there are no scripts here, except those of known libraries for locks; use transactions instead)",
-    ),
+    ("EVAL \"return 1\" 1 x", "1"),
     ("EVALSHA 436c6eb9061c0fd6bb5eb9f0ccd80873a070bd03 1 x 2", "(NOSCRIPT No matching script. Please use EVAL.)"),
     (RELEASE_OTHER, "0"),
     (RELEASE, "1"),
@@ -108,7 +107,15 @@ const REPLIES: &[(&str, &str)] = &[
     ("SETEX a 10 1", "OK"),
     ("TTL a", "10"),
     ("SELECT 0", "OK"),
-    ("SELECT 1", "(ERR DB index is out of range; there is only database 0)"),
+    ("SELECT 16", "(ERR DB index is out of range)"),
+    ("SET e 1", "OK"),
+    ("EXPIRE e 100 XX LT", "0"),
+    ("EXPIRE e -1 XX", "0"),
+    ("EXPIRE e 200", "1"),
+    ("EXPIRE e 100 XX LT", "1"),
+    ("EXPIRE e -1 GT", "0"),
+    ("EXPIRE e -1 LT", "1"),
+    ("GET e", "nil"),
     ("CLIENT SETNAME me", "OK"),
     ("CLIENT GETNAME", "me"),
     ("CONFIG GET appendfsync", "[appendfsync, always]"),
@@ -147,6 +154,9 @@ async fn commands_answer_as_in_redis() {
         let mut redis = Redis::connect(address).await;
         let slots = redis.ask("CLUSTER SLOTS").await;
         assert!(slots.starts_with(&format!("[[0, 16383, [{}, ", address.replace(':', ", "))), "{slots}");
+        while redis.ask("CLUSTER NODES").await.matches(" connected").count() < addresses.len() {}
+        assert_eq!(redis.ask("CLIENT SETINFO lib-name SE.Redis").await, "OK");
+        assert!(redis.ask("CLUSTER NODES").await.contains("cluster support disabled"));
         assert!(redis.ask("HELLO 3").await.contains("proto, 3"));
         assert_eq!(redis.ask("FLUSHALL").await, "OK");
     }
@@ -190,7 +200,7 @@ async fn a_scan_misses_no_key_when_a_node_dies() {
     let (mut found, mut cursor, mut pages) = (BTreeSet::new(), "0".to_owned(), 0);
     loop {
         let reply = redis.ask(&format!("SCAN {cursor} MATCH key:*")).await;
-        if reply.starts_with("(LOADING") {
+        if reply.starts_with("(UNAVAILABLE") {
             continue;
         }
         let (next, keys) = reply.trim_matches(['[', ']']).split_once(", [").unwrap();
@@ -235,7 +245,7 @@ async fn increments_and_lifetimes_survive_a_failover() {
                 match redis.ask(&format!("INCR counter:{}", done % 4)).await {
                     reply if reply.parse::<u64>().is_ok() => done += 1,
                     reply if reply.starts_with("(UNKNOWN") => (done, unknown) = (done + 1, unknown + 1),
-                    reply => assert!(reply.starts_with("(LOADING"), "{reply}"),
+                    reply => assert!(reply.starts_with("(UNAVAILABLE"), "{reply}"),
                 }
             }
             (done, unknown)
@@ -339,7 +349,10 @@ async fn an_increment_without_a_majority_is_answered_honestly() {
     for (key, reply) in keys.iter().zip(replies) {
         let value = redis.insist(&format!("GET {key}")).await;
         let outcome = (reply.split(' ').next().unwrap(), value.as_str());
-        assert!(matches!(outcome, ("(LOADING", "nil") | ("(UNKNOWN", "nil" | "1")), "{key} is {value} after {reply}");
+        assert!(
+            matches!(outcome, ("(UNAVAILABLE", "nil") | ("(UNKNOWN", "nil" | "1")),
+            "{key} is {value} after {reply}"
+        );
     }
 }
 

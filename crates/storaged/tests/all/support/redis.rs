@@ -77,11 +77,11 @@ impl Redis {
         }
     }
 
-    /// Repeats the command while nothing was done, as client libraries do.
+    /// Repeats the command while nothing was done.
     pub(crate) async fn insist(&mut self, line: &str) -> String {
         loop {
             let reply = self.ask(line).await;
-            if !reply.starts_with("(LOADING") {
+            if !reply.starts_with("(UNAVAILABLE") {
                 return reply;
             }
         }

@@ -15,7 +15,7 @@ use types::limits::TRANSACTION_BYTES_MAX;
 use types::{OnFailure, OperationResult, Transaction, TransactionOperation};
 
 /// Base64, quotes and keywords take up to a few times the size of the transaction.
-const FILE_BYTES_MAX: usize = 8 * TRANSACTION_BYTES_MAX;
+const FILE_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "The file transfer.txt:\n\
@@ -114,6 +114,7 @@ fn lines(transaction: &Transaction, transacted: &Transacted) -> Vec<String> {
             }
             OperationResult::NotFound => format!("{key} does not exist"),
             OperationResult::Edited { sum: Some(sum), .. } => format!("{key} = {}", output::text_bytes(sum)),
+            OperationResult::Edited { length: 1, .. } => format!("{key} has 1 byte now"),
             OperationResult::Edited { length, .. } => format!("{key} has {length} bytes now"),
             OperationResult::Skipped => format!("{key} was not changed"),
             OperationResult::Refused(error) => format!("{key} was not changed: {error}"),

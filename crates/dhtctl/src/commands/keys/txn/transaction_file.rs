@@ -58,7 +58,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(&str)) -> Result<(Transaction, OnF
             }
             Some(_) => return Err(at(EXPECTED.to_owned())),
         }
-        if transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len() > TRANSACTION_STEPS_MAX {
+        if transaction.steps() > TRANSACTION_STEPS_MAX {
             return Err(at(format!(
                 "the limit is {TRANSACTION_STEPS_MAX} conditions and steps; split the transaction"
             )));

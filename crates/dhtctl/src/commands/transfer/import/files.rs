@@ -41,6 +41,10 @@ pub(super) fn read(source: impl Read, encoding: Option<&'static Encoding>, sink:
         json::read_objects(text, sink)
     } else if significant.is_empty() || ["{\"", "{'", "{}", "{key:"].into_iter().any(begins) {
         json::read_lines(text, sink)
+    } else if begins("```") {
+        Err("line 1 is a Markdown fence; remove the lines with ```".to_owned())
+    } else if begins("//") || begins("#") {
+        table::read(text, sink).map_err(|why| format!("{why}; if the file is JSON, remove the comment at its top"))
     } else {
         // A key with a hash tag begins with a brace, too.
         table::read(text, sink)
@@ -122,6 +126,8 @@ mod tests {
             (b"key,value,value\na,1,2\n", "twice"),
             (b"key,value\na,Zo\xeb\n", "--encoding"),
             (b"a;1,5\nb;2,5\n", "key and value"),
+            (b"```csv\nkey,value\na,1\n```\n", "Markdown"),
+            (b"// keys\n{\"key\":\"a\",\"value\":\"1\"}\n", "comment"),
             (b"a,b,c\n", "key and value"),
             (b"PK\x03\x04", "save it as CSV"),
             (&packed[..packed.len() - 3], "can't read"),

@@ -1,0 +1,236 @@
+//! Copies of the keys that scripts touch, and what commands do to them. Nothing changes in the cluster before the commit.
+
+use super::job::{Call, Job, Work};
+use super::lua::{self, Turn};
+use crate::arguments::Arguments;
+use crate::commands::{self, Task, Word};
+use crate::gateway::Gateway;
+use crate::optimistic::{self, Copies, Decision};
+use crate::plan::{Plan, edit};
+use crate::reply::Reply;
+use crate::watched_keys::Conditions;
+use crate::{all_keys, server_info, unknown_commands};
+use bytes::Bytes;
+use door::{Database, KeyState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::time::Instant;
+use types::access::Action;
+use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX};
+use types::{Edit, NewLifetime, TransactionOperation};
+
+/// How often a batch waits for keys that were not declared. Scripts that need more run alone.
+const SHARED_READS_MAX: usize = 4;
+
+const TOO_LARGE: &str =
+    "ERR the script had no effect: the limits are 10000 keys, and 8 MiB for its values and for its reply";
+const TOO_LATE: &str =
+    "UNAVAILABLE nothing was done: the script took 3 seconds with its waits; try again, or declare its keys";
+const MUST_RUN_ALONE: &str = "ERR the script would delay others";
+
+pub(super) struct Draft {
+    gateway: Arc<Gateway>,
+    watched: Conditions,
+    turn: Turn,
+    commit_by: Instant,
+    /// Time stands still, as in Redis.
+    now_ms: u64,
+    /// The keys as they were read.
+    originals: Copies,
+    original_bytes: usize,
+    /// Reads after the first one. Without any, the originals show one instant.
+    later_reads: usize,
+    progress: Progress,
+}
+
+/// What the jobs have done so far.
+#[derive(Clone, Default)]
+struct Progress {
+    touched: Copies,
+    written: BTreeSet<Bytes>,
+    /// Of a transaction that would write all touched keys.
+    bytes: usize,
+    reply_bytes: usize,
+}
+
+impl Draft {
+    /// Reads the declared keys.
+    ///
+    /// # Errors
+    /// The reply if that fails, or if a watched key has changed.
+    pub(super) async fn read(job: &Job, mut keys: BTreeSet<Bytes>, turn: Turn) -> Result<Draft, Reply> {
+        let (gateway, watched) = (job.gateway.clone(), job.watched.clone());
+        // A script need not touch all that it declares.
+        let mut visitor = gateway.visitor().clone();
+        keys.retain(|key| visitor.may_see(&Action::Read(key)));
+        let originals = match keys.is_empty() && watched.is_empty() {
+            true => Copies::new(),
+            false => optimistic::read(&gateway, watched.clone(), &keys).await?.ok_or(Reply::NullList)?,
+        };
+        let (now_ms, original_bytes) = (gateway.now_ms(), originals.values().map(KeyState::length).sum());
+        Ok(Draft {
+            gateway,
+            watched,
+            turn,
+            commit_by: job.commit_by(),
+            now_ms,
+            originals,
+            original_bytes,
+            later_reads: 0,
+            progress: Progress::default(),
+        })
+    }
+
+    /// Returns a reply for each work. Blocks its thread.
+    ///
+    /// # Errors
+    /// Why the job was ended. Then it leaves no trace.
+    pub(super) fn run(&mut self, job: &Job) -> Result<Vec<Reply>, Reply> {
+        let before = self.progress.clone();
+        let replies: Result<_, _> = job.works.iter().map(|work| self.run_work(work)).collect();
+        replies.inspect_err(|_| self.progress = before)
+    }
+
+    pub(super) fn has_undeclared_keys(&self) -> bool {
+        self.later_reads > 0
+    }
+
+    fn check_time(&self) -> Result<(), Reply> {
+        if Instant::now() > self.commit_by { Err(Reply::error(TOO_LATE)) } else { Ok(()) }
+    }
+
+    fn run_work(&mut self, work: &Work) -> Result<Reply, Reply> {
+        self.check_time()?;
+        let reply = match work {
+            Work::Command(plan) => {
+                // As without a script, a forbidden command refuses the whole transaction.
+                self.carry_out(plan)??
+            }
+            Work::Script(call) => {
+                let mut database = call.database;
+                lua::run(call, self.turn, &mut |words| self.command(call, &mut database, words))?
+            }
+        };
+        self.progress.reply_bytes += reply.bytes();
+        if self.progress.reply_bytes > TRANSACTION_BYTES_MAX { Err(Reply::error(TOO_LARGE)) } else { Ok(reply) }
+    }
+
+    /// `redis.call`. The script can catch an error in `Ok`, but `Err` ends it.
+    fn command(&mut self, call: &Call, database: &mut Database, words: Vec<Bytes>) -> Result<Reply, Reply> {
+        self.check_time()?;
+        let Some(command) = commands::find(&words[0]) else {
+            // Redis would probably have carried it out, so the script's earlier writes must not stay alone.
+            return Err(unknown_commands::refuse(&words).into());
+        };
+        if !command.takes(words.len()) {
+            return Ok(Reply::error("ERR Wrong number of args calling Redis command from script"));
+        }
+        if command.writes && !call.may_write {
+            return Ok(Reply::error("ERR Write commands are not allowed from read-only scripts."));
+        }
+        let not_allowed = || Reply::error("ERR This Redis command is not allowed from script");
+        let mut arguments = Arguments::new(words, command.name, self.now_ms, *database);
+        Ok(match command.task {
+            Task::Keys(plan) => match plan(arguments) {
+                Ok(plan) => self.carry_out(&plan)?.unwrap_or_else(|denied| denied),
+                Err(refusal) => refusal.into(),
+            },
+            // It would miss the writes of the scripts before it.
+            Task::AllKeys(_) if self.turn == Turn::Shared => return Err(Reply::error(MUST_RUN_ALONE)),
+            Task::AllKeys(task) if !command.writes => match lua::wait(all_keys::run(&self.gateway, task, arguments)) {
+                // P29 (honest outcomes): that error says that nothing was done.
+                Reply::Error(why) if why.starts_with("UNAVAILABLE") => return Err(Reply::Error(why)),
+                reply => reply,
+            },
+            Task::Connection(Word::Select) => arguments
+                .database_number()
+                .map(|selected| *database = selected)
+                .map_or_else(Reply::from, |()| Reply::OK),
+            Task::Connection(word) => server_info::plain_reply(word, arguments).unwrap_or_else(not_allowed),
+            Task::AllKeys(_) | Task::Script { .. } => not_allowed(),
+        })
+    }
+
+    /// The inner error is a missing permission.
+    fn carry_out(&mut self, plan: &Plan) -> Result<Result<Reply, Reply>, Reply> {
+        if let Err(denied) = self.check_permissions(&plan.steps) {
+            return Ok(Err(denied));
+        }
+        self.touch(&plan.steps)?;
+        let Decision { steps, reply } = optimistic::decide_one(plan, &self.progress.touched);
+        if let Err(denied) = self.check_permissions(&steps) {
+            return Ok(Err(denied));
+        }
+        let Progress { touched, written, bytes, .. } = &mut self.progress;
+        let mut results = Vec::with_capacity(steps.len());
+        for mut step in steps {
+            let copy = touched.entry(step.key().clone()).or_default();
+            *bytes -= copy.length();
+            let result = optimistic::apply(&mut step, copy, self.now_ms);
+            *bytes += copy.length();
+            written.extend(result.has_changed().then(|| step.key().clone()));
+            results.push(result);
+        }
+        if *bytes > TRANSACTION_BYTES_MAX {
+            return Err(Reply::error(TOO_LARGE));
+        }
+        Ok(Ok(reply.unwrap_or_else(|| (plan.reply)(results))))
+    }
+
+    /// The cluster checks the commit, too. But there, one forbidden write would fail the other scripts of the batch.
+    fn check_permissions(&self, steps: &[TransactionOperation]) -> Result<(), Reply> {
+        let writes = steps.iter().filter(|step| step.writes()).map(|step| Action::Write(step.key()));
+        let mut actions = writes.chain(steps.iter().map(|step| Action::Read(step.key())));
+        let checked = actions.try_for_each(|action| self.gateway.visitor().check_shared(&action));
+        checked.map_err(|denied| Reply::error(format!("NOPERM {denied}")))
+    }
+
+    /// Makes the keys of these steps a part of the transaction.
+    fn touch(&mut self, steps: &[TransactionOperation]) -> Result<(), Reply> {
+        let keys = || steps.iter().map(TransactionOperation::key);
+        let unread: BTreeSet<Bytes> = keys().filter(|key| !self.originals.contains_key(*key)).cloned().collect();
+        if !unread.is_empty() {
+            self.read_more(&unread)?;
+        }
+        for key in keys() {
+            self.progress.touched.entry(key.clone()).or_insert_with(|| {
+                self.progress.bytes += 2 * key.len() + self.originals[key].length();
+                self.originals[key].clone()
+            });
+        }
+        Ok(())
+    }
+
+    fn read_more(&mut self, keys: &BTreeSet<Bytes>) -> Result<(), Reply> {
+        if self.turn == Turn::Shared && self.later_reads >= SHARED_READS_MAX {
+            return Err(Reply::error(MUST_RUN_ALONE));
+        }
+        if self.originals.len() + keys.len() > TRANSACTION_KEYS_MAX || self.original_bytes > TRANSACTION_BYTES_MAX {
+            return Err(Reply::error(TOO_LARGE));
+        }
+        let copies = lua::wait(optimistic::read(&self.gateway, Vec::new(), keys))?.ok_or(Reply::NullList)?;
+        self.later_reads += 1;
+        self.original_bytes += copies.values().map(KeyState::length).sum::<usize>();
+        self.originals.extend(copies);
+        Ok(())
+    }
+
+    /// P35 (scripts). Returns false, and changes nothing, if a touched key has changed since it was read.
+    pub(super) async fn commit(self) -> Result<bool, Reply> {
+        let Progress { touched, written, .. } = self.progress;
+        if touched.is_empty() || written.is_empty() && self.later_reads == 0 {
+            return Ok(true);
+        }
+        let unchanged = touched.keys().map(|key| (key.clone(), optimistic::unchanged(&self.originals[key])));
+        let conditions = unchanged.chain(self.watched).collect();
+        let writes = touched.into_iter().filter(|(key, _)| written.contains(key)).map(|(key, copy)| {
+            let lifetime = match copy.lifetime {
+                lifetime if lifetime == self.originals[&key].lifetime => NewLifetime::Kept,
+                lifetime => lifetime.map_or(NewLifetime::Unlimited, NewLifetime::Begins),
+            };
+            edit(key, copy.record.map_or(Edit::Delete, |record| Edit::Set { value: record.value, lifetime }))
+        });
+        let writes = writes.collect();
+        Ok(self.gateway.transact(conditions, writes).await?.0.is_some())
+    }
+}

@@ -1,0 +1,118 @@
+//! `EVAL` and its relatives. P35 (scripts): a script runs in this node on copies of its keys. What it has changed is committed on
+//! the condition that no key that it has touched has changed meanwhile. Otherwise it runs again.
+//!
+//! | | |
+//! | --- | --- |
+//! | `store` | the scripts that this node knows |
+//! | `job` | what a client wants to have run |
+//! | `lanes` | calls for the same keys wait in one queue |
+//! | `batch` | reads, runs and commits the calls that have waited |
+//! | `draft` | the copies of the keys, and what commands do to them |
+//! | `lua` | the sandbox |
+//! | `failures` | keeps a library from hiding that a script has failed |
+
+mod batch;
+mod draft;
+mod failures;
+mod job;
+mod lanes;
+mod lua;
+mod store;
+
+pub(crate) use job::Work;
+
+use crate::arguments::{Arguments, Refusal};
+use crate::commands::{Command, Task};
+use crate::gateway::{Answer, BULK_ANSWER_MAX, Gateway};
+use crate::reply::Reply;
+use crate::watched_keys::Conditions;
+use batch::Outcome;
+use bytes::Bytes;
+use door::memory::CALLS;
+use job::{Call, Job};
+use std::sync::Arc;
+use store::Script;
+use tokio::time::Instant;
+
+/// What all scripts of a node share.
+#[derive(Default)]
+pub(crate) struct Scripts {
+    pub(crate) store: store::Store,
+    pub(crate) failures: failures::Failures,
+    lanes: Arc<lanes::Lanes>,
+}
+
+impl Scripts {
+    /// `EVAL script count [key …] [argument …]`. As in Redis, a call that can't run does not discard its transaction.
+    pub(crate) fn work(&self, command: &Command, arguments: Arguments) -> Work {
+        self.call(command, arguments).map_or_else(Work::from, Work::Script)
+    }
+
+    fn call(&self, command: &Command, mut arguments: Arguments) -> Result<Call, Refusal> {
+        let (name, database) = (arguments.word()?, arguments.database);
+        let count = usize::try_from(arguments.integer()?).map_err(|_| "ERR Number of keys can't be negative")?;
+        if count > arguments.len() {
+            return Err("ERR Number of keys can't be greater than number of args".into());
+        }
+        let script = match command.task {
+            Task::Script { by_digest: true } => self.store.find(&name)?,
+            _ => self.store.cache(Script::new(&name)?),
+        };
+        let mut keys = arguments.rest();
+        let arguments = keys.split_off(count);
+        Ok(Call { may_write: command.writes && script.may_write(), script, keys, arguments, database })
+    }
+
+    /// Runs the scripts that a client has sent in a row, in their order. If possible, they share a commit.
+    pub(crate) async fn run_series(self: Arc<Self>, gateway: Arc<Gateway>, works: Vec<Work>) -> Answer {
+        let series = Job::new(&gateway, Vec::new(), works);
+        let together = if series.works.len() > 1 { Some(self.lanes.run(series.clone()).await) } else { None };
+        let replies = match together {
+            Some(Outcome::Done(replies)) => replies,
+            Some(Outcome::Failed(error)) => vec![error; series.works.len()],
+            Some(Outcome::Unfit(_)) | None => self.run_one_by_one(series).await,
+        };
+        answer(Reply::Several(replies))
+    }
+
+    async fn run_one_by_one(&self, series: Job) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        for work in &series.works {
+            let single = Job { works: vec![work.clone()], ..series.clone() };
+            let mut outcome = self.lanes.run(single.clone()).await;
+            if let Outcome::Unfit(_) = outcome {
+                outcome = batch::run(single, lua::Turn::Alone).await;
+            }
+            match outcome {
+                Outcome::Done(own) => replies.extend(own),
+                Outcome::Failed(error) | Outcome::Unfit(error) => {
+                    self.failures.note(&work.keys(), &error);
+                    replies.push(error);
+                }
+            }
+        }
+        replies
+    }
+
+    /// `SCRIPT LOAD script`
+    pub(crate) async fn load(self: Arc<Self>, text: Bytes) -> Answer {
+        let loading = lua::on_thread(Instant::now() + BULK_ANSWER_MAX, move || {
+            let script = Script::new(&text)?;
+            lua::check(&script)?;
+            Ok(self.store.keep(script)?)
+        });
+        loading.await.flatten().unwrap_or_else(|error| error).into()
+    }
+}
+
+/// `EXEC` with at least one script.
+pub(crate) async fn run_transaction(gateway: &Gateway, watched: Conditions, works: Vec<Work>) -> Answer {
+    answer(match batch::run(Job::new(gateway, watched, works), lua::Turn::Alone).await {
+        Outcome::Done(replies) => Reply::List(replies),
+        Outcome::Failed(error) | Outcome::Unfit(error) => error,
+    })
+}
+
+fn answer(reply: Reply) -> Answer {
+    Answer { memory: vec![CALLS.take(reply.bytes())], reply }
+}
