@@ -33,7 +33,9 @@ for suite in "${suites[@]}"; do
         security) # the commands of docs/security.md on three network namespaces; needs root
             run cargo build --release --locked -p dhtctl
             run tests/security/three_hosts.sh ;;
-        redis) # the test suites of redis-py and fakeredis
+        redis) # programs, replies compared with those of Redis, and the test suites of redis-py and fakeredis
+            run tests/redis/programs.sh
+            run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry

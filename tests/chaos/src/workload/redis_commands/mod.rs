@@ -1,6 +1,8 @@
-//! Clients of Redis increment counters in five ways: with `INCR`, with `HINCRBY`, with a conditional `SET`, with a plain `SET` of
-//! a counter that has no other writer, and two counters together in a transaction that watches them. Every value read must
-//! include all acknowledged increments, and can only exceed them by increments with an unknown outcome.
+//! Clients of Redis increment counters in many ways: with `INCR`, `HINCRBY`, a conditional `SET`, a plain `SET` of a counter that has
+//! no other writer, a transaction that watches two counters, and those in [`programs`]. Every value read must include all
+//! acknowledged increments, and can only exceed them by increments with an unknown outcome.
+
+mod programs;
 
 use super::contract::{never_read_back, read_all};
 use super::request_outcome::RequestOutcome;
@@ -23,7 +25,7 @@ const COUNTERS: usize = 4;
 /// More counters, all in the same hash.
 const FIELDS: [&str; 2] = ["field-0", "field-1"];
 /// Longer than a node takes to answer anything.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 struct RedisWorkload {
@@ -62,7 +64,8 @@ impl Workload for RedisWorkload {
 
     fn read_back<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let keys: Vec<String> = (0..self.counters.load(Ordering::Relaxed)).map(|which| self.key(which)).collect();
+            let keys = (0..self.counters.load(Ordering::Relaxed)).map(|which| self.key(which));
+            let keys: Vec<String> = keys.chain([self.one_of_many(0)]).collect();
             let found = read_all(client, keys.clone()).await?;
             // A value that is not a number becomes one that no counter can have.
             let number = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
@@ -136,8 +139,11 @@ impl RedisWorkload {
     ) -> bool {
         let which = worker.random.below(COUNTERS);
         let keys = [self.key(which), self.key((which + 1) % COUNTERS)];
-        match worker.random.below(6) {
-            0 | 1 => self.increment(worker, connection, &keys[0], cmd("INCR").arg(&keys[0])).await,
+        match worker.random.below(9) {
+            6 | 7 => self.increment_by_script(worker, connection, &keys).await,
+            8 if worker.random.below(40) == 0 => self.increment_many(worker, connection).await,
+            1 | 8 => self.increment_in_pipeline(worker, connection, &keys).await,
+            0 => self.increment(worker, connection, &keys[0], cmd("INCR").arg(&keys[0])).await,
             2 => {
                 let Some(value) = self.read(worker, connection, &keys[0]).await else { return false };
                 // Without a value there is nothing to compare with.
@@ -253,9 +259,13 @@ impl RedisWorkload {
     }
 }
 
-/// Sends a command. docs/redis.md says what errors mean.
 async fn ask<T: FromRedisValue>(connection: &mut MultiplexedConnection, command: &Cmd) -> RequestOutcome<T> {
-    match command.query_async(connection).await {
+    outcome_of(command.query_async(connection).await)
+}
+
+/// docs/redis.md says what errors mean.
+fn outcome_of<T>(reply: redis::RedisResult<T>) -> RequestOutcome<T> {
+    match reply {
         Ok(reply) => RequestOutcome::Done(reply),
         Err(error) => match error.code() {
             Some("UNKNOWN") | None => RequestOutcome::Unknown,
