@@ -64,6 +64,10 @@ impl Terms {
     /// P33 (a new group): its first view need not follow from the last one of the lost group.
     pub(super) fn refounded(&mut self, view: &View) {
         self.epoch.0 = view.epoch.0 - 1;
+        // A term that no node has promised has had no effect, so it may come again.
+        for (partition, (term, _)) in self.present.iter_mut().enumerate() {
+            *term = self.promised.iter().map(|promised| promised[partition]).max().unwrap_or(*term).min(*term);
+        }
         for (activated, configuration) in self.activated.iter_mut().zip(&view.configurations) {
             activated.clone_from(if configuration.is_activated() {
                 &configuration.replicas
