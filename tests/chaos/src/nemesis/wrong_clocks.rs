@@ -79,14 +79,15 @@ async fn finish(context: &mut FaultContext<'_>, targets: &[usize], readings_befo
 /// while the client library brings its own stamps.
 async fn await_writes(context: &FaultContext<'_>, when: &str) -> Result<(), Error> {
     let leaders = context.cluster.leaders();
-    let mut writes = redis::pipe();
-    for key in key_per_partition(&leaders.view().await?, "clock-") {
-        writes.cmd("SET").arg(key).arg("probe").arg("EX").arg(60).ignore();
-    }
     let began = Instant::now();
     for node in context.cluster.running(Some(ServerRole::Storaged)) {
         let host = context.cluster.slot(node).http.ip().to_string();
         let write = || async {
+            // Until the servers have noticed the right time, they may refuse this client's certificate.
+            let (view, mut writes) = (leaders.view().await.map_err(|error| error.to_string())?, redis::pipe());
+            for key in key_per_partition(&view, "clock-") {
+                writes.cmd("SET").arg(key).arg("probe").arg("EX").arg(60).ignore();
+            }
             let mut connection = connect_redis(&leaders.connector(), &host).await.ok_or("no connection")?;
             writes.exec_async(&mut connection).await.map_err(|error| error.to_string())
         };
