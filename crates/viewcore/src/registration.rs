@@ -42,6 +42,10 @@ impl ClusterState {
                     // IDs are issued in order, and only removed nodes are deleted from the view.
                     Some(_) => return Err(Refusal::Forgotten(node)),
                     None if node.0 <= self.nodes_minted => return Err(Refusal::Forgotten(node)),
+                    // P33 (a new group): a lost group has issued the ID, and the node has stored nothing since.
+                    None if view.epoch.0 > EPOCHS_LOST_MAX && registration.highest_epoch == Epoch(0) => {
+                        return Err(Refusal::Forgotten(node));
+                    }
                     None => return Err(Refusal::UnknownNode(node)),
                 };
                 self.register_known(view, known, registration, key)

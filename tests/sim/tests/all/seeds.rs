@@ -5,7 +5,8 @@ use sim::{Counts, Scenario, TraceDetail};
 /// Guards against a violation that shows up within a few seeds. `cargo run --release -p sim` runs more.
 #[test]
 fn two_hundred_seeds_violate_nothing() {
-    for seed in 0..200 {
+    // In the last two, a new viewleader group is lost before any node has stored its view.
+    for seed in (0..200).chain([1118, 4492]) {
         let report = sim::run(seed, None, TraceDetail::Tail(40));
         if let Some(violation) = report.violation {
             panic!(
