@@ -42,9 +42,9 @@ def redis_suite(_source: pathlib.Path, address: str) -> tuple[list[str], list[st
 
 
 def fakeredis_suite(source: pathlib.Path, address: str) -> tuple[list[str], list[str]]:
-    """As `redis_suite`. The fixtures have a fixed port and database, so those are replaced."""
+    """As `redis_suite`. The fixtures have a fixed port, so that is replaced."""
     fixtures = source / "test/conftest.py"
-    fixtures.write_text(fixtures.read_text().replace("6390", address.rpartition(":")[2]).replace("db=2", "db=0"))
+    fixtures.write_text(fixtures.read_text().replace("6390", address.rpartition(":")[2]))
     parts = ["string", "generic", "generic_scan", "transactions", "bitmap", "hash"]
     return ["-m", "real"], [f"test/test_mixins/test_{part}_commands.py" for part in parts]
 
