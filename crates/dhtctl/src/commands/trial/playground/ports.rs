@@ -22,8 +22,8 @@ pub(super) struct Reservation {
     sockets: Vec<TcpSocket>,
 }
 
-/// The directory of the lock files, in the system's directory for temporary files.
-const LOCK_DIRECTORY: &str = "ringleader-ports";
+/// The directory of the lock files. It ignores `TMPDIR`, because all playgrounds of a machine share its ports.
+const LOCK_DIRECTORY: &str = "/tmp/ringleader-ports";
 
 /// The first gRPC port and the first HTTP port of each program, and the first port for Redis clients.
 #[derive(Clone, Copy)]
@@ -143,8 +143,8 @@ fn bind(address: &str) -> io::Result<TcpSocket> {
 }
 
 fn lock_file(address: &str) -> io::Result<File> {
-    let directory = std::env::temp_dir().join(LOCK_DIRECTORY);
-    std::fs::create_dir_all(&directory)?;
+    let directory = Path::new(LOCK_DIRECTORY);
+    std::fs::create_dir_all(directory)?;
     OpenOptions::new().create(true).truncate(false).write(true).open(directory.join(address.replace(':', "-")))
 }
 
