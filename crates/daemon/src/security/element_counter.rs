@@ -13,6 +13,8 @@ use types::access::Needs;
 
 /// Numbers stay small when they are decoded, so this many bytes of a packed list count as one element.
 const PACKED_BYTES_PER_ELEMENT: usize = 8;
+/// Far more than any element has. Unknown fields, and fields that are sent again, take no memory but time.
+const FIELDS_PER_ELEMENT_MAX: usize = 64;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
 
@@ -65,6 +67,7 @@ pub(crate) struct ElementCounter {
     pub(crate) outermost: usize,
     /// The inner messages that have begun, each with the position of its end.
     open: Vec<(&'static DescriptorProto, usize)>,
+    fields: usize,
     position: usize,
     bytes_to_skip: usize,
     next: Next,
@@ -129,6 +132,10 @@ impl ElementCounter {
             self.all += 1;
             self.outermost += usize::from(self.open.is_empty());
         }
+        self.fields += 1;
+        if self.fields > FIELDS_PER_ELEMENT_MAX * (self.all + 1) {
+            return Err(Status::invalid_argument("the message has too many unknown or doubled fields"));
+        }
         match wire_type {
             VARINT => self.next = Next::Number,
             FIXED_64 => self.bytes_to_skip = 8,
@@ -172,6 +179,15 @@ mod tests {
             assert_eq!((counter.outermost, counter.all), (4, 234), "pieces of {piece_bytes}");
         }
         assert!(ElementCounter::default().take(root, &[0xff; 11]).is_err());
+    }
+
+    /// Guards against megabytes of tiny fields, which would keep the node's thread from its heartbeats.
+    #[test]
+    fn endless_fields_are_refused_early() {
+        let root = request_type("/ringleader.v1.Kv/Stream").unwrap();
+        for field in [[0, 0], [0x78, 1], [0x0a, 0]] {
+            assert!(ElementCounter::default().take(root, &field.repeat(100)).is_err(), "{field:?}");
+        }
     }
 
     /// Guards against a new nested or imported type in `proto/`, whose messages would be refused.

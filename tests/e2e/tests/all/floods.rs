@@ -191,14 +191,16 @@ async fn unfinished_messages(node: &Process) -> Result<Unread> {
     tokio::spawn(connection);
     let uri = format!("http://{}/ringleader.v1.Kv/Stream", node.grpc);
     let mut streams = Vec::new();
-    for _ in 0..UNFINISHED {
+    for number in 0..UNFINISHED {
         let mut requests = requests.clone().ready().await?;
         let request = http::Request::post(&uri).header("content-type", "application/grpc").header("te", "trailers");
         let (answer, mut stream) = requests.send_request(request.body(())?, false)?;
         streams.push(tokio::spawn(async move {
             let length = u32::try_from(MESSAGE_BYTES_MAX)?.to_be_bytes();
-            stream.send_data([&[0], &length[..]].concat().into(), false)?;
-            let mut missing = MESSAGE_BYTES_MAX - 1;
+            // Zeros are millions of tiny fields, unless they are the content of one long field.
+            let long_field: &[u8] = if number % 4 == 0 { &[] } else { &[0x0a, 0xfb, 0xff, 0xff, 0x07] };
+            stream.send_data([&[0], &length[..], long_field].concat().into(), false)?;
+            let mut missing = MESSAGE_BYTES_MAX - long_field.len() - 1;
             while missing > 0 {
                 stream.reserve_capacity(missing.min(1 << 16));
                 let bytes = poll_fn(|context| stream.poll_capacity(context)).await.context("it was closed")??;
