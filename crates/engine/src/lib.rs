@@ -52,7 +52,7 @@ pub use crate::open::open;
 pub use crate::rebuild::copy_files;
 pub use crate::redb::RedbEngine;
 pub use crate::sled::SledEngine;
-pub use crate::store_directory::{quarantine, stored_engine};
+pub use crate::store_directory::{is_given_up, quarantine, stored_engine};
 pub use keyspace::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use bytes::Bytes;
@@ -224,10 +224,11 @@ pub trait Engine: Send + Sync {
     }
 
     /// Copies all keyspaces that can be read into a new store, which the next [`open`] puts in this one's place. Returns
-    /// the other keyspaces. Nothing may be written during or after this call.
+    /// the other keyspaces. Nothing may be written during or after this call. It also works once damage has made all other
+    /// calls fail.
     ///
     /// # Errors
-    /// [`EngineError::Io`]. The store then stays in use.
+    /// [`EngineError::Io`], or [`EngineError::Corrupt`] if nothing can be read. The store then stays in its place.
     fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
         Ok(Vec::new())
     }

@@ -9,6 +9,7 @@
 //! state.replaced     the damaged store, for inspection, until the next rebuild
 //! ```
 
+use crate::keyspace_header::KeyspaceHeader;
 use crate::store_directory::{lock, parent, sync_file};
 use crate::{Engine, EngineError, EngineOptions, Keyspace};
 use bytes::Bytes;
@@ -24,9 +25,9 @@ const CACHE_BYTES: u64 = 8 << 20;
 
 type Page = Vec<(Bytes, Record)>;
 
-/// See [`Engine::rebuild`]. `scan` reads a page of `source`, and must go on working after it has met damage.
+/// See [`Engine::rebuild`]. A keyspace without a header is lost. `scan` must go on working after it has met damage.
 pub(crate) fn rebuild<E: Engine>(
-    source: &E,
+    headers: Vec<(Keyspace, Option<KeyspaceHeader>)>,
     directory: &Path,
     open: fn(&Path, &EngineOptions) -> Result<E, EngineError>,
     mut scan: impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
@@ -37,8 +38,8 @@ pub(crate) fn rebuild<E: Engine>(
     let mut copy_all = || {
         let target = open(&unfinished, &EngineOptions { cache_bytes: CACHE_BYTES })?;
         let mut lost = Vec::new();
-        for keyspace in source.keyspaces()? {
-            match copy(source, &mut scan, keyspace, &target) {
+        for &(keyspace, header) in &headers {
+            match copy(header, &mut scan, keyspace, &target) {
                 Err(error) if error.is_damage() => {
                     tracing::error!(%keyspace, %error, "leaving a damaged partition out of the rebuilt store");
                     // This fails if the error was the target's.
@@ -57,13 +58,14 @@ pub(crate) fn rebuild<E: Engine>(
 }
 
 fn copy(
-    source: &dyn Engine,
+    header: Option<KeyspaceHeader>,
     scan: &mut impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
     keyspace: Keyspace,
     target: &dyn Engine,
 ) -> Result<(), EngineError> {
-    let applied = source.applied(keyspace)?;
-    if applied == EntryId::ZERO {
+    let KeyspaceHeader { applied, deleting, .. } = header
+        .ok_or_else(|| EngineError::corrupt_in(keyspace, "its header is missing, or a write has failed halfway"))?;
+    if deleting || applied == EntryId::ZERO {
         // It is being deleted, or is an unfinished snapshot.
         return Ok(());
     }

@@ -158,6 +158,11 @@ impl StoreDirectory {
     }
 }
 
+/// Whether the engine has marked the store in `directory` as corrupt, so that it won't open again.
+pub fn is_given_up(directory: &Path) -> bool {
+    directory.join("damaged").exists()
+}
+
 /// The engine that has written the store in `directory`. `None` if there is no store, or if its format is damaged.
 pub fn stored_engine(directory: &Path) -> Option<EngineKind> {
     let format = fs::read_to_string(directory.join("format")).ok();

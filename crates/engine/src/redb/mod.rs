@@ -9,9 +9,8 @@
 //!   extends its file, because it syncs the file then.
 //! - **Restarts are quick.** Each checkpoint also saves which pages are free. Without that, redb would read the whole file
 //!   after a crash.
-//! - **Damage.** [`checked_file`] compares the checksum of each page that is read. redb can't continue after an error, so a
-//!   damaged page costs the whole store, and not only a keyspace. Damage that [`verify`] finds first costs only
-//!   the keyspaces on that page.
+//! - **Damage.** [`checked_file`] compares the checksum of each page that is read. redb can't continue after an error, so
+//!   [`verify`] rebuilds the store from the last checkpoint. If there was none since the start, the whole store is lost.
 //!
 //! A put finds the record that it replaces on its way, so exact counters cost nothing.
 
@@ -32,7 +31,7 @@ use crate::prefix_range::end_of;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics, VerifyStep};
-use ::redb::{Builder, Database, Error, ReadOnlyTable, ReadableDatabase, ReadableTable};
+use ::redb::{Builder, Error, ReadOnlyTable, ReadableDatabase, ReadableTable};
 use bytes::Bytes;
 use checked_file::CheckedFile;
 use failure::{redb_error, unknown_row};
@@ -192,7 +191,7 @@ impl Snapshot {
     }
 }
 
-fn read_headers(database: &Database) -> Result<BTreeMap<Keyspace, KeyspaceHeader>, Error> {
+fn read_headers(database: &impl ReadableDatabase) -> Result<BTreeMap<Keyspace, KeyspaceHeader>, Error> {
     let mut keyspaces = BTreeMap::new();
     for row in database.begin_read()?.open_table(KEYSPACES)?.iter()? {
         let (key, header) = row?;

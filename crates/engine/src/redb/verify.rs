@@ -3,7 +3,7 @@
 use super::checkpoint_reader::Checkpoint;
 use super::failure::redb_error;
 use super::store::{KEYSPACES, PARTS, RECORDS, Rows};
-use super::{RedbEngine, Snapshot};
+use super::{RedbEngine, Snapshot, read_headers};
 use crate::rebuild::{PAGE_BYTES, PAGE_RECORDS, rebuild};
 use crate::store_failure::write_panicked;
 use crate::{EngineError, Keyspace, VerifyStep};
@@ -47,11 +47,20 @@ impl RedbEngine {
 
     /// See [`Engine::rebuild`](crate::Engine::rebuild).
     pub(super) fn rebuild_from_checkpoint(&self) -> Result<Vec<Keyspace>, EngineError> {
-        let checkpoint = self.commit_durably()?;
+        let checkpoint = match self.commit_durably() {
+            // As after a crash, the write-ahead log has what came after the last one.
+            Err(error) if error.is_damage() => {
+                self.writer.lock().map_err(|_| write_panicked())?.clone().ok_or(error)?
+            }
+            checkpoint => checkpoint?,
+        };
         let open = || checkpoint.open(&self.path, &self.checksums);
         // If this fails, the error isn't about one keyspace.
-        let mut working = Some(open().map_err(|error| redb_error("open", &self.path, error))?);
-        rebuild(self, self.directory.path(), RedbEngine::open, |keyspace, kind, after| {
+        let headers = open().and_then(|database| read_headers(&database));
+        let headers = headers.map_err(|error| redb_error("open", &self.path, error))?;
+        let headers = headers.into_iter().map(|(keyspace, header)| (keyspace, Some(header))).collect();
+        let mut working = None;
+        rebuild(headers, self.directory.path(), RedbEngine::open, |keyspace, kind, after| {
             let mut scan = || {
                 let database = working.take().map_or_else(open, Ok)?;
                 let page = Snapshot::take(&database)?.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES)?;

@@ -195,6 +195,36 @@ impl SledEngine {
         read(&decoded).map(Some)
     }
 
+    /// See [`Engine::scan`]. Nothing may be written meanwhile.
+    fn page(
+        &self,
+        keyspace: Keyspace,
+        kind: RecordKind,
+        after: Option<&[u8]>,
+        limit_records: usize,
+        limit_bytes: usize,
+    ) -> Result<Vec<(Bytes, Record)>, EngineError> {
+        let prefix = layout::records_prefix(keyspace, kind);
+        let start = match after {
+            None => Bound::Included(prefix.clone()),
+            Some(name) => Bound::Excluded([&prefix, name].concat()),
+        };
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut items = self.db.range((start, end_of(&prefix)));
+        while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
+            let Some(item) = items.next() else { break };
+            let (stored_key, stored) = item.map_err(|error| self.read_error(keyspace, error))?;
+            let name = layout::record_name(&stored_key);
+            let decoded = StoredRecord::decode(&stored_key, &stored)
+                .map_err(|what| corrupt_record(keyspace, (kind, name), what))?;
+            let record = self.record(keyspace, (kind, name), &decoded)?;
+            bytes += name.len() + record.value.len();
+            page.push((Bytes::copy_from_slice(name), record));
+        }
+        Ok(page)
+    }
+
     fn record(
         &self,
         keyspace: Keyspace,
@@ -242,25 +272,7 @@ impl Engine for SledEngine {
         limit_bytes: usize,
     ) -> Result<Vec<(Bytes, Record)>, EngineError> {
         let Some((_reading, _)) = self.reading(keyspace)? else { return Ok(Vec::new()) };
-        let prefix = layout::records_prefix(keyspace, kind);
-        let start = match after {
-            None => Bound::Included(prefix.clone()),
-            Some(name) => Bound::Excluded([&prefix, name].concat()),
-        };
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        let mut items = self.db.range((start, end_of(&prefix)));
-        while page.len() < limit_records && (bytes < limit_bytes || page.is_empty()) {
-            let Some(item) = items.next() else { break };
-            let (stored_key, stored) = item.map_err(|error| self.read_error(keyspace, error))?;
-            let name = layout::record_name(&stored_key);
-            let decoded = StoredRecord::decode(&stored_key, &stored)
-                .map_err(|what| corrupt_record(keyspace, (kind, name), what))?;
-            let record = self.record(keyspace, (kind, name), &decoded)?;
-            bytes += name.len() + record.value.len();
-            page.push((Bytes::copy_from_slice(name), record));
-        }
-        Ok(page)
+        self.page(keyspace, kind, after, limit_records, limit_bytes)
     }
 
     fn keyspaces(&self) -> Result<Vec<Keyspace>, EngineError> {
@@ -286,8 +298,14 @@ impl Engine for SledEngine {
     }
 
     fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
-        rebuild::rebuild(self, self.directory(), SledEngine::open, |keyspace, kind, after| {
-            self.scan(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
+        self.usable().or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
+        let keyspaces = self.keyspaces.read().map_err(|_| write_panicked())?;
+        let headers = keyspaces.iter().map(|(keyspace, state)| match state {
+            KeyspaceState::Sound(header) => (*keyspace, Some(*header)),
+            KeyspaceState::HeaderMissing => (*keyspace, None),
+        });
+        rebuild::rebuild(headers.collect(), self.directory(), SledEngine::open, |keyspace, kind, after| {
+            self.page(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
         })
     }
 

@@ -131,9 +131,13 @@ impl SledEngine {
         self.db.context.global_error().map_err(|error| self.fail("write", error))?;
         let mut keyspaces = self.keyspaces.write().map_err(|_| write_panicked())?;
         keyspace_headers::add(&mut batch, &keyspaces, &changes);
-        // Sled can't undo a half-finished batch. After an error, nothing in the store can be trusted.
+        // Sled can't undo a half-finished batch. It also moves other pages meanwhile, and fails if one is damaged.
         let applied = self.watchdog.wait_for(&self.db, watchdog::LOOKS_MAX, |db| db.apply_batch(batch));
-        applied.map_err(|error| self.fail("write", error))?;
+        if let Err(error) = applied {
+            // A rebuild must not copy them.
+            keyspaces.extend(changes.into_keys().map(|keyspace| (keyspace, KeyspaceState::HeaderMissing)));
+            return Err(self.fail("write", error));
+        }
         for (keyspace, header) in changes {
             match header {
                 Some(header) => keyspaces.insert(keyspace, KeyspaceState::Sound(header)),

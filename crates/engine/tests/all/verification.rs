@@ -11,6 +11,7 @@ use types::{EntryId, Generation, PartitionId, RecordKey, RecordKind, Seq, Term};
 
 test_each_engine!(
     rot_is_found_behind_the_caches_and_costs_few_keyspaces,
+    a_store_that_has_failed_on_rot_is_rebuilt,
     rot_is_found_in_every_file,
     writes_and_crashes_are_not_taken_for_damage,
     an_interrupted_rebuild_leaves_one_whole_store,
@@ -97,6 +98,28 @@ fn rot_is_found_behind_the_caches_and_costs_few_keyspaces(kind: EngineKind) {
         assert_eq!(engine.keyspaces().unwrap(), kept.iter().copied().map(keyspace).collect::<Vec<_>>());
         kept.into_iter().for_each(|partition| assert_whole(engine.as_ref(), partition));
     }
+}
+
+/// Guards against the loss of all replicas when the engine meets the damage before a verification does.
+fn a_store_that_has_failed_on_rot_is_rebuilt(kind: EngineKind) {
+    let _alone = one_busy_store(kind);
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("state");
+    write(open(kind, &store, CACHE_BYTES).unwrap().as_ref(), 1);
+    let engine = open(kind, &store, 64 << 10).unwrap();
+    engine.checkpoint().unwrap();
+    rot(&store.join(data_files(kind)[0]), "<3-75>");
+    // Only the write itself touches the parts of a long value.
+    let changes = vec![VersionedChange { key: record(3, 75).0, value: None, seq: Seq(2) }];
+    let through = EntryId { term: Term(1), seq: Seq(2) };
+    assert!(engine.apply(&[ApplyBatch { keyspace: keyspace(3), through, changes }]).is_err());
+    assert!(matches!(engine.keyspaces(), Err(EngineError::Corrupt { keyspace: None, .. })));
+
+    assert_eq!(engine.rebuild().unwrap(), [keyspace(3)]);
+    drop(engine);
+    let engine = open(kind, &store, CACHE_BYTES).unwrap();
+    verify(engine.as_ref()).unwrap();
+    (0..KEYSPACES).filter(|partition| *partition != 3).for_each(|partition| assert_whole(engine.as_ref(), partition));
 }
 
 /// Guards against damage in a file that only the next start reads, and then refuses.

@@ -26,16 +26,18 @@ use crate::peers::detours::{Detours, KnownServers};
 use crate::process::runtime::NodeRuntime;
 use crate::process::servers::{Ports, Servers};
 use crate::routing::admission::Admission;
-use crate::store::disk::NodeDisk;
+use crate::store::disk::{NodeDisk, blocking};
 use crate::store::disk_space::DiskSpace;
 use crate::store::disk_space::monitor::DiskMonitor;
 use crate::store::engine_threads::store_progress::StoreProgress;
+use crate::store::scrub::{Scrub, repair};
 use daemon::gate::{AuditLog, Gate};
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
 use daemon::{DataDirectory, Examiner};
+use engine::EngineError;
 use redis_front::RedisPort;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -49,10 +51,25 @@ const EVENTS_LENGTH: usize = 64;
 ///
 /// # Errors
 /// [`Error`], one line for the person who started it.
-pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
+pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
+    let scrub = OnceLock::new();
+    let outcome = run_until_failure(&config, &scrub, shutdown).await;
+    if let (Err(Error::Engine(error)), Some(scrub)) = (&outcome, scrub.into_inner())
+        && let EngineError::Corrupt { what, .. } = error
+    {
+        let what = what.clone();
+        if blocking(move || Ok(repair::after_failure(&scrub, what))).await? {
+            config.restart.cancel();
+            return Ok(());
+        }
+    }
+    outcome
+}
+
+async fn run_until_failure(config: &Config, scrub: &OnceLock<Arc<Scrub>>, mut shutdown: Shutdown) -> Result<(), Error> {
     let failure = Arc::new(NodeFailure::default());
     let stop = CancellationToken::new();
-    let life = live(&config, failure.clone(), stop.clone());
+    let life = live(config, scrub, failure.clone(), stop.clone());
     tokio::pin!(life);
     loop {
         tokio::select! {
@@ -66,8 +83,13 @@ pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
     }
 }
 
-/// The node's life, until `stop`.
-async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToken) -> Result<(), Error> {
+/// The node's life, until `stop`. Sets `scrub`, which outlives it.
+async fn live(
+    config: &Config,
+    scrub: &OnceLock<Arc<Scrub>>,
+    failure: Arc<NodeFailure>,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     config.validate()?;
     daemon::admin::begin_metrics()?;
     node_metrics::show_all(config);
@@ -201,6 +223,7 @@ async fn live(config: &Config, failure: Arc<NodeFailure>, stop: CancellationToke
         heard,
     )
     .await?;
+    scrub.get_or_init(|| runtime.scrub.clone());
     servers.accepted().await;
     tracing::info!(
         node = %identity.node, cluster = %identity.cluster, accepted_at = %identity.accepted_at, "serving"

@@ -49,7 +49,7 @@ pub(crate) struct NodeRuntime {
     /// Tasks that work until the node ends.
     helpers: JoinSet<()>,
     engine_threads: [std::thread::JoinHandle<()>; 3],
-    scrub: Arc<Scrub>,
+    pub(super) scrub: Arc<Scrub>,
     log: Arc<WalSharedLog>,
     engine: Arc<dyn Engine>,
 }

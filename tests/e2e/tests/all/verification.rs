@@ -146,3 +146,30 @@ async fn rot_in_the_log_is_gone_before_the_next_start() -> Result<()> {
     };
     test.await.with_context(|| playground.log_tails())
 }
+
+/// Guards against a node that ends because a write meets the damage before a verification does.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_engine_fails_on_rot_repairs_itself() -> Result<()> {
+    let (playground, client) = filled(&["--restart"], "0s").await?;
+    let test = async {
+        let nodes = playground.of(Role::Storaged)?;
+        client.put("long", ["l".repeat(400_000), value(KEYS), "l".repeat(400_000)].concat(), Condition::None).await?;
+        // These push the long value out of the log, and the restart empties the cache.
+        for _ in 0..8 {
+            client.put("filler", "f".repeat(400_000), Condition::None).await?;
+        }
+        verify(&playground, &nodes, 0)?;
+        playground.kill(&nodes[0])?;
+        playground.await_restart(&nodes[0])?;
+        await_health(&client).await?;
+        let nodes = playground.of(Role::Storaged)?;
+        rot_store(&nodes[0], KEYS)?;
+        insist(|| client.put("long", "short", Condition::None)).await?;
+        await_condition("the store is rebuilt", || Ok(nodes[0].data_dir.join("state.replaced").exists()))?;
+        await_health(&client).await?;
+        ensure!(nodes.iter().all(Process::is_running), "a node has needed someone to start it");
+        ensure!(verify(&playground, &nodes, 0)? == ["intact"; 3]);
+        check_keys(&client).await
+    };
+    test.await.with_context(|| playground.log_tails())
+}

@@ -3,10 +3,12 @@
 //! - **The write-ahead log.** The node has everything in memory that it needs of the log. So it begins a new segment, and
 //!   trims the log until the damaged one is released. This comes first, because a node with a damaged log can't start.
 //! - **The store.** The node stops, copies what can be read into a new store, and starts again. Replicas that are missing
-//!   then go out of service, and are filled from other nodes. The node waits until the cluster can do without it.
+//!   then go out of service, and are filled from other nodes. The node waits until the cluster can do without it,
+//!   unless the engine has failed on the damage.
 
 use super::Scrub;
-use super::record::{Finding, Repair};
+use super::record::{Damage, Finding, Repair};
+use engine::EngineError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -41,6 +43,14 @@ pub(crate) fn close(scrub: &Scrub) {
     if scrub.record().running.is_some() {
         scrub.save();
     }
+}
+
+/// The engine has met damage, and refuses all work. Blocks. Returns whether the node can start again.
+pub(crate) fn after_failure(scrub: &Scrub, what: String) -> bool {
+    tracing::error!(what, "the engine has met damaged data; the node will repair it");
+    scrub.record().note_damage(Damage { what, segment: None }, scrub.environment.wall_clock_ms());
+    rebuild_store(scrub);
+    scrub.record().finding.as_ref().is_some_and(|finding| matches!(finding.repair, Repair::Done(_)))
 }
 
 impl Repairer {
@@ -133,6 +143,9 @@ fn rebuild_store(scrub: &Scrub) {
         Ok(lost) => {
             let partitions: Vec<String> = lost.iter().map(|keyspace| keyspace.partition.to_string()).collect();
             Repair::Done(format!("the store was rebuilt; other replicas must supply {}", partitions.join(", ")))
+        }
+        Err(EngineError::Corrupt { .. }) if engine::is_given_up(&scrub.data_dir.join("state")) => {
+            Repair::Done("nothing could be read of the store; other replicas must supply all partitions".to_owned())
         }
         Err(error) => {
             tracing::error!(%error, "cannot rebuild the damaged store");
