@@ -27,7 +27,7 @@ type Page = Vec<(Bytes, Record)>;
 
 /// See [`Engine::rebuild`]. A keyspace without a header is lost. `scan` must go on working after it has met damage.
 pub(crate) fn rebuild<E: Engine>(
-    headers: Vec<(Keyspace, Option<KeyspaceHeader>)>,
+    headers: impl Iterator<Item = (Keyspace, Option<KeyspaceHeader>)>,
     directory: &Path,
     open: fn(&Path, &EngineOptions) -> Result<E, EngineError>,
     mut scan: impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
@@ -35,10 +35,10 @@ pub(crate) fn rebuild<E: Engine>(
     let unfinished = beside(directory, "rebuilding");
     remove(&unfinished)?;
     remove(&beside(directory, "replaced"))?;
-    let mut copy_all = || {
+    let copy_all = || {
         let target = open(&unfinished, &EngineOptions { cache_bytes: CACHE_BYTES })?;
         let mut lost = Vec::new();
-        for &(keyspace, header) in &headers {
+        for (keyspace, header) in headers {
             match copy(header, &mut scan, keyspace, &target) {
                 Err(error) if error.is_damage() => {
                     tracing::error!(%keyspace, %error, "leaving a damaged partition out of the rebuilt store");

@@ -31,7 +31,7 @@ use crate::prefix_range::end_of;
 use crate::store_directory::{Contents, StoreDirectory, StoreFormat};
 use crate::store_failure::{StoreFailure, write_panicked};
 use crate::{ApplyBatch, Engine, EngineError, EngineKind, EngineOptions, Keyspace, Statistics, VerifyStep};
-use ::redb::{Builder, Error, ReadOnlyTable, ReadableDatabase, ReadableTable};
+use ::redb::{Builder, Error, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable};
 use bytes::Bytes;
 use checked_file::CheckedFile;
 use failure::{redb_error, unknown_row};
@@ -137,13 +137,14 @@ impl RedbEngine {
 /// The tables as the last batch left them.
 struct Snapshot {
     records: ReadOnlyTable<&'static [u8], &'static [u8]>,
-    parts: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    /// Only long values need the other table.
+    transaction: ReadTransaction,
 }
 
 impl Snapshot {
     fn take(database: &impl ReadableDatabase) -> Result<Snapshot, Error> {
         let transaction = database.begin_read()?;
-        Ok(Snapshot { records: transaction.open_table(RECORDS)?, parts: transaction.open_table(PARTS)? })
+        Ok(Snapshot { records: transaction.open_table(RECORDS)?, transaction })
     }
 
     /// See [`Engine::scan`].
@@ -179,9 +180,12 @@ impl Snapshot {
         let stored = StoredRecord::decode(row).ok_or_else(|| unknown_row(record_key))?;
         // Grows with each part, so that a wrong length can't allocate a lot of memory.
         let mut value = Vec::new();
-        for index in 0..stored.parts(record_key) {
-            let part = self.parts.get(layout::part_key(record_key, index).as_slice())?;
-            value.extend_from_slice(part.ok_or_else(|| unknown_row(record_key))?.value());
+        if stored.parts(record_key) > 0 {
+            let parts = self.transaction.open_table(PARTS)?;
+            for index in 0..stored.parts(record_key) {
+                let part = parts.get(layout::part_key(record_key, index).as_slice())?;
+                value.extend_from_slice(part.ok_or_else(|| unknown_row(record_key))?.value());
+            }
         }
         value.extend_from_slice(stored.tail);
         if value.len() != stored.value_bytes {

@@ -36,7 +36,8 @@ fn a_long_value_fills_its_pages() {
         put(&engine, seq + 1, (0..50).map(|number| number * 20 + seq), 4096);
     }
     let snapshot = Snapshot::take(&engine.database).unwrap();
-    let (parts, records) = (snapshot.parts.stats().unwrap(), snapshot.records.stats().unwrap());
+    let (parts, records) =
+        (snapshot.transaction.open_table(PARTS).unwrap().stats().unwrap(), snapshot.records.stats().unwrap());
     assert_eq!(parts.leaf_pages(), 1000, "one page for each value");
     assert!(records.leaf_pages() < 100, "{} pages for the ends of 1000 values", records.leaf_pages());
 }

@@ -58,7 +58,7 @@ impl RedbEngine {
         // If this fails, the error isn't about one keyspace.
         let headers = open().and_then(|database| read_headers(&database));
         let headers = headers.map_err(|error| redb_error("open", &self.path, error))?;
-        let headers = headers.into_iter().map(|(keyspace, header)| (keyspace, Some(header))).collect();
+        let headers = headers.into_iter().map(|(keyspace, header)| (keyspace, Some(header)));
         let mut working = None;
         rebuild(headers, self.directory.path(), RedbEngine::open, |keyspace, kind, after| {
             let mut scan = || {

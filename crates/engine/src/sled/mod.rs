@@ -304,7 +304,7 @@ impl Engine for SledEngine {
             KeyspaceState::Sound(header) => (*keyspace, Some(*header)),
             KeyspaceState::HeaderMissing => (*keyspace, None),
         });
-        rebuild::rebuild(headers.collect(), self.directory(), SledEngine::open, |keyspace, kind, after| {
+        rebuild::rebuild(headers, self.directory(), SledEngine::open, |keyspace, kind, after| {
             self.page(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
         })
     }
