@@ -20,15 +20,17 @@
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
+use tokio::task::JoinSet;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX, VALUE_BYTES_MAX};
 use types::{ErrorCode, Lifetime, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
 
-/// How many pages are requested at a time.
-const REQUESTS_MAX: usize = 512;
+/// How many pages are requested at a time. A node reads one after the other, and the last one must not time out.
+const REQUESTS_MAX: usize = 32;
+/// The first key is known when every partition has answered. So first pages are short, and later ones grow.
+const FIRST_PAGE_RECORDS: usize = 8;
+const PAGE_GROWTH: usize = 8;
 const PAGE_BYTES_MIN: usize = 256;
 /// The nodes look up each lifetime, which delays other requests.
 pub(crate) const PAGE_RECORDS_WITH_LIFETIMES: usize = 256;
@@ -89,7 +91,8 @@ pub struct Scan {
     missing: usize,
     /// Partitions whose next page has to be requested.
     to_request: VecDeque<usize>,
-    requests: FuturesUnordered<BoxFuture<'static, PageResult>>,
+    /// Tasks, so that their answers are taken in time while the caller is busy.
+    requests: JoinSet<PageResult>,
     /// The next item; its value may still have to be fetched.
     next: Option<PageItem>,
 }
@@ -99,6 +102,9 @@ type PageResult = (usize, Bytes, Result<Page, Error>);
 
 #[derive(Debug)]
 struct PartitionPages {
+    id: PartitionId,
+    /// For the next page.
+    records_max: usize,
     items: VecDeque<PageItem>,
     /// The next page is requested when only this many items are left.
     low_mark: usize,
@@ -110,21 +116,28 @@ struct PartitionPages {
 impl Client {
     /// Scans all keys with a prefix, in byte order. Nothing is requested before the first [`Scan::next`].
     pub fn scan(&self, options: ScanOptions) -> Scan {
-        let count = self.view().partition_count.get() as usize;
+        let ids: Vec<_> = self.view().partition_count.partitions_of_prefix(&options.prefix).collect();
+        let count = ids.len();
         let page_bytes = (options.memory_bytes_max / 2 / count).clamp(PAGE_BYTES_MIN, PAGE_BYTES_DEFAULT);
         let resume = Some(options.after.clone());
-        let partition =
-            || PartitionPages { items: VecDeque::new(), low_mark: 0, resume: resume.clone(), is_finished: false };
+        let partition = |id| PartitionPages {
+            id,
+            records_max: FIRST_PAGE_RECORDS,
+            items: VecDeque::new(),
+            low_mark: 0,
+            resume: resume.clone(),
+            is_finished: false,
+        };
         Scan {
             client: self.clone(),
             options,
             page_bytes,
             returned: 0,
-            partitions: std::iter::repeat_with(partition).take(count).collect(),
+            partitions: ids.into_iter().map(partition).collect(),
             heads: BinaryHeap::new(),
             missing: count,
             to_request: (0..count).collect(),
-            requests: FuturesUnordered::new(),
+            requests: JoinSet::new(),
             next: None,
         }
     }
@@ -209,16 +222,18 @@ impl Scan {
             && let Some(index) = self.to_request.pop_front()
         {
             let Some(after) = self.partitions[index].resume.take() else { continue };
-            let query = self.query(after.clone());
-            let client = self.client.clone();
-            let partition = PartitionId(index as u32);
+            let mut query = self.query(after.clone());
+            let pages = &mut self.partitions[index];
+            query.records_max = query.records_max.min(pages.records_max);
+            pages.records_max = query.records_max * PAGE_GROWTH;
+            let (client, partition) = (self.client.clone(), pages.id);
             let page = async move { (index, after, client.page(partition, query).await) };
-            self.requests.push(Box::pin(page));
+            self.requests.spawn(page);
         }
     }
 
     async fn receive_page(&mut self) -> Result<(), Error> {
-        let Some((index, after, page)) = self.requests.next().await else {
+        let Some(Ok((index, after, page))) = self.requests.join_next().await else {
             let message = "a scan waits for a page that was never requested; this is a bug".to_owned();
             return Err(Error::NotDone { code: ErrorCode::Internal, message });
         };

@@ -98,6 +98,7 @@ pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
+pub use primary::scans::ITEM_BYTES;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
 pub use recovery::{Recovered, Recovery};

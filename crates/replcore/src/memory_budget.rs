@@ -9,7 +9,7 @@
 //!    everything. P28 (request IDs): a request that is forgotten early could take effect twice.
 //!
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
-//! for the program itself.
+//! for the program itself, with the timers of TTLs.
 
 use crate::settings::Settings;
 
@@ -59,6 +59,11 @@ impl MemoryBudget {
     /// For the cache of the state.
     pub fn cache(self) -> usize {
         self.bytes / 8
+    }
+
+    /// For the timers of the TTLs that end first.
+    pub fn timers(self) -> usize {
+        self.bytes / 64
     }
 
     /// The limits of a new replica.

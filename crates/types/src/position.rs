@@ -94,6 +94,12 @@ impl PartitionCount {
     pub fn partition_of(self, key: &[u8]) -> PartitionId {
         self.position_of(key).partition(self)
     }
+
+    /// The partitions that can have keys with this prefix: one if it contains a whole hash tag, otherwise all.
+    pub fn partitions_of_prefix(self, prefix: &[u8]) -> impl Iterator<Item = PartitionId> + use<> {
+        let only = (self.has_hash_tags && hash_tag(prefix).len() < prefix.len()).then(|| self.partition_of(prefix).0);
+        only.map_or(0..self.get(), |only| only..only + 1).map(PartitionId)
+    }
 }
 
 /// The part inside the first `{…}`, or the whole key.

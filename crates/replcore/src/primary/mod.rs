@@ -147,7 +147,7 @@ impl Primary {
             Event::ReadKeys { token, keys } => self.on_read(local, token, ReadKind::Keys(keys)),
             Event::ReadPage { token, query } => self.on_read(local, token, ReadKind::Page(query)),
             Event::Scanned { token, applied, records, ended } => {
-                self.on_scanned(local, state, token, applied, records, ended)?;
+                self.on_scanned(local, state, token, (applied, records, ended))?;
             }
             Event::RequestsTimedOut { tokens } => self.on_requests_timed_out(local, tokens),
             Event::KeysExpired { keys } => self.on_keys_expired(local, state, keys)?,
@@ -224,8 +224,10 @@ impl Primary {
         self.rebuild_transactions(local, state)?;
         self.run_unlocked(local, state)?;
         self.answer_reads(local, state)?;
+        for (token, read) in self.scans.resume(local, &self.transactions.locks) {
+            self.on_scanned(local, state, token, read)?;
+        }
         self.send_due_votes(local);
-        self.scans.resume(local, &self.transactions.locks);
         Ok(())
     }
 

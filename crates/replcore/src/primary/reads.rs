@@ -3,6 +3,7 @@
 use super::expired_keys::Ttl;
 use super::follower_progress::FollowerProgress;
 use super::read_queue::{ReadKind, WaitingRead};
+use super::scans::ReadState;
 use super::{Primary, key_expiry};
 use crate::effect::{Answer, KeyVersion, Token};
 use crate::local_replica::LocalReplica;
@@ -10,7 +11,7 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Page, PageQuery, Record, RecordKey, RecordKind, Seq, Term};
+use types::{ErrorCode, NodeId, Page, PageQuery, RecordKey, RecordKind, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
@@ -195,11 +196,9 @@ impl Primary {
         local: &mut LocalReplica,
         state: &dyn State,
         token: Token,
-        applied: Seq,
-        records: Vec<(Bytes, Record)>,
-        ended: bool,
+        read: ReadState,
     ) -> Result<(), StateDamaged> {
-        let page = self.scans.on_scanned(local, (&self.transactions.locks, state), token, applied, (records, ended))?;
+        let page = self.scans.on_scanned(local, (&self.transactions.locks, state), token, read)?;
         let Some((query, page)) = page else { return Ok(()) };
         if token == Token::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);

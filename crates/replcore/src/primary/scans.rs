@@ -12,7 +12,7 @@
 //! again.
 //!
 //! P22 (lock lifetime): a page ends before the first locked key. If that is the first key of the page, the page waits
-//! until the key is unlocked, and is then read again.
+//! until the key is unlocked. It keeps its records, because the next transaction would be faster than another read.
 
 use super::transactions::LockTable;
 use crate::effect::{Answer, Effect, Token};
@@ -27,10 +27,10 @@ use std::collections::BTreeMap;
 use types::{ErrorCode, Page, PageItem, PageQuery, Record, RecordKey, RecordKind, Seq, Term};
 
 /// The size of a record on a page, in addition to its name and value.
-pub(crate) const ITEM_BYTES: usize = 16;
+pub const ITEM_BYTES: usize = 16;
 
 /// The size of the pages in which a primary reads hidden records.
-const OWN_PAGE_RECORDS: usize = 4096;
+const OWN_PAGE_RECORDS: usize = 512;
 const OWN_PAGE_BYTES: usize = 256 << 10;
 
 /// Pages whose round is confirmed.
@@ -45,9 +45,12 @@ pub(super) struct Scans {
 /// What a page waits for.
 #[derive(Clone, Hash, Debug)]
 enum Awaited {
-    Unlock(Bytes),
+    Unlock(Bytes, ReadState),
     CommitAfter(Seq),
 }
+
+/// What the driver has read: the state's last entry, the records, and whether there are no more.
+pub(super) type ReadState = (Seq, Vec<(Bytes, Record)>, bool);
 
 impl Scans {
     pub(super) fn len(&self) -> usize {
@@ -84,8 +87,7 @@ impl Scans {
         local: &mut LocalReplica,
         (locks, state): (&LockTable, &dyn State),
         token: Token,
-        applied: Seq,
-        (records, ended): (Vec<(Bytes, Record)>, bool),
+        (applied, records, ended): ReadState,
     ) -> Result<Option<(PageQuery, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
         let Some(query) = self.reading.remove(&token) else { return Ok(None) };
@@ -93,11 +95,11 @@ impl Scans {
             self.begin(local, token, query);
             return Ok(None);
         }
-        let mut page = complete(&local.data, &query, applied, records, ended);
+        let mut page = complete(&local.data, &query, applied, &records, ended);
         if let Some(key) = first_locked(locks, &query, &page) {
             page.items.retain(|item| item.name < key);
             let Some(last) = page.items.last() else {
-                self.locked.insert(token, (query, Awaited::Unlock(key)));
+                self.locked.insert(token, (query, Awaited::Unlock(key, (applied, records, ended))));
                 return Ok(None);
             };
             page.resume = Some(last.name.clone());
@@ -117,21 +119,26 @@ impl Scans {
         self.locked.insert(token, (query, Awaited::CommitAfter(at)));
     }
 
-    /// Reads the pages again whose wait is over.
-    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) {
+    /// Continues the pages whose wait is over. Returns those that are ready for [`Scans::on_scanned`].
+    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(Token, ReadState)> {
+        let mut ready = Vec::new();
         if self.locked.is_empty() {
-            return;
+            return ready;
         }
-        let unlocked: Vec<(Token, PageQuery)> = (self.locked)
-            .extract_if(.., |_, (_, awaited)| match awaited {
-                Awaited::Unlock(key) => !locks.hides(key),
-                Awaited::CommitAfter(seq) => local.data.committed > *seq,
-            })
-            .map(|(token, (query, _))| (token, query))
-            .collect();
-        for (token, query) in unlocked {
-            self.begin(local, token, query);
+        let over = self.locked.extract_if(.., |_, (_, awaited)| match awaited {
+            Awaited::Unlock(key, _) => !locks.hides(key),
+            Awaited::CommitAfter(seq) => local.data.committed > *seq,
+        });
+        for (token, (query, awaited)) in over.collect::<Vec<_>>() {
+            match awaited {
+                Awaited::Unlock(_, read) => {
+                    self.reading.insert(token, query);
+                    ready.push((token, read));
+                }
+                Awaited::CommitAfter(_) => self.begin(local, token, query),
+            }
         }
+        ready
     }
 
     /// Answers the pages whose clients wait no longer.
@@ -161,13 +168,13 @@ fn first_locked(locks: &LockTable, query: &PageQuery, page: &Page) -> Option<Byt
 }
 
 /// Turns the records of a state as of `applied` into a page as of the last committed entry.
-fn complete(data: &PartitionData, query: &PageQuery, applied: Seq, records: Vec<(Bytes, Record)>, ended: bool) -> Page {
+fn complete(data: &PartitionData, query: &PageQuery, applied: Seq, records: &[(Bytes, Record)], ended: bool) -> Page {
     let at = data.committed;
     // The driver has read the state up to this name.
     let end = if ended { None } else { records.last().map(|(name, _)| name.clone()) };
     let is_covered = |name: &Bytes| query.covers(name) && end.as_ref().is_none_or(|end| name <= end);
     let mut names: BTreeMap<Bytes, Record> = BTreeMap::new();
-    for (name, record) in records {
+    for (name, record) in records.iter().cloned() {
         let key = RecordKey { kind: query.kind, name };
         match data.overlay.newest_at(&key, at).filter(|version| version.seq > applied) {
             None => drop(names.insert(key.name, record)),

@@ -105,11 +105,12 @@ async fn list_page(
     mut after: Bytes,
     limit: usize,
 ) -> axum::response::Result<KeyPage> {
-    let count = gateway.status()?.view.partition_count.get();
+    let count = gateway.status()?.view.partition_count;
     loop {
         let begin = after.clone();
-        let pages =
-            (0..count).map(|partition| first_keys(gateway, visitor, partition, prefix.clone(), begin.clone(), limit));
+        let pages = count
+            .partitions_of_prefix(&prefix)
+            .map(|partition| first_keys(gateway, visitor, partition, prefix.clone(), begin.clone(), limit));
         let mut pages = stream::iter(pages).buffer_unordered(IN_FLIGHT_MAX);
         let mut first = KeyPage::default();
         while let Some(page) = pages.next().await {
@@ -127,14 +128,14 @@ async fn list_page(
 async fn first_keys(
     gateway: &Gateway,
     visitor: &Visitor,
-    partition: u32,
+    partition: PartitionId,
     prefix: Bytes,
     mut after: Bytes,
     limit: usize,
 ) -> Result<KeyPage, Box<Answered>> {
     let mut first = KeyPage::default();
     loop {
-        let (partition, prefix, keys_max) = (PartitionId(partition), prefix.clone(), limit - first.keys.len());
+        let (prefix, keys_max) = (prefix.clone(), limit - first.keys.len());
         let list = Operation::List { partition, prefix, after, keys_max, bytes_max: PARTITION_BYTES_MAX };
         let response = gateway.call(visitor, list).await;
         let Ok(Answer::Page(page)) = response.result else { return Err(Box::new(response)) };

@@ -12,10 +12,13 @@ use crate::basics::failure::NodeFailure;
 use crate::mail::shard_inbox::Completion;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
-use replcore::{Event, Token};
+use replcore::{Event, ITEM_BYTES, Token};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use types::{PageQuery, Record, RecordKey, Seq};
+
+/// The engine knows no prefixes, so it is asked for one record, and then for more and more, up to this.
+const STEP_RECORDS_MAX: usize = 128;
 
 /// One page to read.
 #[derive(Debug)]
@@ -62,7 +65,6 @@ fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Res
     while let Ok((ScanPage { keyspace, token, query }, reply_to)) = queue.recv() {
         match read(engine, keyspace, &query) {
             Ok(ReadPage { applied, records, ended }) => {
-                metrics::counter!("storaged_scanned_records_total").increment(records.len() as u64);
                 let event = Event::Scanned { token, applied, records, ended };
                 reply(&reply_to, Completion::ForReplica(keyspace.partition, Box::new(event)));
             }
@@ -99,18 +101,27 @@ fn read_once(
     } else {
         after
     };
-    let after = (!after.is_empty()).then_some(&after[..]);
-    let page = engine.scan(keyspace, *kind, after, *records_max, *bytes_max)?;
-    let bytes: usize = page.iter().map(|(name, record)| name.len() + record.value.len()).sum();
-    let mut ended = page.len() < *records_max && bytes < *bytes_max;
-    for (name, record) in page {
-        if !name.starts_with(prefix) {
-            ended = true;
-            break;
+    let size = |(name, record): &(Bytes, Record)| name.len() + record.value.len() + ITEM_BYTES;
+    let mut bytes: usize = records.iter().map(size).sum();
+    loop {
+        // Only as many as the page is likely to take. The next page would read the others again.
+        let room = bytes_max.saturating_sub(bytes);
+        let fitting = bytes.checked_div(records.len()).map_or(1, |average| room / average);
+        let step = fitting.min(records.len().clamp(1, STEP_RECORDS_MAX)).min(records_max.saturating_sub(records.len()));
+        if step == 0 {
+            return Ok((records, false));
         }
-        records.push((name, record));
+        let after = records.last().map_or(after, |(name, _)| name);
+        let mut read = engine.scan(keyspace, *kind, (!after.is_empty()).then_some(&after[..]), step, room)?;
+        metrics::counter!("storaged_scanned_records_total").increment(read.len() as u64);
+        let has_ended = read.last().is_none_or(|(name, _)| !name.starts_with(prefix));
+        read.retain(|(name, _)| name.starts_with(prefix));
+        bytes += read.iter().map(size).sum::<usize>();
+        records.extend(read);
+        if has_ended {
+            return Ok((records, true));
+        }
     }
-    Ok((records, ended))
 }
 
 #[cfg(test)]
