@@ -1,54 +1,52 @@
-//! Writes many keys, with several requests under way at once.
+//! Writes many keys in batches. The keys of a batch belong to one partition, so they share a request and a log entry.
+//!
+//! Lines are written in *rounds*: one is under way while the next one fills.
 
 use crate::commands::transfer::key_lines::KeyLine;
 use crate::connection::client_errors::to_failure;
 use bytes::Bytes;
 use client::{Client, Error, PutOutcome};
 use daemon::{Exit, Failure};
-use futures::future::BoxFuture;
-use futures::stream::{FuturesOrdered, StreamExt};
-use std::collections::HashSet;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use types::limits::TTL_MAX;
-use types::{Condition, Edit, Lifetime, OnlyIf, Seq, Transaction, TransactionOperation};
+use tokio::task::JoinSet;
+use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TTL_MAX};
+use types::{
+    Condition, Edit, ErrorCode, Lifetime, NewLifetime, OnlyIf, PartitionId, Seq, Transaction, TransactionOperation,
+};
 
-/// Requests that are under way at once, and the bytes of their values.
-const REQUESTS_MAX: usize = 128;
-const BYTES_MAX: usize = 8 << 20;
+const ROUND_LINES_MAX: u64 = 32 << 10;
+const ROUND_BYTES_MAX: usize = 8 << 20;
+const BATCH_BYTES_MAX: usize = 128 << 10;
+const BATCHES_AT_ONCE: usize = 32;
 
 /// Writes keys in any order, but the lines of one key in theirs.
 pub(crate) struct KeyWriter {
     client: Client,
     condition: Condition,
-    running: FuturesOrdered<BoxFuture<'static, Ended>>,
-    keys: HashSet<Bytes>,
-    bytes: usize,
+    filling: Round,
+    /// At most one. It returns how many lines it had, and the number of the last one.
+    running: JoinSet<Result<(u64, u64), Failure>>,
     written: u64,
     through: u64,
 }
 
-struct Ended {
-    number: u64,
-    key: Bytes,
+#[derive(Default)]
+struct Round {
+    partitions: BTreeMap<PartitionId, Vec<KeyLine>>,
+    lines: u64,
     bytes: usize,
-    outcome: Result<(), Failure>,
+    last: u64,
 }
 
 impl KeyWriter {
     /// Each key is written if this condition holds. If it doesn't, the writer fails.
     pub(crate) fn new(client: Client, condition: Condition) -> KeyWriter {
-        KeyWriter {
-            client,
-            condition,
-            running: FuturesOrdered::new(),
-            keys: HashSet::new(),
-            bytes: 0,
-            written: 0,
-            through: 0,
-        }
+        KeyWriter { client, condition, filling: Round::default(), running: JoinSet::new(), written: 0, through: 0 }
     }
 
-    /// How many lines are written.
+    /// How many lines are written, at least.
     pub(crate) fn written(&self) -> u64 {
         self.written
     }
@@ -63,21 +61,16 @@ impl KeyWriter {
     /// # Errors
     /// Why a line was not written. The writer can't be used any more then.
     pub(crate) async fn write(&mut self, number: u64, line: KeyLine) -> Result<(), Failure> {
-        while self.running.len() >= REQUESTS_MAX || self.bytes >= BYTES_MAX || self.keys.contains(&line.key) {
-            self.finish_one().await?;
+        let round = &mut self.filling;
+        (round.lines, round.bytes, round.last) = (round.lines + 1, round.bytes + bytes_of(&line), number);
+        round.partitions.entry(self.client.view().partition_of(&line.key)).or_default().push(line);
+        if self.running.is_empty() || round.lines >= ROUND_LINES_MAX || round.bytes >= ROUND_BYTES_MAX {
+            self.next_round().await?;
         }
-        let (key, bytes) = (line.key.clone(), line.value.as_ref().map_or(0, Bytes::len));
-        self.keys.insert(key.clone());
-        self.bytes += bytes;
-        let (client, condition) = (self.client.clone(), self.condition.clone());
-        self.running.push_back(Box::pin(async move {
-            let outcome = write(&client, line, condition).await;
-            Ended { number, key, bytes, outcome }
-        }));
         Ok(())
     }
 
-    /// Waits for `event`. The writes that have begun go on meanwhile; otherwise they would time out.
+    /// Waits for `event`, and goes on writing meanwhile.
     ///
     /// # Errors
     /// As [`KeyWriter::write`].
@@ -87,7 +80,7 @@ impl KeyWriter {
             tokio::select! {
                 biased;
                 happened = &mut event => return Ok(happened),
-                written = self.finish_one(), if !self.running.is_empty() => written?,
+                written = self.next_round(), if !self.running.is_empty() => written?,
             }
         }
     }
@@ -98,19 +91,91 @@ impl KeyWriter {
     /// As [`KeyWriter::write`].
     pub(crate) async fn finish(&mut self) -> Result<(), Failure> {
         while !self.running.is_empty() {
-            self.finish_one().await?;
+            self.next_round().await?;
         }
         Ok(())
     }
 
-    async fn finish_one(&mut self) -> Result<(), Failure> {
-        let Some(ended) = self.running.next().await else { return Ok(()) };
-        self.keys.remove(&ended.key);
-        self.bytes -= ended.bytes;
-        ended.outcome?;
-        self.written += 1;
-        self.through = ended.number;
+    /// Waits for the running round, and begins the next one. Safe to cancel.
+    async fn next_round(&mut self) -> Result<(), Failure> {
+        if let Some(ended) = self.running.join_next().await {
+            let (lines, last) = ended.map_err(|error| Failure::bug(error.to_string()))??;
+            (self.written, self.through) = (self.written + lines, last);
+        }
+        if self.filling.lines > 0 {
+            self.running.spawn(std::mem::take(&mut self.filling).write(self.client.clone(), self.condition.clone()));
+        }
         Ok(())
+    }
+}
+
+impl Round {
+    async fn write(self, client: Client, condition: Condition) -> Result<(u64, u64), Failure> {
+        let writes = self.partitions.into_values().map(|lines| write_in_order(&client, lines, &condition));
+        stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect::<()>().await?;
+        Ok((self.lines, self.last))
+    }
+}
+
+fn bytes_of(line: &KeyLine) -> usize {
+    line.key.len() + line.value.as_ref().map_or(0, Bytes::len)
+}
+
+/// The lines belong to one partition.
+async fn write_in_order(client: &Client, lines: Vec<KeyLine>, condition: &Condition) -> Result<(), Failure> {
+    let mut rest = &lines[..];
+    while !rest.is_empty() {
+        let steps = next_batch(rest);
+        let batch;
+        (batch, rest) = rest.split_at(steps.len().max(1));
+        if steps.is_empty() || !write_batch(client, steps, condition).await? {
+            for line in batch {
+                write(client, line.clone(), condition.clone()).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The first lines, as far as they fit into a transaction. Each key occurs once, so that watchers see every line.
+fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
+    let (mut keys, mut bytes) = (HashSet::new(), 0);
+    let steps = lines.iter().take(SMALL_TRANSACTION_KEYS_MAX).map_while(|line| {
+        bytes += bytes_of(line);
+        let (key, value) = (line.key.clone(), line.value.clone()?);
+        match line.lifetime {
+            _ if bytes > BATCH_BYTES_MAX || !keys.insert(&line.key) => None,
+            Some(Lifetime::Milliseconds(ttl_ms)) if Duration::from_millis(ttl_ms) > TTL_MAX => None,
+            Some(lifetime @ Lifetime::Milliseconds(_)) => {
+                let edit = Edit::Set { value, lifetime: NewLifetime::Begins(lifetime) };
+                Some(TransactionOperation::Edit { key, condition: Condition::None, edit })
+            }
+            _ => Some(TransactionOperation::Put { key, value }),
+        }
+    });
+    steps.collect()
+}
+
+/// Returns false if the batch is refused. Single writes then succeed, or tell which key is to blame.
+async fn write_batch(client: &Client, then: Vec<TransactionOperation>, condition: &Condition) -> Result<bool, Failure> {
+    let guarded = then.iter().filter(|_| *condition != Condition::None);
+    let conditions = guarded.map(|step| (step.key().clone(), condition.clone())).collect();
+    let transaction = Transaction { conditions, then, ..Transaction::default() };
+    let mut may_be_written = false;
+    loop {
+        match client.transact(transaction.clone()).await {
+            Ok(outcome) if outcome.succeeded || !may_be_written => return Ok(outcome.succeeded),
+            // Either the earlier attempt has written all keys, or somebody else has written some.
+            Ok(_) => {
+                let keys: Vec<_> = transaction.then.iter().map(|step| step.key().clone()).collect();
+                return Ok(client.read_together(&keys).await.map_err(to_failure)?.iter().all(Option::is_some));
+            }
+            Err(Error::Unknown { .. }) => may_be_written = true,
+            Err(Error::Invalid(_) | Error::NotDone { code: ErrorCode::Refused | ErrorCode::Invalid, .. }) => {
+                return Ok(false);
+            }
+            Err(error) => return Err(to_failure(error)),
+        }
     }
 }
 
