@@ -1,6 +1,7 @@
 //! Carries out an operation for a client that has no library to retry for it.
 
 use crate::cluster_client::ClusterClient;
+use crate::hot_keys::{HotKeys, Running};
 use crate::memory::{CALLS, Held, REQUESTS, SMALL_BYTES};
 use crate::node::Node;
 use crate::operation::{Operation, answer_bytes_max, is_repeatable_read};
@@ -11,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use types::{ErrorCode, NodeId, OperationResult, RequestId, Stamp};
+use types::access::Action;
+use types::{Condition, ErrorCode, NodeId, OperationResult, RequestId, Stamp};
 use wire::requests::ClientOperation;
 
 /// The pause between two attempts doubles from the first value to the second.
@@ -26,6 +28,7 @@ pub struct Door {
     /// P28 (request IDs): names this door as a client.
     client: u64,
     counter: AtomicU64,
+    hot_keys: HotKeys,
 }
 
 /// How long a front's client waits.
@@ -57,7 +60,7 @@ impl From<Failure> for Answered {
 impl Door {
     /// `client` must be a random number.
     pub fn new(node: Arc<dyn Node>, cluster: ClusterClient, client: u64) -> Door {
-        Door { node, cluster: Arc::new(cluster), client, counter: AtomicU64::new(0) }
+        Door { node, cluster: Arc::new(cluster), client, counter: AtomicU64::new(0), hot_keys: HotKeys::default() }
     }
 
     /// Sends an operation to its partition's primary.
@@ -70,6 +73,7 @@ impl Door {
         if let Err(malformed) = operation.check() {
             return Failure::new(ErrorCode::Invalid, malformed.to_string()).into();
         }
+        let _running = self.choose_home(visitor, &mut operation);
         let _request_memory = REQUESTS.take(operation.bytes());
         let began = Instant::now();
         let (deadline, mut backoff) = (began + patience.answer, Backoff::until(began + patience.retries));
@@ -113,6 +117,16 @@ impl Door {
                 return Answered { node, result: Err(Failure { code, ..failure }), memory };
             }
         }
+    }
+
+    /// The first key chooses a transaction's home, so a condition that always holds can move it.
+    fn choose_home(&self, visitor: &Visitor, operation: &mut ClientOperation) -> Option<Box<Running<'_>>> {
+        let ClientOperation::Transact(transaction, ..) = operation else { return None };
+        let mut running = self.hot_keys.begin(transaction)?;
+        if let Some(key) = running.hotter.take().filter(|key| visitor.clone().may_see(&Action::Read(key))) {
+            transaction.conditions.insert(0, (key, Condition::None));
+        }
+        Some(Box::new(running))
     }
 
     fn next_identity(&self) -> (RequestId, Stamp) {
@@ -175,7 +189,7 @@ mod tests {
     use futures::future::BoxFuture;
     use std::collections::BTreeSet;
     use std::sync::Mutex;
-    use types::{ClusterId, Condition, FencingToken, Mutation, MutationKind, PartitionCount, PartitionId, View};
+    use types::{ClusterId, FencingToken, Mutation, MutationKind, PartitionCount, PartitionId, View};
 
     /// Gives these answers in turn, the last one for ever, and remembers what it was asked.
     struct Scripted {

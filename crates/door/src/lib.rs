@@ -9,7 +9,9 @@
 mod call;
 mod cluster_client;
 mod database;
+pub mod feeds;
 mod held_body;
+mod hot_keys;
 pub mod memory;
 mod node;
 mod operation;

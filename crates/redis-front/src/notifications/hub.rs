@@ -1,16 +1,14 @@
-//! The watches behind all subscriptions at this node.
-//!
-//! A watch has a connection to every primary, so the subscriptions of one user share watches. A watch with its listeners is a
-//! *feed*. It ends with its last listener.
+//! The [feeds](door::feeds) behind all subscriptions at this node.
 
 use super::mailbox::Mailbox;
-use super::topic::{self, Event, Topic, covers};
+use super::topic::{self, Event, Topic};
 use crate::gateway::failure;
 use crate::reply::Reply;
 use bytes::Bytes;
 use client::{WatchEvent, WatchFrom, WatchTarget};
 use daemon::gate::Visitor;
 use door::ClusterClient;
+use door::feeds::{self, Feeds, covers};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,10 +17,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 use types::access::{Action, Sender};
 
-/// Each can hold a few mebibytes of changes.
-const FEEDS_MAX: usize = 64;
-/// A user with this many feeds gets one for all keys next, if the user may watch them.
-const NARROW_FEEDS_MAX: usize = 16;
 /// Each change is compared with every listener of its feed.
 const LISTENERS_MAX: usize = 10_000;
 
@@ -30,7 +24,7 @@ const TOO_MANY: &str = "ERR too many subscriptions at this node; use patterns, o
 
 pub(crate) struct Hub {
     cluster: Arc<ClusterClient>,
-    feeds: Mutex<Vec<Weak<Feed>>>,
+    feeds: Feeds<Feed>,
     places: Arc<Semaphore>,
     next_listener: AtomicU64,
     /// By client ID: the connections that have subscribed to something, with their users.
@@ -38,10 +32,16 @@ pub(crate) struct Hub {
 }
 
 struct Feed {
-    sender: Sender,
-    target: WatchTarget,
     audience: Arc<Audience>,
     _task: AbortOnDropHandle<()>,
+}
+
+impl feeds::Feed for Feed {
+    const MAX: usize = 64;
+
+    fn has_ended(&self) -> bool {
+        self.audience.error().is_some()
+    }
 }
 
 /// The part of a feed that its task uses.
@@ -91,7 +91,7 @@ impl Hub {
     pub(crate) fn new(cluster: Arc<ClusterClient>) -> Hub {
         Hub {
             cluster,
-            feeds: Mutex::default(),
+            feeds: Feeds::default(),
             places: Arc::new(Semaphore::new(LISTENERS_MAX)),
             next_listener: AtomicU64::new(0),
             subscribers: Mutex::default(),
@@ -126,23 +126,12 @@ impl Hub {
     }
 
     fn feed_for(&self, listener: &mut Listener) -> Result<Arc<Feed>, Reply> {
-        let sender = listener.visitor.sender();
-        let mut feeds = lock(&self.feeds);
-        feeds.retain(|feed| feed.upgrade().is_some_and(|feed| feed.audience.error().is_none()));
-        let own: Vec<_> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.sender == sender).collect();
-        if let Some(feed) = own.iter().find(|feed| covers(&feed.target, &listener.target)) {
-            return Ok(feed.clone());
-        }
-        if feeds.len() >= FEEDS_MAX {
-            return Err(Reply::error(TOO_MANY));
-        }
-        let is_wide = own.len() >= NARROW_FEEDS_MAX && listener.visitor.may_see(&Action::Watch(b""));
-        let target = if is_wide { WatchTarget::Prefix(Bytes::new()) } else { listener.target.clone() };
-        let audience = Arc::new(Audience::default());
-        let task = tokio::spawn(audience.clone().serve(self.cluster.clone(), sender.clone(), target.clone()));
-        let feed = Arc::new(Feed { sender, target, audience, _task: AbortOnDropHandle::new(task) });
-        feeds.push(Arc::downgrade(&feed));
-        Ok(feed)
+        let start = |sender, target| {
+            let audience = Arc::new(Audience::default());
+            let task = tokio::spawn(audience.clone().serve(self.cluster.clone(), sender, target));
+            Feed { audience, _task: AbortOnDropHandle::new(task) }
+        };
+        self.feeds.covering(&mut listener.visitor, &listener.target, start).ok_or_else(|| Reply::error(TOO_MANY))
     }
 }
 

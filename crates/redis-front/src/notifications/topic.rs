@@ -6,6 +6,7 @@ use bytes::Bytes;
 use client::WatchTarget;
 use daemon::gate::Visitor;
 use door::Database;
+use door::feeds::covers;
 use types::access::Action;
 
 /// How patterns for the keys of all databases begin.
@@ -73,16 +74,6 @@ pub(super) fn messages(key: &[u8], event: Event) -> [Message; 2] {
         // A copy, because the key shares its memory with the values that arrived with it.
         Message { channel: keyevent(database, event), payload: Bytes::copy_from_slice(name) },
     ]
-}
-
-/// Whether all keys of `part` belong to `whole`.
-pub(super) fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
-    match (whole, part) {
-        (WatchTarget::Prefix(prefix), WatchTarget::Key(names) | WatchTarget::Prefix(names)) => {
-            names.starts_with(prefix)
-        }
-        (WatchTarget::Key(_), _) => whole == part,
-    }
 }
 
 impl Topic {
