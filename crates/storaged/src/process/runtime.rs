@@ -106,6 +106,7 @@ impl NodeRuntime {
                 memory: memory.clone(),
                 unapplied_bytes_max: (unapplied_bytes_max / config.shards).max(1),
                 slow_request: config.slow_request,
+                data_dir: config.data_dir.clone(),
                 view: view.clone(),
                 engine: engine.clone(),
                 applier: applier.clone(),

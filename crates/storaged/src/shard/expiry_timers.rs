@@ -1,16 +1,20 @@
 //! When keys expire: one timer for each version with a lifetime.
 //!
 //! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so
-//! those timers follow the calendar when it jumps. A million timers take about 200 MB, summed over all primaries.
+//! those timers follow the calendar when it jumps. If there are too many, those that end last move to a
+//! [file](super::distant_timers). One that is replaced meanwhile still fires, and its replica ignores it.
 //!
 //! A timer stays until its replica says that it is over, and until then it fires again and again: a refused proposal to
 //! delete a key costs nothing but time. A key that is bound to a lease expires when the viewleaders report that the lease
 //! has ended, and not before.
 
+use super::distant_timers::{DistantTimer, DistantTimers};
 use crate::basics::clock::{Clock, Moment};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
 use types::{Expiry, LeaseId, Lifetime, Seq, Time};
 
 /// Most keys that one burst proposes to delete. Each costs a read of the engine.
@@ -19,6 +23,8 @@ const KEYS_MAX: usize = 256;
 const AGAIN_MS: u64 = 5_000;
 /// The calendar may jump, so the shard looks at it this often while a TTL runs.
 const SLEEP_MAX_MS: u64 = 1_000;
+/// The memory of a timer, without its key.
+const TIMER_BYTES: usize = 224;
 
 /// The timers of a shard. A key is named by its replica's slot and its bytes.
 #[derive(Debug, Default)]
@@ -30,6 +36,16 @@ pub(crate) struct ExpiryTimers {
     leases: BTreeMap<LeaseId, LeaseKeys>,
     /// Leases that began (true) or ceased (false) to have keys here.
     lease_changes: Vec<(LeaseId, bool)>,
+    /// What the timers of TTLs take here, and may take.
+    bytes: usize,
+    bytes_max: usize,
+    distant: DistantTimers,
+    /// By slot: how often its replica has ceased to serve.
+    tenures: FxHashMap<usize, u32>,
+    /// How many distant timers are to be looked at, because most of them are replaced.
+    to_sift: usize,
+    /// The file could not be written, and is left alone until then.
+    paused_until: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +78,7 @@ impl SlotTimers<'_> {
     pub(crate) fn may_have_expired(&self, key: &Bytes) -> bool {
         let timer = self.timers.keys.get(&self.slot).and_then(|timers| timers.get(key));
         matches!(timer, Some(Timer { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time().latest_ms)
+            || self.timers.distant.first_end_ms().is_some_and(|end_ms| end_ms <= self.time().latest_ms)
     }
 }
 
@@ -73,6 +90,11 @@ struct LeaseKeys {
 }
 
 impl ExpiryTimers {
+    /// Timers beyond `bytes_max` go to a file in `directory`.
+    pub(crate) fn new(bytes_max: usize, directory: PathBuf) -> ExpiryTimers {
+        ExpiryTimers { bytes_max, distant: DistantTimers::new(directory), ..ExpiryTimers::default() }
+    }
+
     pub(crate) fn of<'a>(&'a self, slot: usize, clock: &'a Clock) -> SlotTimers<'a> {
         SlotTimers { timers: self, slot, clock }
     }
@@ -99,6 +121,7 @@ impl ExpiryTimers {
         }
         if let Lifetime::Until(end_ms) = expiry.lifetime {
             self.ends.insert((end_ms, slot, key.clone()));
+            self.bytes += TIMER_BYTES + key.len();
         }
         self.keys
             .entry(slot)
@@ -123,6 +146,7 @@ impl ExpiryTimers {
         }
         if let Lifetime::Until(end_ms) = timer.lifetime {
             self.ends.remove(&(end_ms, slot, key.clone()));
+            self.bytes -= TIMER_BYTES + key.len();
         }
         if let Some(lease) = timer.lease().filter(|_| timer.lease() != stays_on)
             && let Some(bound) = self.leases.get_mut(&lease)
@@ -164,6 +188,8 @@ impl ExpiryTimers {
             {
                 if timers.is_empty() {
                     self.keys.remove(&slot);
+                } else if timers.len() < timers.capacity() / 8 {
+                    timers.shrink_to_fit();
                 }
                 self.unschedule(slot, key, timer, None);
             }
@@ -172,6 +198,7 @@ impl ExpiryTimers {
 
     /// The replica at this slot serves no more.
     pub(crate) fn end(&mut self, slot: usize) {
+        *self.tenures.entry(slot).or_default() += 1;
         for (key, timer) in self.keys.remove(&slot).into_iter().flatten() {
             self.unschedule(slot, key, timer, None);
         }
@@ -179,7 +206,8 @@ impl ExpiryTimers {
 
     /// When to look at the timers again. `passed_ms` gives the time of day that has certainly come.
     pub(crate) fn next(&self, now: Moment, passed_ms: impl FnOnce() -> u64) -> Option<Moment> {
-        let left_ms = self.ends.first().map(|(end_ms, ..)| end_ms.saturating_add(1).saturating_sub(passed_ms()));
+        let first_ms = self.ends.first().map(|(end_ms, ..)| *end_ms).into_iter().chain(self.next_distant_ms()).min();
+        let left_ms = first_ms.map(|end_ms| end_ms.saturating_add(1).saturating_sub(passed_ms()));
         let end = left_ms.map(|left_ms| now.after_ms(left_ms.min(SLEEP_MAX_MS)));
         self.due.first().map(|(due, ..)| *due).into_iter().chain(end).min()
     }
@@ -216,7 +244,77 @@ impl ExpiryTimers {
 
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
-        self.keys.values().map(FxHashMap::len).sum()
+        self.keys.values().map(FxHashMap::len).sum::<usize>() + self.distant.len()
+    }
+
+    // ------------------------------------------------------------------------------------------ the file
+
+    fn tenure(&self, slot: usize) -> u32 {
+        self.tenures.get(&slot).copied().unwrap_or(0)
+    }
+
+    /// If the memory is full, moves the half that ends last to the file. `stored_keys` counts the node's keys.
+    pub(crate) fn make_room(&mut self, now: Moment, stored_keys: impl FnOnce() -> usize) {
+        if self.bytes <= self.bytes_max || self.ends.len() < KEYS_MAX || self.paused_until > Some(now) {
+            return;
+        }
+        let (before, kept) = (self.distant.len(), self.ends.len() / 2);
+        while self.ends.len() > kept {
+            let last = self.ends.iter().rev().map(|(end_ms, slot, key)| DistantTimer {
+                end_ms: *end_ms,
+                version: self.keys[slot][key].version,
+                slot: *slot,
+                tenure: self.tenures.get(slot).copied().unwrap_or(0),
+                key: key.clone(),
+            });
+            match self.distant.add(last) {
+                Ok(moved) => moved.into_iter().for_each(|timer| self.over(timer.slot, &[(timer.key, timer.version)])),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot move the timers of TTLs to the disk; they take memory instead");
+                    self.paused_until = Some(now.after_ms(AGAIN_MS));
+                    return;
+                }
+            }
+        }
+        let is_mostly_replaced = before > 2 * stored_keys();
+        self.to_sift =
+            if is_mostly_replaced { before.min(self.to_sift + 2 * (self.distant.len() - before)) } else { 0 };
+    }
+
+    /// Drops some timers from the file, so that it doesn't grow while TTLs are renewed.
+    pub(crate) fn sift(&mut self, now: Moment, is_replaced: impl Fn(usize, &Bytes, Seq) -> bool) -> io::Result<()> {
+        if self.to_sift > 0 {
+            let mut timers = self.distant.take_in_turn()?;
+            let looked_at = timers.len();
+            timers.retain(|it| it.tenure == self.tenure(it.slot) && !is_replaced(it.slot, &it.key, it.version));
+            // Those that stay count again when they return to the file.
+            self.to_sift = self.to_sift.saturating_sub(looked_at.max(1) + 2 * timers.len());
+            self.bring_back(timers, now);
+        }
+        Ok(())
+    }
+
+    /// The first end in the file, unless the memory is full of timers that have fired.
+    fn next_distant_ms(&self) -> Option<u64> {
+        self.distant.first_end_ms().filter(|_| self.due.len() * TIMER_BYTES <= self.bytes_max)
+    }
+
+    /// Fetches timers from the file if it is their turn.
+    pub(crate) fn fetch_due(&mut self, now: Moment, passed_ms: u64) -> io::Result<()> {
+        let first_ms = self.ends.first().map_or(u64::MAX, |(end_ms, ..)| *end_ms);
+        if self.next_distant_ms().is_some_and(|end_ms| end_ms < passed_ms.min(first_ms)) {
+            let timers = self.distant.take_first()?;
+            self.bring_back(timers, now);
+        }
+        Ok(())
+    }
+
+    fn bring_back(&mut self, timers: Vec<DistantTimer>, now: Moment) {
+        for DistantTimer { end_ms, version, slot, tenure, key } in timers {
+            if tenure == self.tenure(slot) {
+                self.begin(slot, &key, Expiry { version, lifetime: Lifetime::Until(end_ms) }, now);
+            }
+        }
     }
 }
 
@@ -312,6 +410,53 @@ mod tests {
         timers.begin(3, &a, expiry(1, 1), Moment(0));
         timers.end(3);
         assert!(timers.next(Moment(0), || CALENDAR_MS).is_none() && timers.keys.is_empty());
+    }
+
+    fn begin_bounded(timers: &mut ExpiryTimers, slot: usize, key: u64, version: u64, left_ms: u64) {
+        let expiry = Expiry { version: Seq(version), lifetime: Lifetime::Until(CALENDAR_MS + left_ms) };
+        timers.begin(slot, &key.to_string().into(), expiry, Moment(0));
+        timers.make_room(Moment(0), || 5_000);
+        assert!(timers.bytes <= timers.bytes_max);
+    }
+
+    /// The versions that fire until this time.
+    fn fire(timers: &mut ExpiryTimers, passed_ms: u64) -> BTreeSet<u64> {
+        let mut fired = BTreeSet::new();
+        while timers.next(Moment(0), || passed_ms) == Some(Moment(0)) {
+            timers.fetch_due(Moment(0), passed_ms).unwrap();
+            for (slot, keys) in timers.take_due(Moment(0), passed_ms) {
+                timers.over(slot, &keys);
+                fired.extend(keys.iter().map(|(_, version)| version.0));
+            }
+            timers.make_room(Moment(0), || 5_000);
+        }
+        fired
+    }
+
+    /// Guards against timers that the file loses or delays, and against those of an earlier term.
+    #[test]
+    fn timers_beyond_the_memory_fire_on_time() {
+        let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
+        for number in (0..20_000).map(|number| number * 7_919 % 20_000) {
+            begin_bounded(&mut timers, number as usize % 2, number, number, number);
+        }
+        timers.end(1);
+        for from in (0..20_000).step_by(500) {
+            assert_eq!(fire(&mut timers, CALENDAR_MS + from + 500), (from..from + 500).step_by(2).collect());
+        }
+        assert_eq!((timers.len(), timers.bytes), (0, 0));
+    }
+
+    /// Guards against a file that grows with the writes instead of the keys.
+    #[test]
+    fn renewed_ttls_leave_no_pile_of_timers() {
+        let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
+        for version in 0..60_000 {
+            begin_bounded(&mut timers, 0, version % 5_000, version, version);
+            timers.sift(Moment(0), |_, _, old| old.0 + 5_000 <= version).unwrap();
+            assert!(timers.len() < 25_000);
+        }
+        assert!(fire(&mut timers, CALENDAR_MS + 60_000).is_superset(&(55_000..60_000).collect()));
     }
 
     /// Guards against a burst that does nothing but delete expired keys.

@@ -34,6 +34,7 @@ mod burst_output;
 mod catch_up;
 mod checkpoints;
 mod disk_room;
+mod distant_timers;
 mod effects;
 mod expiry_timers;
 mod hosted_replica;

@@ -162,6 +162,7 @@ impl Bench {
             memory: memory.clone(),
             unapplied_bytes_max: 1 << 20,
             slow_request: Duration::ZERO,
+            data_dir: std::env::temp_dir(),
             view: Arc::new(view),
             engine: engine.clone(),
             applier: applier.clone(),

@@ -7,8 +7,10 @@ use super::worker::Shard;
 use crate::basics::clock::Moment;
 use crate::mail::reports::DOUBTS_MAX;
 use crate::shard::hosted_replica::FollowerReport;
+use bytes::Bytes;
+use engine::{EngineError, Keyspace};
 use replcore::{DoubtStage, Event, InDoubt};
-use types::PartitionId;
+use types::{PartitionId, RecordKey, RecordKind, Seq};
 
 /// Followers that are behind are reported every so many ticks.
 const REPORT_EVERY_TICKS: u64 = 25;
@@ -123,12 +125,37 @@ impl Shard {
 
     /// Proposes to delete keys whose time is over. Their replicas decide.
     pub(super) fn propose_expired(&mut self) {
+        if let Err(source) = self.read_distant_timers() {
+            let path = self.context.data_dir.clone();
+            return self.fail(EngineError::Io { action: "read the timers of TTLs in", path, source }.into());
+        }
         if self.next_expiry().is_none_or(|due| due > self.now) || self.stops_at.is_some() {
             return;
         }
         for (slot, keys) in self.timers.take_due(self.now, self.context.clock.time().earliest_ms) {
             self.step(slot, Event::KeysExpired { keys });
         }
+    }
+
+    pub(super) fn make_room_for_timers(&mut self) {
+        let keys = || self.context.engine.statistics().keyspaces.values().map(|it| it.user_records as usize).sum();
+        self.timers.make_room(self.now, keys);
+    }
+
+    fn read_distant_timers(&mut self) -> std::io::Result<()> {
+        let is_replaced = |slot, key: &Bytes, version| {
+            let Some(replica) = self.replicas.get(slot).map(|hosted| &hosted.replica) else { return true };
+            let keyspace = Keyspace { partition: replica.partition(), generation: replica.meta().generation };
+            let hidden = RecordKey { kind: RecordKind::Expiry, name: key.clone() };
+            let is_other = |stored: Option<Seq>| stored.is_none_or(|stored| stored > version);
+            replica.applied().seq >= version && self.context.engine.version(keyspace, &hidden).is_ok_and(is_other)
+        };
+        self.timers.sift(self.now, is_replaced)?;
+        self.make_room_for_timers();
+        if self.next_expiry().is_some_and(|due| due <= self.now) {
+            self.timers.fetch_due(self.now, self.context.clock.time().earliest_ms)?;
+        }
+        Ok(())
     }
 
     /// P28 (request IDs): forgets old requests, even if there are no writes, and divides the memory for them.

@@ -65,6 +65,7 @@ pub(crate) struct ShardContext {
     pub(crate) unapplied_bytes_max: usize,
     /// Requests that take longer are reported.
     pub(crate) slow_request: Duration,
+    pub(crate) data_dir: std::path::PathBuf,
     pub(crate) view: Arc<View>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) applier: Applier,
@@ -135,7 +136,7 @@ impl Shard {
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
             catch_up: CatchUp::default(),
             feeds: WatchFeeds::default(),
-            timers: ExpiryTimers::default(),
+            timers: ExpiryTimers::new(context.memory.budget.timers() / context.count, context.data_dir.clone()),
             ticker: Ticker::default(),
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),
