@@ -6,7 +6,7 @@
 //!   handshake, and a connection without one costs as much as any other that is not used.
 
 use crate::network::bounded_stream::BoundedStream;
-use crate::network::places::Places;
+use crate::network::places::{Places, open_connections};
 use crate::observation::audit::AuditLog;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -54,10 +54,15 @@ pub fn accept(
     credentials: Credentials,
     audit: AuditLog,
 ) -> impl Stream<Item = io::Result<Connection>> + Send + 'static {
-    let places = Places::new(limits.connections_max.min(files_max() / FILES_SHARE));
+    let files_max = files_max();
+    let places = Places::new(limits.connections_max.min(files_max / FILES_SHARE));
     stream::unfold((listener, places, credentials, audit), move |(listener, places, credentials, audit)| async move {
         loop {
             match listener.accept().await {
+                // Some connections have left their places. The last files are for the data.
+                Ok(_) if open_connections() >= files_max / 8 * 7 => {
+                    metrics::counter!("connections_refused_total").increment(1);
+                }
                 Ok((stream, peer)) => {
                     // Without it, answers would be late but right.
                     let _not_essential = stream.set_nodelay(true);
@@ -80,7 +85,7 @@ pub fn accept(
 }
 
 /// How many files the process may open, after raising the limit as far as the system allows without asking.
-fn files_max() -> usize {
+pub fn files_max() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
     // `None` stands for no limit.

@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     router: Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let router = crate::observation::traces::http_calls(router.layer(from_fn(bound_time)));
+    let router = crate::observation::traces::http_calls(router.layer(from_fn(bound_time))).with_state(());
     let mut connections = pin!(connections::accept(listener, connections::HTTP, credentials, audit));
     let mut shutdown = pin!(shutdown);
     let (stop, stopping) = watch::channel(());
@@ -52,7 +52,8 @@ pub(crate) async fn serve(
 }
 
 async fn serve_connection(connection: Connection, router: Router, mut stopping: watch::Receiver<()>) {
-    let router = router.layer(Extension(connection.connect_info()));
+    // `Router::layer` would copy every route for each connection.
+    let router = tower::Layer::layer(&Extension(connection.connect_info()), router);
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADERS_MAX);
     let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router)));

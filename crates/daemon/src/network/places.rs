@@ -16,6 +16,13 @@ use tokio::sync::Notify;
 /// Strangers hold many places if they hold more than one in this many.
 const STRANGERS_SHARE: usize = 4;
 
+static OPEN: AtomicUsize = AtomicUsize::new(0);
+
+/// Of all listeners, with a place or without.
+pub(crate) fn open_connections() -> usize {
+    OPEN.load(Ordering::Relaxed)
+}
+
 #[derive(Debug)]
 pub(crate) struct Places {
     begun: Instant,
@@ -70,6 +77,7 @@ impl Places {
             taken.connections[index] = Some(connection.clone());
             connection.used();
             self.authenticated[index].store(false, Ordering::Relaxed);
+            OPEN.fetch_add(1, Ordering::Relaxed);
             return Some(Place(connection));
         }
         let last_used = |index: &usize| self.used_ms[*index].load(Ordering::Relaxed);
@@ -92,12 +100,8 @@ pub(crate) struct Place(pub(crate) ConnectionHandle);
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let Shared { places, index, .. } = &*self.0.0;
-        let mut taken = places.lock();
-        taken.connections[*index] = None;
-        taken.free.push(*index);
-        drop(taken);
-        places.freed.notify_one();
+        OPEN.fetch_sub(1, Ordering::Relaxed);
+        self.0.leave_place();
     }
 }
 
@@ -109,6 +113,7 @@ pub struct ConnectionHandle(Arc<Shared>);
 struct Shared {
     places: Arc<Places>,
     index: usize,
+    has_place: AtomicBool,
     is_closed: AtomicBool,
     connection: AtomicWaker,
     arriving_bytes: AtomicUsize,
@@ -122,6 +127,7 @@ impl ConnectionHandle {
         ConnectionHandle(Arc::new(Shared {
             places,
             index,
+            has_place: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
             connection: AtomicWaker::new(),
             arriving_bytes: AtomicUsize::new(0),
@@ -134,6 +140,18 @@ impl ConnectionHandle {
     pub fn close(&self) {
         self.0.is_closed.store(true, Ordering::Release);
         self.0.connection.wake();
+    }
+
+    /// The connection no longer counts for its listener, and is never replaced. The caller must limit such connections.
+    pub fn leave_place(&self) {
+        let Shared { places, index, has_place, .. } = &*self.0;
+        if has_place.swap(false, Ordering::Relaxed) {
+            let mut taken = places.lock();
+            taken.connections[*index] = None;
+            taken.free.push(*index);
+            drop(taken);
+            places.freed.notify_one();
+        }
     }
 
     /// Where the other end is.
@@ -172,7 +190,9 @@ impl ConnectionHandle {
     /// The client has asked for something.
     pub(crate) fn used(&self) {
         let now_ms = self.0.places.begun.elapsed().as_millis() as u64;
-        self.0.places.used_ms[self.0.index].store(now_ms, Ordering::Relaxed);
+        if self.0.has_place.load(Ordering::Relaxed) {
+            self.0.places.used_ms[self.0.index].store(now_ms, Ordering::Relaxed);
+        }
     }
 
     /// The size of all messages that are arriving on this connection and not complete.

@@ -26,8 +26,6 @@ const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: D
 const LISTINGS_MAX: usize = 4;
 /// View changes that wait at the same time. More are refused.
 const VIEW_CHANGES_MAX: usize = 8;
-/// Watches at the same time. More are refused. One that is not read holds a few mebibytes for a while.
-const WATCHES_MAX: usize = 32;
 /// The longest body of a GET.
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
@@ -37,8 +35,6 @@ pub(super) struct Gateway {
     pub(super) listings: Semaphore,
     /// Each waits until all data has moved.
     pub(super) view_changes: Arc<Semaphore>,
-    /// Each has connections to all nodes.
-    pub(super) watches: Arc<Semaphore>,
 }
 
 impl Gateway {
@@ -47,7 +43,6 @@ impl Gateway {
             door,
             listings: Semaphore::new(LISTINGS_MAX),
             view_changes: Arc::new(Semaphore::new(VIEW_CHANGES_MAX)),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         }
     }
 

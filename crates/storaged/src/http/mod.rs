@@ -47,6 +47,7 @@ use gateway::Gateway;
 use std::sync::Arc;
 
 pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
+    let watches = Arc::new(watch::Watches::new(door.cluster.clone()));
     let gateway = Arc::new(Gateway::new(door));
     let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));
     Router::new()
@@ -61,7 +62,7 @@ pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
         .layer(from_fn(gateway::refuse_query))
         .route("/kvs/keys", get(key_listing::list).delete(prefixes::delete))
         .route("/kvs/count", get(prefixes::count))
-        .route("/kvs/watch", get(watch::watch))
+        .route("/kvs/watch", get(watch::watch).layer(axum::Extension(watches)))
         .layer(from_fn(gateway::refuse_body_of_get))
         .layer(axum::extract::DefaultBodyLimit::max(memory::BODY_BYTES_MAX))
         .layer(from_fn(memory::bound))

@@ -7,10 +7,11 @@ use e2e::http_client::open;
 use e2e::{Playground, Process, Role};
 use futures::future::{poll_fn, try_join_all};
 use futures::{StreamExt, stream};
+use http_body_util::BodyExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::Write;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::Condition;
 use types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::v1;
@@ -69,27 +70,23 @@ async fn flood(playground: &Playground) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn unread_watches_make_room_for_others() -> Result<()> {
-    const WATCHES_MAX: usize = 32;
+    const CATCHING_UP_MAX: usize = 32;
     let playground = Playground::start(&["--leaders", "1", "--storage", "1"], &[("DHT_PARTITIONS", "4")])?;
     let node = playground.of(Role::Storaged)?.remove(0);
     let client = Client::connect(&playground.leaders()?, Options::default()).await?;
-    let value = Bytes::from(vec![b'\n'; VALUE_BYTES_MAX]);
+    let value = Bytes::from(vec![b'v'; VALUE_BYTES_MAX]);
     let puts = (0..16).map(|number| client.put(format!("large-{number}"), value.clone(), Condition::None));
     try_join_all(puts).await?;
     let mut unread = Vec::new();
     let watch = async || open(&node.http, "GET", "/kvs/watch?prefix=&with_current=true", &[], "").await;
-    for _ in 0..WATCHES_MAX {
+    for _ in 0..CATCHING_UP_MAX {
         let answer = watch().await?;
         ensure!(answer.status() == 200, "{answer:?}");
         unread.push(answer);
     }
-    ensure!(watch().await?.status() == 429, "there is room for another watch");
     // The node waits 15 seconds for a client to read.
-    let until = Instant::now() + Duration::from_secs(60);
-    while watch().await?.status() != 200 {
-        ensure!(Instant::now() < until, "no watch ends");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let mut events = watch().await?.into_body().into_data_stream();
+    while !events.next().await.context("the watch has ended")??.windows(6).any(|text| text == b"large-") {}
     let peak = peak_memory_kib(&node)?;
     ensure!(peak < MEMORY_KIB_MAX, "the node took {} MiB", peak >> 10);
     drop(unread);

@@ -17,6 +17,8 @@ mod http_api;
 mod imports;
 mod input;
 mod locks_and_leases;
+mod many_keys;
+mod many_watchers;
 mod memory_budget;
 mod node_changes;
 mod operator_commands;

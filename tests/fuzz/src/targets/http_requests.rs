@@ -12,6 +12,7 @@ mod browser_guard;
 #[path = "../../../../crates/storaged/src/http/conditions.rs"]
 mod conditions;
 #[path = "../../../../crates/storaged/src/http/watch/event_id.rs"]
+#[allow(dead_code, reason = "only its parser gets input from outside")]
 mod event_id;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../../crates/storaged/src/http/input.rs"]
@@ -58,8 +59,8 @@ fn check(input: &[u8]) {
     }
     let Ok(text) = std::str::from_utf8(input) else { return };
     let watched = Watched { cluster: ClusterId(0), first: PartitionId(0), count: 4 };
-    if let Some(cursor) = watched.cursor(text) {
-        assert_eq!(watched.id(&cursor).and_then(|id| watched.cursor(&id)), Some(cursor));
+    if let Some(cursor) = watched.parse(text) {
+        assert_eq!(watched.parse(&watched.id(&cursor)), Some(cursor));
     }
     if let Some(key) = key_of(text) {
         assert_eq!(cursor_of(&key), text.to_lowercase());

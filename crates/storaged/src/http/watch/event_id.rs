@@ -3,8 +3,9 @@
 //! An ID is the beginning of the cluster's ID, the first watched partition, and how far the watch is in this partition and in
 //! each one after it: `0000abcd-0-1f.3.0.7`, all in hexadecimal.
 
-use client::Cursor;
-use types::{ClusterId, PartitionId, Seq};
+use client::{Cursor, WatchTarget};
+use std::fmt::Write;
+use types::{ClusterId, PartitionId, Seq, View};
 
 /// The partitions of a watch: one for a single key, otherwise all.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +16,19 @@ pub(super) struct Watched {
 }
 
 impl Watched {
+    pub(super) fn of(target: &WatchTarget, view: &View) -> Watched {
+        let (first, count) = match target {
+            WatchTarget::Key(key) => (view.partition_of(key), 1),
+            WatchTarget::Prefix(_) => (PartitionId(0), view.partition_count.get()),
+        };
+        Watched { cluster: view.cluster, first, count }
+    }
+
+    /// The partition's place among the positions.
+    pub(super) fn index(self, partition: PartitionId) -> usize {
+        (partition.0 - self.first.0) as usize
+    }
+
     fn prefix(self) -> String {
         format!("{:08x}-{:x}-", (self.cluster.0 >> 96) as u32, self.first.0)
     }
@@ -24,20 +38,26 @@ impl Watched {
     }
 
     /// `None` until the watch has a position in every partition: a watch that continued without one would miss changes.
-    pub(super) fn id(self, cursor: &Cursor) -> Option<String> {
-        let seqs: Option<Vec<String>> = self
-            .partitions()
-            .map(|partition| cursor.positions.get(&partition).map(|seq| format!("{:x}", seq.0)))
-            .collect();
-        Some(self.prefix() + &seqs?.join("."))
+    pub(super) fn positions(self, cursor: &Cursor) -> Option<Vec<Seq>> {
+        self.partitions().map(|partition| cursor.positions.get(&partition).copied()).collect()
+    }
+
+    pub(super) fn cursor(self, positions: &[Seq]) -> Cursor {
+        Cursor { positions: self.partitions().zip(positions.iter().copied()).collect() }
+    }
+
+    pub(super) fn id(self, positions: &[Seq]) -> String {
+        let mut id = self.prefix();
+        let _infallible = positions.iter().try_for_each(|seq| write!(id, "{:x}.", seq.0));
+        id.pop();
+        id
     }
 
     /// `None` if the ID is not one of this watch, for example because it is from another cluster.
-    pub(super) fn cursor(self, id: &str) -> Option<Cursor> {
+    pub(super) fn parse(self, id: &str) -> Option<Vec<Seq>> {
         let seqs = id.strip_prefix(&self.prefix())?.split('.');
         let seqs: Vec<Seq> = seqs.map(|seq| u64::from_str_radix(seq, 16).ok().map(Seq)).collect::<Option<_>>()?;
-        let positions = self.partitions().zip(seqs.iter().copied()).collect();
-        (seqs.len() == self.count as usize).then_some(Cursor { positions })
+        (seqs.len() == self.count as usize).then_some(seqs)
     }
 }
 
@@ -50,16 +70,16 @@ mod tests {
     fn an_id_continues_only_its_own_watch() {
         let all = Watched { cluster: ClusterId(0xabcd << 96), first: PartitionId(0), count: 3 };
         let mut cursor = Cursor { positions: [(PartitionId(0), Seq(31)), (PartitionId(2), Seq(0))].into() };
-        assert_eq!(all.id(&cursor), None, "one partition is missing");
+        assert_eq!(all.positions(&cursor), None, "one partition is missing");
         cursor.positions.insert(PartitionId(1), Seq(u64::MAX));
-        let id = all.id(&cursor).unwrap();
+        let id = all.id(&all.positions(&cursor).unwrap());
         assert_eq!(id, "0000abcd-0-1f.ffffffffffffffff.0");
-        assert_eq!(all.cursor(&id), Some(cursor));
+        assert_eq!(all.cursor(&all.parse(&id).unwrap()), cursor);
         let one = Watched { first: PartitionId(2), count: 1, ..all };
-        assert_eq!(one.id(&one.cursor("0000abcd-2-7").unwrap()).unwrap(), "0000abcd-2-7");
+        assert_eq!(one.id(&one.parse("0000abcd-2-7").unwrap()), "0000abcd-2-7");
         for wrong in ["", "7", "0000abcd-0-1", "0000abcd-0-1.2.3.4", "0000abcd-0-1..3", "0000abce-0-1.2.3", &id[1..]] {
-            assert_eq!(all.cursor(wrong), None, "{wrong}");
+            assert_eq!(all.parse(wrong), None, "{wrong}");
         }
-        assert_eq!(one.cursor(&id), None);
+        assert_eq!(one.parse(&id), None);
     }
 }

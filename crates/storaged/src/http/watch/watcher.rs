@@ -1,0 +1,245 @@
+//! Sends the events of one request.
+//!
+//! A watcher normally listens to a [`Feed`]. If it needs anything from before, such as the current values, it first *catches up*
+//! with a watch of its own. Only a few do that at a time.
+
+use super::burst::{Burst, ready_events};
+use super::event_id::Watched;
+use super::feed::{Behind, Feed, Listener, Taken, is_through};
+use bytes::Bytes;
+use client::json::watch_event;
+use client::{Error, WatchEvent, WatchFrom, WatchTarget};
+use daemon::connections::{ConnectionHandle, files_max};
+use daemon::gate::Visitor;
+use door::ClusterClient;
+use door::feeds::Feeds;
+use serde_json::json;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+use types::Seq;
+
+const WATCHERS_MAX: usize = 10_000;
+/// Each has connections to all nodes, and can hold a few mebibytes.
+const CATCHING_UP_MAX: usize = 32;
+/// How long a watcher waits for its turn to catch up.
+const TURN_WITHIN: Duration = Duration::from_secs(120);
+/// How often it looks whether it has caught up.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// For the bursts of all listeners, until the connections have taken them. Small bursts don't count.
+const SENDING_BYTES_MAX: usize = 16 << 20;
+const SMALL_BYTES: usize = 1 << 10;
+/// A client that leaves its events unread for this long is cut off.
+const UNREAD_MAX: Duration = Duration::from_secs(15);
+/// How often something is sent when nothing changes. It keeps the connection open, and shows whether the client is there.
+const ALIVE_EVERY: Duration = Duration::from_secs(10);
+
+/// What all watchers of a node share.
+pub(in crate::http) struct Watches {
+    cluster: Arc<ClusterClient>,
+    feeds: Feeds<Feed>,
+    pub(super) places: Arc<Semaphore>,
+    catching_up: Semaphore,
+    sending_bytes: Semaphore,
+}
+
+impl Watches {
+    pub(in crate::http) fn new(cluster: Arc<ClusterClient>) -> Watches {
+        Watches {
+            cluster,
+            feeds: Feeds::default(),
+            places: Arc::new(Semaphore::new(WATCHERS_MAX.min(files_max() / 2))),
+            catching_up: Semaphore::new(CATCHING_UP_MAX),
+            sending_bytes: Semaphore::new(SENDING_BYTES_MAX),
+        }
+    }
+}
+
+pub(super) struct Watcher {
+    pub(super) all: Arc<Watches>,
+    pub(super) visitor: Visitor,
+    pub(super) target: WatchTarget,
+    pub(super) watched: Watched,
+    pub(super) with_current: bool,
+    pub(super) body: mpsc::Sender<Bytes>,
+    pub(super) connection: ConnectionHandle,
+    pub(super) sent_at: Instant,
+}
+
+/// Why no more events come.
+enum End {
+    /// The client has gone or does not read.
+    Unread,
+    /// Changes are not kept any more.
+    Lost(String),
+    Failed(String),
+}
+
+impl From<Error> for End {
+    fn from(error: Error) -> End {
+        if let Error::Compacted { .. } = error { End::Lost(error.to_string()) } else { End::Failed(error.to_string()) }
+    }
+}
+
+impl Watcher {
+    pub(super) async fn run(mut self, mut last_id: Option<String>) {
+        loop {
+            let Err(end) = match last_id.take().map(|id| self.watched.parse(&id)) {
+                Some(None) => Err(End::Lost("the ID is not one of this watch".to_owned())),
+                after => self.follow(after.flatten()).await,
+            };
+            // With an empty ID, the client does not come back to the same place.
+            let (event, id, goes_on) = match end {
+                End::Unread => return self.connection.close(),
+                End::Lost(_) if self.with_current => (json!({ "event": "restarted" }), Some(""), true),
+                End::Lost(why) => (json!({ "event": "ended", "error": why }), Some(""), false),
+                End::Failed(why) => (json!({ "event": "ended", "error": why }), None, false),
+            };
+            if self.send(Burst::of(&event).end(id)).await.is_err() || !goes_on {
+                return;
+            }
+        }
+    }
+
+    async fn follow(&mut self, mut after: Option<Vec<Seq>>) -> Result<Infallible, End> {
+        let mut is_new = true;
+        loop {
+            // Boxed, so that a watcher takes little memory while it listens.
+            let (listener, mut positions) = Box::pin(self.join(after, is_new)).await?;
+            let Behind = self.listen(&listener, &mut positions).await?;
+            (after, is_new) = (Some(positions), false);
+        }
+    }
+
+    /// Returns when the feed has all that the client lacks.
+    async fn join(&mut self, after: Option<Vec<Seq>>, is_new: bool) -> Result<(Listener, Vec<Seq>), End> {
+        let start = |sender, target| Feed::start(self.all.cluster.clone(), sender, target);
+        let joined = match self.all.feeds.covering(&mut self.visitor, &self.target, start) {
+            Some(feed) => self.waiting_for(feed.listen(self.target.clone(), self.watched)).await?,
+            None => None,
+        };
+        match joined {
+            Some((listener, start)) if after.as_ref().map_or(!self.with_current, |after| *after == start) => {
+                if is_new {
+                    self.send_events(Burst::of(&watch_event(&WatchEvent::Watching)), Some(&start)).await?;
+                }
+                Ok((listener, start))
+            }
+            joined => self.catch_up(joined, after, is_new).await,
+        }
+    }
+
+    /// Without a feed, this goes on for ever.
+    async fn catch_up(
+        &mut self,
+        mut joined: Option<(Listener, Vec<Seq>)>,
+        after: Option<Vec<Seq>>,
+        is_new: bool,
+    ) -> Result<(Listener, Vec<Seq>), End> {
+        let all = self.all.clone();
+        let too_many = |_| End::Failed("too many watches are catching up at this node; try again".to_owned());
+        let _turn = self.waiting_for(timeout(TURN_WITHIN, all.catching_up.acquire())).await?.map_err(too_many)?;
+        let client = match &joined {
+            Some((listener, _)) => listener.client.clone(),
+            None => all.cluster.client(self.visitor.sender()).await?,
+        };
+        let from = match &after {
+            Some(positions) => WatchFrom::After(self.watched.cursor(positions)),
+            None if self.with_current => WatchFrom::Current,
+            None => WatchFrom::Now,
+        };
+        let (mut watch, mut is_watching) = (client.watch(self.target.clone(), from)?, false);
+        loop {
+            let mut burst = Burst::default();
+            for event in self.waiting_for(ready_events(&mut watch, client.view().partition_count, LOOK_EVERY)).await?? {
+                is_watching |= event == WatchEvent::Watching;
+                match event {
+                    WatchEvent::Restarted { .. } => return Err(End::Lost(String::new())),
+                    WatchEvent::Watching if !is_new => {}
+                    event => burst.add(&watch_event(&event)),
+                }
+            }
+            let positions = self.watched.positions(watch.cursor());
+            self.send_events(burst, positions.as_deref()).await?;
+            let Some(positions) = positions.filter(|_| is_watching) else { continue };
+            // Only the primaries can refuse an ID from the future.
+            let has_caught_up = |(listener, start): &mut (Listener, Vec<Seq>)| {
+                is_through(&positions, start) && after.as_ref().is_none_or(|after| listener.has_reached(after))
+            };
+            if let Some((listener, _)) = joined.take_if(has_caught_up) {
+                return Ok((listener, positions));
+            }
+        }
+    }
+
+    async fn listen(&mut self, listener: &Listener, positions: &mut [Seq]) -> Result<Behind, End> {
+        let all = self.all.clone();
+        let (mut bytes_max, mut memory) = (SMALL_BYTES, None);
+        loop {
+            match listener.take(positions, bytes_max) {
+                Err(behind) => return Ok(behind),
+                Ok(Taken::TooLarge(bytes)) => {
+                    drop(memory.take());
+                    // More may arrive meanwhile.
+                    bytes_max = 2 * bytes;
+                    let room = all.sending_bytes.acquire_many(bytes_max.min(SENDING_BYTES_MAX / 4) as u32);
+                    memory = Some(self.waiting_for(room).await?);
+                }
+                Ok(Taken::Events(burst)) => {
+                    self.send_events(burst, Some(positions)).await?;
+                    (bytes_max, memory) = (SMALL_BYTES, None);
+                    self.waiting_for(listener.news()).await?;
+                }
+            }
+        }
+    }
+
+    /// Keeps the connection alive until `event`.
+    async fn waiting_for<T>(&mut self, event: impl Future<Output = T>) -> Result<T, End> {
+        let mut event = pin!(event);
+        loop {
+            let outcome = tokio::select! {
+                outcome = timeout_at(self.sent_at + ALIVE_EVERY, &mut event) => outcome,
+                () = self.body.closed() => return Err(End::Unread),
+            };
+            match outcome {
+                Ok(happened) => return Ok(happened),
+                Err(_) => self.send(Bytes::from_static(b":\n\n")).await?,
+            }
+        }
+    }
+
+    async fn send_events(&mut self, burst: Burst, positions: Option<&[Seq]>) -> Result<(), End> {
+        if burst.0.is_empty() {
+            return Ok(());
+        }
+        let text = burst.end(positions.map(|positions| self.watched.id(positions)).as_deref());
+        self.send(text).await
+    }
+
+    /// Returns when the text has left this process.
+    async fn send(&mut self, text: Bytes) -> Result<(), End> {
+        let (_dropped, has_left) = oneshot::channel();
+        self.body.try_send(Bytes::from_owner(Leaving { text, _dropped })).map_err(|_gone| End::Unread)?;
+        if timeout(UNREAD_MAX, has_left).await.is_err() {
+            tracing::warn!("a client does not read the events that it watches; the watch ends");
+            return Err(End::Unread);
+        }
+        self.sent_at = Instant::now();
+        Ok(())
+    }
+}
+
+struct Leaving {
+    text: Bytes,
+    _dropped: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for Leaving {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
