@@ -4,6 +4,7 @@
 //! - [`builds`]: the two versions
 //! - [`stores`]: starting Ringleader, etcd and Redis
 //! - [`measurement`]: one round with one store
+//! - [`bulk`]: the other workloads
 //! - [`interleaving`]: one round with all stores at once
 //! - [`statistics`]: medians, ratios, and which differences are more than noise
 //! - [`report`]: the tables and the JSON
@@ -11,6 +12,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program's output")]
 
 mod builds;
+mod bulk;
 mod interleaving;
 mod measurement;
 mod report;
@@ -30,10 +32,25 @@ enum Format {
     Json,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Workload {
+    /// Puts and gets.
+    Single,
+    /// import, scan, export and restore.
+    Transfers,
+    /// The memory of keys with a TTL.
+    Ttls,
+    HotKey,
+    /// Needs redis-benchmark.
+    Pipelines,
+    /// Over HTTP.
+    Watchers,
+}
+
 /// Compare the speed of the working tree with that of a commit, and with other stores.
 #[derive(Parser)]
 struct Arguments {
-    /// The commit, branch or tag to compare with. [default: HEAD if there are uncommitted changes, otherwise HEAD~1]
+    /// The commit, branch, tag or dhtctl file to compare with. [default: HEAD if there are uncommitted changes, otherwise HEAD~1]
     #[arg(conflicts_with = "no_base")]
     base: Option<String>,
     /// Compare only with other stores.
@@ -60,6 +77,12 @@ struct Arguments {
     /// Where to look for `etcd` and `redis-server` before the directories in PATH.
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     programs: Vec<PathBuf>,
+    /// What to measure.
+    #[arg(long, value_name = "NAME,…", value_enum, value_delimiter = ',', default_value = "single", conflicts_with_all = ["interleave", "encryption"])]
+    workloads: Vec<Workload>,
+    /// For the workloads `transfers` and `ttls`.
+    #[arg(long, value_name = "N", default_value_t = 300_000)]
+    keys: usize,
     /// How often to measure everything. A verdict needs at least 7 rounds.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -90,7 +113,7 @@ fn main() -> Result<()> {
             all.into_iter().enumerate().for_each(|(at, samples)| record(at, samples));
         } else {
             for at in order(stores.len(), round) {
-                record(at, measurement::measure(&stores[at], &directory, arguments.seconds)?);
+                record(at, measure(&stores[at], &directory, &arguments)?);
             }
         }
     }
@@ -101,6 +124,18 @@ fn main() -> Result<()> {
         Format::Json => println!("{:#}", report.json()),
     }
     Ok(())
+}
+
+fn measure(store: &Store, directory: &Path, arguments: &Arguments) -> Result<Vec<Sample>> {
+    let samples = arguments.workloads.iter().map(|workload| match workload {
+        Workload::Single => measurement::measure(store, directory, arguments.seconds),
+        Workload::Transfers => bulk::transfers(store, directory, arguments.keys),
+        Workload::Ttls => bulk::ttls(store, directory, arguments.keys),
+        Workload::HotKey => bulk::hot_key(&store.start(directory)?, arguments.seconds),
+        Workload::Pipelines => bulk::pipelines(&store.start(directory)?),
+        Workload::Watchers => bulk::watchers(&store.start(directory)?, directory),
+    });
+    Ok(samples.collect::<Result<Vec<_>>>()?.concat())
 }
 
 /// Builds and finds everything to measure. The working tree is first.
@@ -115,6 +150,9 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
     let others: Vec<(OtherStore, PathBuf)> = arguments.with.iter().map(find).collect::<Result<_>>()?;
     let old = match &arguments.base {
         _ if arguments.no_base => None,
+        Some(file) if Path::new(file).is_file() => {
+            Some(builds::Build { description: file.clone(), program: file.into() })
+        }
         Some(base) => Some(builds::build_commit(base, directory)?),
         None => Some(builds::build_commit(builds::commit_before_changes()?, directory)?),
     };

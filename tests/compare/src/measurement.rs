@@ -9,12 +9,14 @@ use std::process::{Command, Output};
 const KEYS: &str = "10000";
 const VALUE_BYTES: &str = "256";
 /// What the clients do, and how many there are.
-const LOADS: [(&str, u32); 4] = [("put", 64), ("get", 64), ("put", 1), ("get", 1)];
+const LOADS: [(&str, u32); 5] = [("put", 64), ("get", 64), ("put", 1), ("get", 1), ("put", 1024)];
 
 /// What a figure says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Figure {
     PerSecond,
+    Served,
+    Ms,
     P50Ms,
     P99Ms,
     /// CPU time of all servers per operation.
@@ -27,6 +29,8 @@ impl Figure {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Figure::PerSecond => "per second",
+            Figure::Served => "served",
+            Figure::Ms => "time (ms)",
             Figure::P50Ms => "p50 (ms)",
             Figure::P99Ms => "p99 (ms)",
             Figure::CpuUs => "servers' CPU time (µs)",
@@ -35,7 +39,7 @@ impl Figure {
     }
 
     pub(crate) fn more_is_better(self) -> bool {
-        self == Figure::PerSecond
+        matches!(self, Figure::PerSecond | Figure::Served)
     }
 }
 
@@ -68,10 +72,13 @@ pub(crate) fn measure(store: &Store, directory: &Path, seconds: u64) -> Result<V
         add(Figure::P99Ms, &results["latency_ms"]["p99"])?;
         add(Figure::CpuUs, &results["servers_processor_us_per_operation"])?;
     }
-    let peaks = cluster.data_pids.iter().map(|pid| peak_memory_mib(*pid)).collect::<Result<Vec<f64>>>()?;
-    let value = peaks.into_iter().fold(0.0, f64::max);
-    samples.push(Sample { load: "a process that holds data".to_owned(), figure: Figure::PeakMemoryMib, value });
+    samples.push(peak_memory(&cluster, "a process that holds data")?);
     Ok(samples)
+}
+
+pub(crate) fn peak_memory(cluster: &Cluster, load: &str) -> Result<Sample> {
+    let peaks = cluster.data_pids.iter().map(|pid| peak_memory_mib(*pid)).collect::<Result<Vec<f64>>>()?;
+    Ok(Sample { load: load.to_owned(), figure: Figure::PeakMemoryMib, value: peaks.into_iter().fold(0.0, f64::max) })
 }
 
 /// The rates of a round, for somebody who waits for the end.

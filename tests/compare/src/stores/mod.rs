@@ -98,7 +98,16 @@ impl Store {
                 let list = pids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
                 let flags = [self.name, "--servers", &addresses.join(","), "--pids", &list].map(OsString::from);
                 let bench = [load.into()].into_iter().chain(flags).collect();
-                Ok(Cluster { bench, data_pids: pids, _servers: servers, directory: data })
+                let redis = if *store == OtherStore::Redis { addresses } else { Vec::new() };
+                Ok(Cluster {
+                    bench,
+                    dhtctl: None,
+                    http: None,
+                    redis,
+                    data_pids: pids,
+                    _servers: servers,
+                    directory: data,
+                })
             }
         }
     }

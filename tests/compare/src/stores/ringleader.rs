@@ -67,5 +67,8 @@ pub(super) fn start(
     if *access == Access::Encrypted {
         bench.extend(["--identity-dir".into(), data.path().join("identity").into()]);
     }
-    Ok(Cluster { bench, data_pids, _servers: vec![playground], directory: data })
+    let ports = |name: &'static str| of("storaged").filter_map(move |node| Some(node[name].as_str()?.to_owned()));
+    let (http, redis) = (ports("http").next(), ports("redis").collect());
+    let dhtctl = Some((dhtctl.to_owned(), leaders.join(",")));
+    Ok(Cluster { bench, dhtctl, http, redis, data_pids, _servers: vec![playground], directory: data })
 }

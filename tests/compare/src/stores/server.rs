@@ -4,13 +4,17 @@ use anyhow::{Context, Result};
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// A running store. Its processes end when this is dropped.
 pub(crate) struct Cluster {
     /// Runs a load, and prints JSON. The workload and its flags follow.
     pub(crate) bench: Vec<OsString>,
+    /// Ringleader's program, and its viewleaders.
+    pub(crate) dhtctl: Option<(PathBuf, String)>,
+    pub(crate) http: Option<String>,
+    pub(crate) redis: Vec<String>,
     /// The processes that hold data.
     pub(crate) data_pids: Vec<u32>,
     /// They end before their directory is deleted.
