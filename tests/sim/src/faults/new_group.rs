@@ -7,13 +7,13 @@ use crate::events::{Fault, ViewleaderEvent, WorldEvent};
 use crate::node::Node;
 use crate::viewleaders::Viewleaders;
 use replcore::Membership;
-use types::{Configuration, DirectoryKey, FencingToken, Incarnation, NodeId, PartitionId, View};
+use types::{Configuration, DirectoryKey, FencingToken, Incarnation, NodeId, View};
 use viewcore::{NodeSummary, Refounding, ReplicaSummary};
 
 pub(super) fn found(ctx: &mut Context, nodes: &mut [Node], viewleaders: &mut Viewleaders) {
-    let has_map = ctx.disks.iter().any(|disk| disk.view.as_ref().is_some_and(|view| view.has_map()));
+    let Some(known) = ctx.disks.iter().find_map(|disk| disk.view.clone().filter(|view| view.has_map())) else { return };
     // With a lost disk, writes may be lost.
-    if !has_map || ctx.healed || ctx.plan.faults.wipe > 0 {
+    if ctx.healed || ctx.plan.faults.wipe > 0 {
         return;
     }
     for (machine, node) in nodes.iter_mut().enumerate().filter(|(_, node)| node.is_up()) {
@@ -21,7 +21,7 @@ pub(super) fn found(ctx: &mut Context, nodes: &mut [Node], viewleaders: &mut Vie
         let away = ctx.between(MS, 300 * MS);
         ctx.after(away, WorldEvent::Fault(Fault::Restart(machine)));
     }
-    let summaries: Vec<NodeSummary> = ctx.disks.iter().filter_map(|disk| summary(disk, ctx.plan.partitions)).collect();
+    let summaries: Vec<NodeSummary> = ctx.disks.iter().filter_map(|disk| summary(disk, &known)).collect();
     match Refounding::new(&summaries, 0) {
         Ok(refounding) => {
             let view = refounding.state.view().expect("a new group has a view").clone();
@@ -34,7 +34,9 @@ pub(super) fn found(ctx: &mut Context, nodes: &mut [Node], viewleaders: &mut Vie
     }
 }
 
-fn summary(disk: &Disk, partitions: u32) -> Option<NodeSummary> {
+fn summary(disk: &Disk, known: &View) -> Option<NodeSummary> {
+    // A real node stores its ID after its first view, so each ID on a disk is in a summary.
+    let no_view = || View::new(known.cluster, known.partition_count, known.replication);
     let replica = |partition| {
         let log = &disk.logs(partition).durable;
         let damage = if let Membership::OutOfService(noted) = log.meta.membership { Some(noted) } else { None };
@@ -44,11 +46,11 @@ fn summary(disk: &Disk, partitions: u32) -> Option<NodeSummary> {
         node: disk.id?,
         incarnation: Incarnation(disk.starts),
         key: DirectoryKey::default(),
-        view: disk.view.as_deref()?.clone(),
+        view: disk.view.as_deref().cloned().unwrap_or_else(no_view),
         users: types::access::Users::default(),
         version_offset: 0,
         tokens_retired: FencingToken(0),
-        replicas: (0..partitions).map(PartitionId).map(replica).collect(),
+        replicas: known.partition_count.ids().map(replica).collect(),
     })
 }
 
