@@ -105,14 +105,20 @@ fn a_store_that_has_failed_on_rot_is_rebuilt(kind: EngineKind) {
     let _alone = one_busy_store(kind);
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("state");
-    write(open(kind, &store, CACHE_BYTES).unwrap().as_ref(), 1);
+    let change = |seq, value| {
+        let changes = vec![VersionedChange { key: record(3, 75).0, value, seq: Seq(seq) }];
+        [ApplyBatch { keyspace: keyspace(3), through: EntryId { term: Term(1), seq: Seq(seq) }, changes }]
+    };
+    let engine = open(kind, &store, CACHE_BYTES).unwrap();
+    write(engine.as_ref(), 1);
+    // The middle of this value shares no page with anything that a start brings into the cache.
+    engine.apply(&change(2, Some(format!("{0}<middle>{0}", "v".repeat(1_000_000)).into()))).unwrap();
+    engine.checkpoint().unwrap();
+    drop(engine);
     let engine = open(kind, &store, 64 << 10).unwrap();
     engine.checkpoint().unwrap();
-    rot(&store.join(data_files(kind)[0]), "<3-75>");
-    // Only the write itself touches the parts of a long value.
-    let changes = vec![VersionedChange { key: record(3, 75).0, value: None, seq: Seq(2) }];
-    let through = EntryId { term: Term(1), seq: Seq(2) };
-    assert!(engine.apply(&[ApplyBatch { keyspace: keyspace(3), through, changes }]).is_err());
+    rot(&store.join(data_files(kind)[0]), "<middle>");
+    assert!(engine.apply(&change(3, None)).is_err());
     assert!(matches!(engine.keyspaces(), Err(EngineError::Corrupt { keyspace: None, .. })));
 
     assert_eq!(engine.rebuild().unwrap(), [keyspace(3)]);
