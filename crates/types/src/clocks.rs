@@ -8,7 +8,7 @@
 //! arrive, they may turn out to be anything, so the time is a range: see [`Time`]. The same holds after a start.
 
 use crate::{NodeId, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Clocks that differ by at most this much agree. A calendar that moves further against the steady clock has jumped.
 const TOLERANCE_MS: i64 = 500;
@@ -146,9 +146,15 @@ impl Clocks {
     pub fn follow_view(&mut self, own: NodeId, view: &View) {
         let Some(own) = view.nodes.get(&own) else { return };
         let (alive, dead): (Vec<_>, Vec<_>) = view.nodes.values().partition(|node| node.alive);
+        // Addresses count, not nodes: a machine that has lost its disk is in the view more than once.
+        let mut addresses: BTreeSet<&str> = alive.iter().chain([&own]).map(|node| node.address.as_str()).collect();
         // The last node of a partition must not expire keys by its own clock, for its followers to commit when they return.
-        let count = alive.len().max(view.replication.into());
-        self.expect(&own.address, alive.iter().chain(&dead).take(count).map(|node| node.address.as_str()));
+        for node in dead {
+            if addresses.len() < view.replication.into() {
+                addresses.insert(&node.address);
+            }
+        }
+        self.expect(&own.address, addresses);
     }
 
     /// This server will never answer, because it is of an earlier version.
@@ -299,6 +305,7 @@ fn median(ranges: Vec<Range>) -> Range {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{ClusterId, Duty, Epoch, Incarnation, NodeInfo, PartitionCount};
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const DAY_MS: i64 = 86_400_000;
@@ -430,6 +437,29 @@ mod tests {
     #[test]
     fn a_server_that_knows_no_others_is_cut_off() {
         assert!(Clocks::default().is_cut_off(LocalTime { calendar_ms: 0, steady_ms: REACHED_MS + 1 }));
+    }
+
+    /// Guards against a machine that has lost its disk, and takes its own earlier nodes for the other replicas.
+    #[test]
+    fn earlier_nodes_at_the_own_address_are_no_witnesses() {
+        let mut view = View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 3);
+        for (id, address) in (1..).map(NodeId).zip(["a:1", "a:1", "b:1", "c:1", "a:1"]) {
+            let node = NodeInfo {
+                id,
+                address: address.to_owned(),
+                http_address: String::new(),
+                zone: String::new(),
+                weight: 100,
+                incarnation: Incarnation(1),
+                accepted_at: Epoch(1),
+                alive: id == NodeId(5),
+                duty: Duty::Active,
+            };
+            view.nodes.insert(id, node);
+        }
+        let mut machine = Machine::boot(DAY_MS);
+        machine.clocks.follow_view(NodeId(5), &view);
+        assert!(machine.is_in_doubt());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use sim::{Counts, Scenario, TraceDetail};
 #[test]
 fn two_hundred_seeds_violate_nothing() {
     // In the last two, a new viewleader group is lost before any node has stored its view.
-    for seed in (0..200).chain([1118, 4492, 25_203]) {
+    for seed in (0..200).chain([1118, 4492, 25_203, 91_293]) {
         let report = sim::run(seed, None, TraceDetail::Tail(40));
         if let Some(violation) = report.violation {
             panic!(
