@@ -270,6 +270,8 @@ pub struct Statistics {
     pub disk_bytes: u64,
     /// About how much memory the engine uses. 0 for an engine in memory.
     pub memory_bytes: u64,
+    /// The part of that which grows with the data, whatever the size of the cache.
+    pub index_bytes: u64,
 }
 
 /// Counters of one keyspace, exact as of the last batch. Hidden records are not counted.

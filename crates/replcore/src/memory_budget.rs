@@ -10,6 +10,8 @@
 //!
 //! The other half: a quarter for what clients and peers have in flight, an eighth for the state's cache, and an eighth
 //! for the program itself, with the timers of TTLs.
+//!
+//! The engine's index grows with the data and can't be given up. The replicas make room for it, with up to half of their share.
 
 use crate::settings::Settings;
 
@@ -18,6 +20,8 @@ use crate::settings::Settings;
 pub struct MemoryBudget {
     /// For the whole process, in bytes.
     pub bytes: usize,
+    /// What the engine's index takes of that now.
+    pub index: usize,
 }
 
 /// What one or more replicas keep in memory, in bytes.
@@ -46,9 +50,14 @@ impl MemoryUse {
 }
 
 impl MemoryBudget {
+    /// The budget of a node without data.
+    pub const fn new(bytes: usize) -> MemoryBudget {
+        MemoryBudget { bytes, index: 0 }
+    }
+
     /// For the replicas.
     pub fn replicas(self) -> usize {
-        self.bytes / 2
+        self.bytes / 2 - self.index.min(self.bytes / 4)
     }
 
     /// For what clients and peers have in flight.
@@ -138,7 +147,7 @@ pub fn even_limit(mut sizes: Vec<usize>, total: usize) -> usize {
 mod tests {
     use super::*;
 
-    const BUDGET: MemoryBudget = MemoryBudget { bytes: 256 << 20 };
+    const BUDGET: MemoryBudget = MemoryBudget::new(256 << 20);
     const MIB: usize = 1 << 20;
 
     fn used(requests: usize, log: usize) -> MemoryUse {
@@ -160,6 +169,13 @@ mod tests {
             assert_eq!(even_limit(sizes.clone(), total), limit, "{sizes:?}");
             assert!(sizes.iter().map(|size| size.min(&limit)).sum::<usize>() <= total, "{sizes:?}");
         }
+    }
+
+    /// Guards against an index that comes on top of the budget, and against one that leaves no room for writes.
+    #[test]
+    fn the_replicas_make_room_for_the_index() {
+        let replicas = |index: usize| MemoryBudget { index: index * MIB, ..BUDGET }.replicas() / MIB;
+        assert_eq!([0, 40, 64, 1_000].map(replicas), [128, 88, 64, 64]);
     }
 
     /// Guards against writes that are refused although something else could be given up.

@@ -269,10 +269,12 @@ impl Engine for RedbEngine {
         let existing = keyspaces.iter().filter(|(_, header)| !header.deleting);
         // redb extends its file long before it needs the space, so the length says little.
         let (length, disk_bytes) = self.pages.metadata().map_or((0, 0), |file| (file.len(), file.blocks() * 512));
+        let index_bytes = length / FILE_BYTES_PER_CHECKSUM_BYTE;
         Statistics {
             keyspaces: existing.map(|(keyspace, header)| (*keyspace, header.counts)).collect(),
             disk_bytes,
-            memory_bytes: self.database.cache_stats().used_bytes() as u64 + length / FILE_BYTES_PER_CHECKSUM_BYTE,
+            memory_bytes: self.database.cache_stats().used_bytes() as u64 + index_bytes,
+            index_bytes,
         }
     }
 }

@@ -316,8 +316,9 @@ impl Engine for SledEngine {
             _ => None,
         });
         let disk_bytes = self.durability.file().metadata().map_or(0, |metadata| metadata.len());
-        let memory_bytes = self.cache_bytes.min(disk_bytes) + disk_bytes / DISK_BYTES_PER_INDEX_BYTE;
-        Statistics { keyspaces: keyspaces.collect(), disk_bytes, memory_bytes }
+        let index_bytes = disk_bytes / DISK_BYTES_PER_INDEX_BYTE;
+        let memory_bytes = self.cache_bytes.min(disk_bytes) + index_bytes;
+        Statistics { keyspaces: keyspaces.collect(), disk_bytes, memory_bytes, index_bytes }
     }
 }
 

@@ -107,7 +107,7 @@ impl Config {
 
     /// How the node divides its memory.
     pub(crate) fn memory(&self) -> MemoryBudget {
-        MemoryBudget { bytes: usize::try_from(self.memory_bytes).unwrap_or(usize::MAX) }
+        MemoryBudget::new(usize::try_from(self.memory_bytes).unwrap_or(usize::MAX))
     }
 
     /// The names under which this node is asked for HTTP.

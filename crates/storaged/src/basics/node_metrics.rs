@@ -31,7 +31,7 @@ pub(crate) fn show_all(config: &Config) {
     describe_gauge!(
         "storaged_memory_bytes",
         "Memory in use, by part: requests remembered for retries, the log, history for watchers, traffic of clients and \
-         peers; for the cache, its limit"
+         peers, the engine's index; for the cache, its limit"
     );
     show_counter("storaged_applied_changes_total", "Changes given to the engine, rewrites of a key merged");
     describe_gauge!("storaged_unapplied_bytes", "Bytes that the engine does not have yet, by shard");
@@ -77,6 +77,7 @@ pub(crate) fn show_memory(budget: MemoryBudget, replicas: MemoryUse) {
         ("history", replicas.history),
         ("traffic", memory::used()),
         ("cache", budget.cache()),
+        ("index", budget.index),
     ] {
         gauge!("storaged_memory_bytes", "part" => part).set(bytes as f64);
     }

@@ -96,7 +96,8 @@ impl StorageCounter {
         metrics::counter!("storaged_log_syncs_total").increment(log.groups - log_before.groups);
         metrics::counter!("storaged_log_bytes_total").increment(log.bytes - log_before.bytes);
         metrics::gauge!("storaged_log_retained_bytes").set(log.retained_bytes as f64);
-        node_metrics::show_memory(self.memory.budget, self.memory.used());
+        self.memory.set_index(self.engine.statistics().index_bytes);
+        node_metrics::show_memory(self.memory.budget(), self.memory.used());
         let serving = self.reports.serving_partitions();
         metrics::gauge!("storaged_serving_partitions").set(serving.len() as f64);
         let (lagging, lag) = self.reports.lag();

@@ -38,7 +38,7 @@ impl ShardMemory {
             self.account.change(self.reported, self.used);
             self.reported = self.used;
         }
-        if self.account.used().needed().abs_diff(self.divided) > self.account.budget.replicas() / CHANGED_PART {
+        if self.account.used().needed().abs_diff(self.divided) > self.account.budget().replicas() / CHANGED_PART {
             self.divide(replicas);
         }
     }
@@ -46,7 +46,7 @@ impl ShardMemory {
     /// P28 (request IDs): each partition may use all memory that is free to remember requests, because a few may get most of
     /// the writes.
     pub(super) fn divide(&mut self, replicas: &mut Replicas) {
-        let (budget, used) = (self.account.budget, self.account.used());
+        let (budget, used) = (self.account.budget(), self.account.used());
         let was_full = self.divided >= budget.replicas();
         self.divided = used.needed();
         if !was_full && self.divided >= budget.replicas() {
@@ -66,7 +66,7 @@ impl ShardMemory {
 
     /// Decides how much history for watchers stays when the logs are trimmed next.
     pub(super) fn limit_history(&self, replicas: &mut Replicas) {
-        let total = self.account.budget.history_max(self.account.used()) / self.shards;
+        let total = self.account.budget().history_max(self.account.used()) / self.shards;
         // Entries of the log become history when they are trimmed.
         let sizes = replicas.iter().map(|hosted| hosted.replica.memory_use()).map(|used| used.log + used.history);
         let limit = even_limit(sizes.collect(), total).min(total);
@@ -75,7 +75,7 @@ impl ShardMemory {
 
     /// Slots of the replicas whose logs are still too long after they were trimmed.
     pub(super) fn long_logs(&self, replicas: &Replicas) -> Vec<usize> {
-        let total = self.account.budget.log_max(self.account.used()) / self.shards;
+        let total = self.account.budget().log_max(self.account.used()) / self.shards;
         let size = |hosted: &HostedReplica| hosted.replica.memory_use().log;
         let limit = even_limit(replicas.iter().map(size).collect(), total);
         replicas.slots().filter(|slot| replicas.get(*slot).is_some_and(|hosted| size(hosted) > limit)).collect()

@@ -107,7 +107,7 @@ pub(super) struct Bench {
 impl Bench {
     /// A shard that serves its four partitions, alone.
     pub(super) async fn serving() -> Bench {
-        Bench::serving_with(MemoryBudget { bytes: 1 << 30 }).await
+        Bench::serving_with(MemoryBudget::new(1 << 30)).await
     }
 
     pub(super) async fn serving_with(budget: MemoryBudget) -> Bench {

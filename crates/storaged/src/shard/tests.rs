@@ -56,7 +56,7 @@ async fn an_answer_waits_for_the_disk() {
 /// (request IDs): a retry needs no memory, and must get its first answer.
 #[tokio::test]
 async fn writes_are_refused_while_the_memory_is_full() {
-    let bench = Bench::serving_with(MemoryBudget { bytes: 8 << 20 }).await;
+    let bench = Bench::serving_with(MemoryBudget::new(8 << 20)).await;
     let value = String::leak("v".repeat(256 << 10));
     let put = |number: u64| put(number, (number % 4) as u32, "key", value);
     let mut written = 0;
@@ -79,7 +79,7 @@ async fn writes_are_refused_while_the_memory_is_full() {
 #[tokio::test]
 async fn writes_wait_while_they_outrun_a_trim() {
     let bench = Bench::serving().await;
-    let nearly_all = MemoryUse { log: bench.memory.budget.replicas() - (1 << 20), ..MemoryUse::default() };
+    let nearly_all = MemoryUse { log: bench.memory.budget().replicas() - (1 << 20), ..MemoryUse::default() };
     bench.memory.trim_begins(Portion::All);
     bench.memory.change(MemoryUse::default(), nearly_all);
     bench.log.let_through(false);
@@ -140,7 +140,7 @@ async fn a_burst_is_one_submission() {
 /// Guards against an acknowledged write that a count of keys misses, because it still waits for a sync on the primary.
 #[tokio::test]
 async fn entries_that_wait_for_a_sync_are_applied_on_request() {
-    let bench = Bench::start(MemoryBudget { bytes: 1 << 30 }, vec![ME, NodeId(2), NodeId(3)]);
+    let bench = Bench::start(MemoryBudget::new(1 << 30), vec![ME, NodeId(2), NodeId(3)]);
     bench.end_of_burst().await;
     bench.followers_say(Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
     bench.end_of_burst().await;
@@ -161,7 +161,7 @@ async fn entries_that_wait_for_a_sync_are_applied_on_request() {
 /// Guards against a cluster that calls itself whole while a replica lacks entries: an upgrade would stop the next node.
 #[tokio::test]
 async fn an_absent_follower_is_reported_as_behind() {
-    let bench = Bench::start(MemoryBudget { bytes: 1 << 30 }, vec![ME, NodeId(2), NodeId(3)]);
+    let bench = Bench::start(MemoryBudget::new(1 << 30), vec![ME, NodeId(2), NodeId(3)]);
     let say = async |from: NodeId, body: Body| {
         let messages = vec![(PartitionId(0), replcore::Message { term: types::Term(5), body })];
         bench.shard.send(ShardInput::PeerMessages { from, messages }).await;

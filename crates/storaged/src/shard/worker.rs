@@ -136,7 +136,7 @@ impl Shard {
             backlog: ApplyBacklog::new(context.unapplied_bytes_max),
             catch_up: CatchUp::default(),
             feeds: WatchFeeds::default(),
-            timers: ExpiryTimers::new(context.memory.budget.timers() / context.count, context.data_dir.clone()),
+            timers: ExpiryTimers::new(context.memory.budget().timers() / context.count, context.data_dir.clone()),
             ticker: Ticker::default(),
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),

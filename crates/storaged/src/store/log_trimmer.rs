@@ -73,7 +73,7 @@ impl LogTrimmer {
                 }
                 () = room_changed(&mut disk_space, &mut had_room) => if had_room { SEGMENTS_MANY } else { 2 },
                 () = self.memory.log_is_long() => {
-                    if had_room && self.memory.budget.allows_turns(self.memory.used()) {
+                    if had_room && self.memory.budget().allows_turns(self.memory.used()) {
                         turn = turn.wrapping_add(1);
                         portion = Portion::Turn(turn);
                     }

@@ -16,7 +16,8 @@ const TRIM_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct MemoryAccount {
-    pub(crate) budget: MemoryBudget,
+    bytes: usize,
+    index: AtomicUsize,
     requests: AtomicUsize,
     log: AtomicUsize,
     history: AtomicUsize,
@@ -29,7 +30,8 @@ pub(crate) struct MemoryAccount {
 impl MemoryAccount {
     pub(crate) fn new(budget: MemoryBudget) -> MemoryAccount {
         MemoryAccount {
-            budget,
+            bytes: budget.bytes,
+            index: AtomicUsize::new(budget.index),
             requests: AtomicUsize::new(0),
             log: AtomicUsize::new(0),
             history: AtomicUsize::new(0),
@@ -37,6 +39,15 @@ impl MemoryAccount {
             log_is_long: Notify::new(),
             pace: Mutex::default(),
         }
+    }
+
+    pub(crate) fn budget(&self) -> MemoryBudget {
+        MemoryBudget { bytes: self.bytes, index: self.index.load(Ordering::Relaxed) }
+    }
+
+    /// The engine's index takes this much now.
+    pub(crate) fn set_index(&self, bytes: u64) {
+        self.index.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
     pub(crate) fn used(&self) -> MemoryUse {
@@ -63,7 +74,7 @@ impl MemoryAccount {
 
     /// Waits until the log should be trimmed for its memory. Safe to cancel.
     pub(crate) async fn log_is_long(&self) {
-        if self.budget.needs_trim(self.used()) {
+        if self.budget().needs_trim(self.used()) {
             // The last time, something could not be trimmed: the state lacked it, or no majority had it.
             let _either = tokio::time::timeout(TRIM_AGAIN, self.log_is_long.notified()).await;
         } else {
@@ -77,7 +88,7 @@ impl MemoryAccount {
     }
 
     fn free(&self) -> usize {
-        self.budget.replicas().saturating_sub(self.used().needed())
+        self.budget().replicas().saturating_sub(self.used().needed())
     }
 
     /// Whether new writes should wait for a moment, so that the memory lasts until the present trim ends.
@@ -93,8 +104,8 @@ impl MemoryAccount {
     pub(crate) fn log_trimmed(&self, portion: Portion) {
         self.pace().trim_ends(Instant::now());
         let trims_at = match portion {
-            Portion::All => self.budget.trims_at(self.used().log),
-            Portion::Turn(_) => self.budget.takes_turn_at(self.used().log),
+            Portion::All => self.budget().trims_at(self.used().log),
+            Portion::Turn(_) => self.budget().takes_turn_at(self.used().log),
         };
         self.trims_at.store(trims_at, Ordering::Relaxed);
     }
@@ -108,7 +119,7 @@ mod tests {
     /// Guards against a log that fills the memory because nobody trims it, and against one that is trimmed all the time.
     #[tokio::test(start_paused = true)]
     async fn the_trimmer_is_told_once_and_again_only_while_writes_need_room() {
-        let account = MemoryAccount::new(MemoryBudget { bytes: 200 << 20 });
+        let account = MemoryAccount::new(MemoryBudget::new(200 << 20));
         let log = |mib: usize| MemoryUse { log: mib << 20, ..MemoryUse::default() };
         account.change(log(0), log(19));
         assert!(account.log_is_long().now_or_never().is_none());
