@@ -2,6 +2,7 @@
 
 use crate::commands::access::{cert, context, user};
 use crate::commands::coordination::{lease, lock_exec, locks};
+use crate::commands::etcd::{front, namespace};
 use crate::commands::help::{completion, examples, groups, man};
 use crate::commands::inspection::{doctor, leaders, nodes, partitions, ring, status, top, verify};
 use crate::commands::keys::{batch, incr, prefixes, range, scan, scratch, single_key, ttl, txn, watch};
@@ -146,6 +147,11 @@ enum Command {
     /// Create tokens that let new hosts join an encrypted cluster.
     #[command(subcommand)]
     Token(cert::TokenAction),
+    /// Serve etcd's API, for Kubernetes, Patroni, etcdctl and other clients of etcd.
+    Etcd(front::EtcdFlags),
+    /// Create, list, change and remove namespaces. Each is one whole etcd.
+    #[command(subcommand)]
+    Namespace(namespace::NamespaceAction),
     /// Measure throughput and latency.
     Bench(bench::BenchFlags),
     /// Start a cluster on this machine, to try things out.
@@ -179,7 +185,7 @@ pub(crate) fn main(arguments: Vec<OsString>) -> std::process::ExitCode {
 }
 
 async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
-    if std::env::var_os("RUST_LOG").is_some() {
+    if std::env::var_os("RUST_LOG").is_some() && !matches!(command, Command::Etcd(_)) {
         daemon::logging::init(None, daemon::logging::LogFormat::Text)?;
     }
     let reason = match command {
@@ -244,6 +250,8 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::QueryAllKeys => scratch::query_all_keys(globals).await,
         Command::Cert(action) => cert::cert(globals, action).await,
         Command::Token(action) => cert::token(globals, action).await,
+        Command::Etcd(flags) => front::run(globals, flags).await,
+        Command::Namespace(action) => namespace::run(globals, action).await,
         Command::Bench(flags) => bench::run(globals, flags).await,
         Command::Playground(flags) => playground::run(&flags).await,
         Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),

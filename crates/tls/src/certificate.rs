@@ -15,10 +15,13 @@ const OBJECT_ID: u8 = 0x06;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
+const SET: u8 = 0x31;
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 /// Within the alternative names.
 const URI: u8 = 0x86;
+/// 2.5.4.3
+const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 /// 2.5.29.17
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 
@@ -122,6 +125,22 @@ fn fields(der: &[u8]) -> Option<(&str, u64, u64)> {
                     return Some((std::str::from_utf8(uri).ok()?, from, until));
                 }
             }
+        }
+    }
+}
+
+/// The common name of any certificate's subject.
+pub(crate) fn common_name(der: &[u8]) -> Option<&str> {
+    let mut content = Values(Values(Values(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
+    // Serial number, algorithm, issuer and validity come first.
+    for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE, SEQUENCE] {
+        content.expect(tag)?;
+    }
+    let mut subject = Values(content.expect(SEQUENCE)?);
+    loop {
+        let mut attribute = Values(Values(subject.expect(SET)?).expect(SEQUENCE)?);
+        if attribute.expect(OBJECT_ID)? == COMMON_NAME {
+            return std::str::from_utf8(attribute.next()?.1).ok();
         }
     }
 }

@@ -9,6 +9,7 @@
 //!   use the new ones, and open connections end if the other side is not trusted any more.
 //! - [`Stream`] is a connection, encrypted or not, whose other side is known: see [`Peer`].
 //! - [`JoinToken`] lets a new host find out that it talks to the right cluster, and the cluster that it may join.
+//! - [`CertificateFiles`] are an operator's own certificates, for programs that can't use those of the cluster.
 //!
 //! This is the only crate that knows rustls and X.509. All connections use TLS 1.3.
 
@@ -19,6 +20,7 @@ mod credentials;
 mod credentials_file;
 mod error;
 mod expected;
+mod files;
 mod identity;
 mod join_token;
 mod open_connections;
@@ -37,6 +39,7 @@ pub use credentials::{Credentials, Protocol};
 pub use credentials_file::CredentialsFile;
 pub use error::Error;
 pub use expected::Expected;
+pub use files::{CertificateFiles, FileAcceptor};
 pub use identity::{Identity, check_user_name};
 pub use join_token::JoinToken;
 pub use peer::Peer;

@@ -15,6 +15,7 @@ use tls::Credentials;
 pub enum Role {
     Viewleader,
     Storaged,
+    Etcd,
 }
 
 /// A process in `cluster.json`.

@@ -30,6 +30,7 @@ impl Server {
         let (program, variable) = match process.role {
             Role::Viewleader => ("viewleader", "DHT_PEERS"),
             Role::Storaged => ("storaged", "DHT_LEADERS"),
+            Role::Etcd => anyhow::bail!("a front has no data directory"),
         };
         let log = NamedTempFile::new()?;
         let mut command = Command::new(dhtctl());

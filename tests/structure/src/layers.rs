@@ -39,6 +39,16 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "stopped/", may_import: &["basics/", "store/", "control/"], never: &["v1", "tonic"] },
         Layer { entry: "process/", may_import: &["basics/", "mail/", "store/", "control/", "peers/", "shard/", "routing/", "grpc/", "http/"], never: &[] },
     ]),
+    ("crates/etcd-front", &[
+        Layer { entry: "api.rs", may_import: &[], never: &[] },
+        Layer { entry: "refusal.rs", may_import: &[], never: &[] },
+        Layer { entry: "blocking.rs", may_import: &[], never: &[] },
+        Layer { entry: "machine/", may_import: &["api.rs", "refusal.rs"], never: &["tokio", "tonic", "client", "getrandom", "std::time"] },
+        Layer { entry: "storage/", may_import: &["blocking.rs", "machine/"], never: &["tonic", "hyper"] },
+        Layer { entry: "namespace/", may_import: &["refusal.rs", "blocking.rs", "machine/", "storage/"], never: &["tonic", "hyper"] },
+        Layer { entry: "server/", may_import: &["api.rs", "refusal.rs", "blocking.rs", "machine/", "storage/", "namespace/"], never: &[] },
+        Layer { entry: "copy.rs", may_import: &["api.rs", "machine/", "storage/"], never: &[] },
+    ]),
     ("crates/dhtctl", &[
         Layer { entry: "parsers.rs", may_import: &[], never: &["v1", "tonic"] },
         Layer { entry: "terminal/", may_import: &[], never: &["v1", "tonic"] },

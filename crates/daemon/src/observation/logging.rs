@@ -51,12 +51,13 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
 }
 
 /// Crates whose name alone is a filter. Any other word is more likely a misspelt level, and would switch all logging off.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 16] = [
     "client",
     "daemon",
     "dhtctl",
     "door",
     "engine",
+    "etcd_front",
     "h2",
     "hyper",
     "openraft",

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod coordination;
+pub(crate) mod etcd;
 pub(crate) mod help;
 pub(crate) mod inspection;
 pub(crate) mod keys;

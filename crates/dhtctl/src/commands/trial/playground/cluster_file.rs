@@ -12,6 +12,7 @@ pub(crate) const NAME: &str = "cluster.json";
 pub(crate) enum Role {
     Viewleader,
     Storaged,
+    Etcd,
 }
 
 impl Role {
@@ -19,6 +20,7 @@ impl Role {
         match self {
             Role::Viewleader => "viewleader",
             Role::Storaged => "storaged",
+            Role::Etcd => "etcd",
         }
     }
 }

@@ -37,6 +37,9 @@ pub(crate) struct PlaygroundFlags {
     /// Encrypt all connections, as on a shared network.
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Also start two fronts that serve etcd's API, for the namespace `default`.
+    #[arg(long)]
+    pub(crate) etcd: bool,
     /// Restart processes that end.
     #[arg(long)]
     pub(crate) restart: bool,

@@ -44,7 +44,8 @@ pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
         Failure::unavailable(format!("can't use {}: {error}; choose another --data-dir", path.display()))
     })?;
     let directory = DataDirectory::open(&path)?;
-    let (cluster, _ports) = plan(flags, &path)?;
+    let (mut cluster, mut reserved) = plan(flags, &path)?;
+    ports::plan_fronts(flags, &mut cluster, &mut reserved, &path)?;
     let identity = identity(flags, &path).await?;
     let connector = match &identity {
         Some(directory) => Connector::new(None, user_credentials(directory)?),
@@ -97,6 +98,9 @@ async fn serve(
     if let Some(hint) = redis_hint(&cluster, processes.identity()) {
         output::line(&hint)?;
     }
+    if let Some(front) = cluster.of(Role::Etcd).next() {
+        output::line(&format!("So can clients of etcd: etcdctl --endpoints {} put greeting hello", front.grpc))?;
+    }
     output::line(&format!("Data and logs are in {}.", directory.display()))?;
     output::line(match flags.data_dir {
         Some(_) => "Ctrl-C stops the cluster. The same command starts it again, with its data.\n",
@@ -133,7 +137,7 @@ async fn on_end(processes: &mut Processes, ended: &Ended, view: &View, restarts:
 fn name_for_people(process: &Process, view: &View) -> String {
     let node = view.nodes.values().filter(|node| node.address == process.grpc).map(|node| node.id).max();
     match process.role {
-        Role::Viewleader => process.name.clone(),
+        Role::Viewleader | Role::Etcd => process.name.clone(),
         Role::Storaged => node.map_or_else(|| process.grpc.clone(), |node| node.to_string()),
     }
 }
@@ -231,6 +235,7 @@ mod tests {
             engine: Vec::new(),
             preferred_primary: false,
             secure: false,
+            etcd: false,
             restart: false,
         }
     }

@@ -9,6 +9,7 @@
 use super::cluster_file::{ClusterFile, Process, Role};
 use super::flags::PlaygroundFlags;
 use daemon::Failure;
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -35,6 +36,10 @@ struct FirstPorts {
 
 /// The programs' default ports.
 const DEFAULTS: FirstPorts = FirstPorts { viewleader: (39_000, 39_080), storaged: (38_000, 13_800), redis: 6379 };
+
+/// etcd's usual port. A front serves gRPC and HTTP on the same one.
+const ETCD_PORT: u16 = 2379;
+const FRONTS: u16 = 2;
 
 /// With --port-base, each kind of port begins this much after the one before.
 const DISTANCE: u16 = 100;
@@ -81,8 +86,11 @@ pub(super) fn choose(flags: &PlaygroundFlags, directory: &Path) -> Result<(Clust
 /// Reserves the ports of an existing cluster. Fails if one of them is in use.
 pub(super) fn reserve(cluster: &ClusterFile) -> Result<Reservation, Failure> {
     let mut reservation = Reservation::default();
-    for address in
-        cluster.processes.iter().flat_map(|process| [&process.grpc, &process.http].into_iter().chain(&process.redis))
+    for address in cluster
+        .processes
+        .iter()
+        .flat_map(|process| [&process.grpc, &process.http].into_iter().chain(&process.redis))
+        .collect::<BTreeSet<_>>()
     {
         reservation.take(address).map_err(|error| {
             let why = match error.kind() {
@@ -95,6 +103,21 @@ pub(super) fn reserve(cluster: &ClusterFile) -> Result<Reservation, Failure> {
         })?;
     }
     Ok(reservation)
+}
+
+/// Lists the etcd fronts in `cluster` if `--etcd` is given, and otherwise none. Fronts from an earlier start keep their ports.
+pub(super) fn plan_fronts(
+    flags: &PlaygroundFlags,
+    cluster: &mut ClusterFile,
+    reservation: &mut Reservation,
+    directory: &Path,
+) -> Result<(), Failure> {
+    cluster.processes.retain(|process| flags.etcd || process.role != Role::Etcd);
+    if flags.etcd && cluster.count(Role::Etcd) == 0 {
+        let ports = reservation.next_free(flags.port_base.map_or(ETCD_PORT, |base| base + 5 * DISTANCE), FRONTS)?;
+        cluster.processes.extend(processes_of(Role::Etcd, &ports, &ports, directory));
+    }
+    Ok(())
 }
 
 impl Reservation {
@@ -152,6 +175,7 @@ fn processes_of(role: Role, grpc: &[u16], http: &[u16], directory: &Path) -> Vec
     let letter = match role {
         Role::Viewleader => 'v',
         Role::Storaged => 's',
+        Role::Etcd => 'e',
     };
     let process = |(turn, (grpc, http)): (usize, (&u16, &u16))| {
         let name = format!("{letter}{}", turn + 1);
@@ -177,6 +201,7 @@ mod tests {
             engine: Vec::new(),
             preferred_primary: false,
             secure: false,
+            etcd: false,
             restart: false,
         }
     }

@@ -215,11 +215,13 @@ impl Processes {
     fn arguments(&self, process: &Process) -> Vec<String> {
         let mut arguments = vec![
             "--exit-with-parent".to_owned(),
-            format!("--data-dir={}", process.data_dir.display()),
             format!("--listen={}", process.grpc),
             format!("--advertise={}", process.grpc),
-            format!("--http={}", process.http),
         ];
+        if process.role != Role::Etcd {
+            arguments
+                .extend([format!("--data-dir={}", process.data_dir.display()), format!("--http={}", process.http)]);
+        }
         if let Some(identity) = &self.identity {
             arguments.push(format!("--identity-dir={}", identity.path().display()));
         }
@@ -229,6 +231,10 @@ impl Processes {
                 format!("--peers={}", self.peers),
                 format!("--expect-nodes={}", self.expect_nodes),
             ]),
+            Role::Etcd => {
+                arguments.extend([format!("--leaders={}", self.peers), "--namespace=default".to_owned()]);
+                arguments.extend(self.cluster.of(Role::Etcd).map(|front| format!("--advertise={}", front.grpc)));
+            }
             Role::Storaged => {
                 arguments.push(format!("--leaders={}", self.peers));
                 if let Some(address) = &process.redis {

@@ -1,10 +1,11 @@
 //! Waits until a new cluster can serve requests.
 
-use super::cluster_file::ClusterFile;
+use super::cluster_file::{ClusterFile, Role};
 use crate::connection::client_errors::to_failure;
 use client::{Client, Connector, Error, Leaders, Options};
 use daemon::Failure;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::ErrorCode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -53,5 +54,17 @@ async fn become_ready(
             found => drop(found.map_err(to_failure)?),
         }
     }
+    for front in cluster.of(Role::Etcd) {
+        while ask_front(&front.http).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
     Ok(client)
+}
+
+/// A front answers once its namespace exists.
+async fn ask_front(address: &str) -> std::io::Result<()> {
+    let mut socket = tokio::net::TcpStream::connect(address).await?;
+    socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;
+    socket.read_u8().await.map(|_| ())
 }

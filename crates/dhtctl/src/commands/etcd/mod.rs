@@ -1,0 +1,4 @@
+//! etcd's API: the front that serves it, and the namespaces behind it.
+
+pub(crate) mod front;
+pub(crate) mod namespace;

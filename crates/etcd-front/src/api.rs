@@ -1,0 +1,41 @@
+//! etcd's messages, and clients for its services.
+
+#[allow(clippy::all, reason = "generated")]
+mod generated {
+    tonic::include_proto!("etcdserverpb");
+}
+
+pub use generated::*;
+
+/// Describes the messages, for the JSON gateway.
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// A header that the server has yet to complete.
+pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision, ..ResponseHeader::default() })
+}
+
+/// The answer to a call.
+pub(crate) trait Answer: prost::Message + 'static {
+    fn header_mut(&mut self) -> &mut ResponseHeader;
+}
+
+macro_rules! answers {
+    ($($message:ty),*) => {$(
+        impl Answer for $message {
+            fn header_mut(&mut self) -> &mut ResponseHeader {
+                self.header.get_or_insert_default()
+            }
+        }
+    )*};
+}
+
+answers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, WatchResponse);
+answers!(LeaseGrantResponse, LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
+answers!(MemberListResponse, AlarmResponse, StatusResponse, AuthenticateResponse);
+
+impl KeyValue {
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.version == 0
+    }
+}

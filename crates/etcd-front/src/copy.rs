@@ -1,0 +1,174 @@
+//! Copies a running etcd into a new namespace.
+//!
+//! The keys are read at one revision, and stored as a checkpoint. The namespace stays empty until its head names that.
+
+use crate::api::auth_client::AuthClient;
+use crate::api::kv_client::KvClient;
+use crate::api::lease_client::LeaseClient;
+use crate::api::*;
+use crate::machine::{Change, Kind, State};
+use crate::storage::{Error, Name, Namespaces, Settings, Swap};
+use hyper::Uri;
+use hyper_util::rt::TokioIo;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tls::CertificateFiles;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
+
+const PAGE_KEYS: i64 = 500;
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The source may go on for a while after the copy. Its revisions must stay below those of the namespace.
+const REVISIONS_SKIPPED: i64 = 1_000_000_000;
+
+/// An etcd to copy.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// `http://HOST:PORT` or `https://HOST:PORT`.
+    pub url: String,
+    pub tls: CertificateFiles,
+    /// A name and a password.
+    pub user: Option<(String, String)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Copied {
+    pub keys: u64,
+    pub leases: usize,
+    /// The namespace's first revision.
+    pub revision: i64,
+    /// How many revisions the source has made during the copy. The namespace lacks them.
+    pub revisions_missed: i64,
+}
+
+/// Copies the current keys and the leases, without history. The namespace must not exist, or never have been written. It
+/// gets its settings from `change`.
+///
+/// # Errors
+/// [`Error::Exists`], [`Error::Source`], [`Error::Store`]. The namespace is then still empty.
+pub async fn copy(
+    source: &Source,
+    namespaces: &Namespaces,
+    name: &Name,
+    change: impl Fn(Settings) -> Settings,
+) -> Result<Copied, Error> {
+    let failed = |why: String| Error::Source { url: source.url.clone(), why };
+    let log = namespaces.log(name);
+    let settings = change(match log.head().await {
+        Ok(head) if head.end.slot > 0 => return Err(Error::Exists(name.clone())),
+        Err(Error::Missing(_)) => Settings::default(),
+        head => head?.settings,
+    });
+    let remote = Remote::connect(source).await.map_err(failed)?;
+    let (state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
+    namespaces.ensure(name).await?;
+    let mut head = log.head().await?;
+    if head.end.slot > 0 {
+        return Err(Error::Exists(name.clone()));
+    }
+    // Running fronts find no such slot, and load the checkpoint.
+    head.end = head.end.after(&[]);
+    (head.settings, head.revision, head.used_bytes) = (settings, state.revision, state.bytes());
+    head.checkpoint = log.save(head.id, head.end, state).await?;
+    match log.swap(head, Vec::new()).await? {
+        Swap::Done { .. } => Ok(copied),
+        Swap::Lost => Err(Error::Exists(name.clone())),
+    }
+}
+
+struct Remote {
+    channel: Channel,
+    token: Option<AsciiMetadataValue>,
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "for map_err")]
+fn text_of(status: Status) -> String {
+    let advice = if status.code() == tonic::Code::OutOfRange { "; stop its clients, and try again" } else { "" };
+    format!("{}{advice}", std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), cause))
+}
+
+fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}
+
+impl Remote {
+    async fn connect(source: &Source) -> Result<Remote, String> {
+        let (scheme, address) = source.url.trim_end_matches('/').split_once("://").unwrap_or(("", &source.url));
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(|_| "write it as http://HOST:PORT")?;
+        let endpoint = endpoint.timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
+        let channel = if scheme == "https" || (scheme.is_empty() && source.tls.authority.is_some()) {
+            let files = source.tls.clone();
+            let connect = move |uri: Uri| {
+                let files = files.clone();
+                async move {
+                    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+                    let socket = tokio::net::TcpStream::connect((host, uri.port_u16().unwrap_or(2379))).await?;
+                    files.connect(host, socket).await.map(TokioIo::new)
+                }
+            };
+            endpoint.connect_with_connector(tower::service_fn(connect)).await
+        } else {
+            endpoint.connect().await
+        };
+        let mut remote = Remote { channel: channel.map_err(|error| cause(&error))?, token: None };
+        if let Some((name, password)) = source.user.clone() {
+            let answer =
+                AuthClient::new(remote.channel.clone()).authenticate(AuthenticateRequest { name, password }).await;
+            remote.token = answer.map_err(text_of)?.into_inner().token.parse().ok();
+        }
+        Ok(remote)
+    }
+
+    fn signed<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, String> {
+        let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        Ok(client.range(self.signed(request)).await.map_err(text_of)?.into_inner())
+    }
+
+    async fn revision(&self) -> Result<i64, String> {
+        let any = RangeRequest { key: vec![0].into(), count_only: true, ..RangeRequest::default() };
+        Ok(self.range(any).await?.header.unwrap_or_default().revision)
+    }
+
+    async fn read_all(&self, quota_bytes: u64) -> Result<(State, Copied), String> {
+        let mut leases = LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let revision = self.revision().await?;
+        let listed =
+            leases.lease_leases(self.signed(LeaseLeasesRequest {})).await.map_err(text_of)?.into_inner().leases;
+        let (mut state, mut keys) = (State::default(), 0);
+        let mut ids: BTreeSet<i64> = listed.iter().map(|lease| lease.id).collect();
+        let mut next = Some(vec![0]);
+        while let Some(key) = next.take() {
+            let all = RangeRequest { key: key.into(), range_end: vec![0].into(), revision, ..RangeRequest::default() };
+            let page = self.range(RangeRequest { limit: PAGE_KEYS, ..all }).await?;
+            next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+            for version in page.kvs {
+                keys += 1;
+                ids.extend((version.lease != 0).then_some(version.lease));
+                Change::new(revision, Kind::Version(version)).apply(&mut state, 0);
+            }
+            if state.bytes() > quota_bytes {
+                return Err(format!("its first {keys} keys exceed the quota; choose a larger --quota"));
+            }
+        }
+        for id in ids.iter().copied() {
+            let answer = leases.lease_time_to_live(self.signed(LeaseTimeToLiveRequest { id, keys: false })).await;
+            // A lease that has ended meanwhile ends here within a second, and takes its keys with it.
+            let ttl = answer.map_err(text_of)?.into_inner().granted_ttl.max(1);
+            Change::new(revision, Kind::Lease(LeaseGrantRequest { id, ttl })).apply(&mut state, 0);
+        }
+        let (revisions_missed, first) = (self.revision().await? - revision, revision + REVISIONS_SKIPPED);
+        Change::new(first, Kind::Begin(first)).apply(&mut state, 0);
+        Ok((state, Copied { keys, leases: ids.len(), revision: first, revisions_missed }))
+    }
+}

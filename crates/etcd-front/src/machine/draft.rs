@@ -1,0 +1,243 @@
+//! Answers requests, one after the other, and notes what they change. The answers count only once the changes are committed.
+
+use super::change::{Change, Kind};
+use super::range::{self, Effort};
+use super::state::State;
+use crate::api::request_op::Request;
+use crate::api::response_op::Response;
+use crate::api::*;
+use crate::refusal::Refusal;
+
+/// The shortest TTL that etcd grants with its default election timeout, and the longest.
+const TTL_MIN_S: i64 = 2;
+const TTL_MAX_S: i64 = 9_000_000_000;
+/// How far one request may go beyond the quota. It could write much more than it contains, with `ignore_value`.
+const OVERDRAFT_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(crate) state: State,
+    /// The encoded changes.
+    pub(crate) log: Vec<u8>,
+    quota_bytes: u64,
+    now_ms: i64,
+    /// The revision that the present request makes if it changes a key.
+    next_revision: i64,
+    effort: Effort,
+}
+
+/// A transaction whose comparisons are decided.
+struct Plan<'a> {
+    succeeded: bool,
+    steps: Vec<Step<'a>>,
+}
+
+enum Step<'a> {
+    Range(&'a RangeRequest),
+    Put(&'a PutRequest),
+    Delete(&'a DeleteRangeRequest),
+    Nested(Plan<'a>),
+}
+
+impl Plan<'_> {
+    fn check_each(&self, check: &impl Fn(&Step<'_>) -> Result<(), Refusal>) -> Result<(), Refusal> {
+        self.steps.iter().try_for_each(|step| match step {
+            Step::Nested(nested) => nested.check_each(check),
+            step => check(step),
+        })
+    }
+}
+
+impl Draft {
+    pub(crate) fn new(state: State, quota_bytes: u64, now_ms: i64) -> Draft {
+        let (next_revision, effort) = (state.revision + 1, Effort::allowed_in(&state));
+        Draft { state, log: Vec::new(), quota_bytes, now_ms, next_revision, effort }
+    }
+
+    /// Carries out one request. If it fails, it changes nothing.
+    pub(crate) fn run<T>(&mut self, request: impl FnOnce(&mut Draft) -> Result<T, Refusal>) -> Result<T, Refusal> {
+        let (before, logged) = (self.state.clone(), self.log.len());
+        (self.next_revision, self.effort) = (before.revision + 1, Effort::allowed_in(&before));
+        let outcome = request(self);
+        if outcome.is_err() {
+            self.state = before;
+            self.log.truncate(logged);
+        }
+        outcome
+    }
+
+    fn change(&mut self, revision: i64, kind: Kind) {
+        let change = Change::new(revision, kind);
+        change.apply(&mut self.state, self.now_ms);
+        change.append_to(&mut self.log);
+    }
+
+    fn require_room(&self, overdraft_bytes: u64) -> Result<(), Refusal> {
+        let has_room = self.state.bytes() < self.quota_bytes.saturating_add(overdraft_bytes);
+        if has_room { Ok(()) } else { Err(Refusal::NoSpace) }
+    }
+
+    pub(crate) fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
+        range::read(&self.state, request, &mut self.effort)
+    }
+
+    pub(crate) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Refusal> {
+        self.require_room(0)?;
+        self.require_lease(request)?;
+        self.write(request)
+    }
+
+    fn require_lease(&self, put: &PutRequest) -> Result<(), Refusal> {
+        if put.lease == 0 || self.state.leases.get(put.lease).is_some() { Ok(()) } else { Err(Refusal::LeaseNotFound) }
+    }
+
+    fn require_key(&self, put: &PutRequest) -> Result<(), Refusal> {
+        let lacks_it = (put.ignore_value || put.ignore_lease) && self.state.keys.get(&put.key).is_none();
+        if lacks_it { Err(Refusal::KeyNotFound) } else { Ok(()) }
+    }
+
+    fn write(&mut self, put: &PutRequest) -> Result<PutResponse, Refusal> {
+        self.require_key(put)?;
+        self.require_room(OVERDRAFT_BYTES_MAX)?;
+        let prev_kv = match put.prev_kv {
+            true => self.range(&RangeRequest { key: put.key.clone(), ..RangeRequest::default() })?.kvs.pop(),
+            false => None,
+        };
+        self.change(self.next_revision, Kind::Put(put.clone()));
+        Ok(PutResponse { header: header(self.state.revision), prev_kv })
+    }
+
+    pub(crate) fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Refusal> {
+        let (key, range_end) = (request.key.clone(), request.range_end.clone());
+        let found = self.range(&RangeRequest { key, range_end, count_only: !request.prev_kv, ..Default::default() })?;
+        if found.count > 0 {
+            self.change(self.next_revision, Kind::Delete(request.clone()));
+        }
+        Ok(DeleteRangeResponse { header: header(self.state.revision), deleted: found.count, prev_kvs: found.kvs })
+    }
+
+    /// All comparisons, nested ones too, see the state before the transaction. Its reads see its earlier writes.
+    pub(crate) fn transact(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
+        let plan = self.plan(request)?;
+        plan.check_each(&|step| match step {
+            Step::Put(put) => self.require_room(0).and(self.require_key(put)).and(self.require_lease(put)),
+            _ => Ok(()),
+        })?;
+        plan.check_each(&|step| match step {
+            Step::Range(read) if read.revision != 0 => range::check_revision(&self.state, read.revision),
+            _ => Ok(()),
+        })?;
+        let response = self.carry_out(&plan)?;
+        Ok(TxnResponse { header: header(self.state.revision), ..response })
+    }
+
+    fn plan<'a>(&mut self, request: &'a TxnRequest) -> Result<Plan<'a>, Refusal> {
+        let mut succeeded = true;
+        for compare in &request.compare {
+            succeeded = succeeded && range::holds(&self.state, compare, &mut self.effort)?;
+        }
+        let branch = if succeeded { &request.success } else { &request.failure };
+        let steps = branch.iter().filter_map(|operation| operation.request.as_ref()).map(|request| match request {
+            Request::RequestRange(range) => Ok(Step::Range(range)),
+            Request::RequestPut(put) => Ok(Step::Put(put)),
+            Request::RequestDeleteRange(delete) => Ok(Step::Delete(delete)),
+            Request::RequestTxn(nested) => self.plan(nested).map(Step::Nested),
+        });
+        Ok(Plan { succeeded, steps: steps.collect::<Result<_, _>>()? })
+    }
+
+    fn carry_out(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Refusal> {
+        let mut responses = Vec::with_capacity(plan.steps.len());
+        for step in &plan.steps {
+            let response = match step {
+                Step::Range(range) => Response::ResponseRange(self.range(range)?),
+                Step::Put(put) => Response::ResponsePut(self.write(put)?),
+                Step::Delete(delete) => Response::ResponseDeleteRange(self.delete(delete)?),
+                Step::Nested(nested) => Response::ResponseTxn(self.carry_out(nested)?),
+            };
+            responses.push(ResponseOp { response: Some(response) });
+        }
+        Ok(TxnResponse { header: header(0), succeeded: plan.succeeded, responses })
+    }
+
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<CompactionResponse, Refusal> {
+        if revision <= self.state.keys.compacted() {
+            return Err(Refusal::Compacted);
+        }
+        range::check_revision(&self.state, revision)?;
+        self.change(self.state.revision, Kind::Compact(revision));
+        Ok(CompactionResponse { header: header(self.state.revision) })
+    }
+
+    /// Compacts if the history has become a tenth longer than `revisions`.
+    pub(crate) fn keep_only(&mut self, revisions: u64) {
+        let oldest = self.state.revision.saturating_sub_unsigned(revisions);
+        if oldest.saturating_sub_unsigned(revisions / 10) > self.state.keys.compacted().max(0) {
+            self.change(self.state.revision, Kind::Compact(oldest));
+        }
+    }
+
+    /// Continues at a much later revision, without history. Clients that remember an earlier one have to list again.
+    pub(crate) fn jump_to(&mut self, revision: i64) {
+        self.change(revision, Kind::Begin(revision));
+    }
+
+    pub(crate) fn grant(&mut self, id: i64, ttl_s: i64) -> Result<LeaseGrantResponse, Refusal> {
+        self.require_room(0)?;
+        if ttl_s > TTL_MAX_S {
+            return Err(Refusal::TtlTooLarge);
+        }
+        if self.state.leases.get(id).is_some() {
+            return Err(Refusal::LeaseExists);
+        }
+        let ttl = ttl_s.max(TTL_MIN_S);
+        self.change(self.state.revision, Kind::Lease(LeaseGrantRequest { id, ttl }));
+        Ok(LeaseGrantResponse { header: header(self.state.revision), id, ttl, error: String::new() })
+    }
+
+    /// A lease that has ended has the TTL 0.
+    pub(crate) fn renew(&mut self, id: i64) -> LeaseKeepAliveResponse {
+        let ttl = self.state.leases.get(id).map_or(0, |lease| lease.ttl_s);
+        if ttl > 0 {
+            self.change(self.state.revision, Kind::Lease(LeaseGrantRequest { id, ttl }));
+        }
+        LeaseKeepAliveResponse { header: header(self.state.revision), id, ttl }
+    }
+
+    pub(crate) fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Refusal> {
+        self.state.leases.get(id).ok_or(Refusal::LeaseNotFound)?;
+        self.end_lease(id);
+        Ok(LeaseRevokeResponse { header: header(self.state.revision) })
+    }
+
+    /// Revokes up to `count_max` leases whose time is over.
+    pub(crate) fn expire(&mut self, count_max: usize) {
+        for (id, lease) in self.state.leases.clone().iter().take(count_max) {
+            if lease.deadline_ms > self.now_ms {
+                break;
+            }
+            self.end_lease(id);
+        }
+    }
+
+    fn end_lease(&mut self, id: i64) {
+        let has_keys = self.state.keys.attached_to(id).next().is_some();
+        self.change(self.state.revision + i64::from(has_keys), Kind::Revoke(id));
+    }
+
+    /// A lease that has ended has the TTL -1.
+    pub(crate) fn time_to_live(&self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse {
+        let (id, header) = (request.id, header(self.state.revision));
+        let Some(lease) = self.state.leases.get(id) else {
+            return LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
+        };
+        let ttl = ((lease.deadline_ms - self.now_ms) / 1000).clamp(0, lease.ttl_s);
+        let keys = self.state.keys.attached_to(id).take_while(|_| request.keys).cloned().collect();
+        LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: lease.ttl_s, keys }
+    }
+
+    pub(crate) fn leases(&self) -> LeaseLeasesResponse {
+        let leases = self.state.leases.iter().map(|(id, _)| LeaseStatus { id }).collect();
+        LeaseLeasesResponse { header: header(self.state.revision), leases }
+    }
+}

@@ -1,0 +1,22 @@
+//! etcd as a state machine: values in, values out.
+//!
+//! A [`Draft`] answers requests, and notes the [`Change`](change::Change)s that they make. Applying these changes gives every front
+//! the same [`State`]. A state is made of persistent trees, so a copy costs nothing: readers keep the committed one while a draft
+//! builds the next, and a draft that can't be committed is dropped.
+
+mod change;
+pub(crate) mod checks;
+mod draft;
+mod key_range;
+mod keys;
+mod leases;
+mod range;
+mod state;
+#[cfg(test)]
+mod tests;
+mod watchers;
+
+pub(crate) use change::{Change, Kind, Replay};
+pub(crate) use draft::Draft;
+pub(crate) use state::State;
+pub(crate) use watchers::{Step, Watchers};

@@ -1,0 +1,70 @@
+//! Everything that a namespace contains.
+
+use super::key_range::KeyRange;
+use super::keys::Keys;
+use super::leases::Leases;
+use crate::api::{DeleteRangeRequest, KeyValue, PutRequest};
+use bytes::Bytes;
+
+#[derive(Clone, Debug)]
+pub(crate) struct State {
+    pub(crate) revision: i64,
+    pub(crate) keys: Keys,
+    pub(super) leases: Leases,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State { revision: 1, keys: Keys::default(), leases: Leases::default() }
+    }
+}
+
+/// A slice would keep the whole buffer of a connection or of the log alive.
+fn own(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
+
+impl State {
+    /// About how much memory it takes. The quota limits this figure.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.keys.bytes() + self.leases.bytes()
+    }
+
+    /// When the next lease ends.
+    pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
+        self.leases.iter().next().map(|(_, lease)| lease.deadline_ms)
+    }
+
+    pub(super) fn put(&mut self, put: &PutRequest) {
+        let absent = KeyValue { create_revision: self.revision, ..KeyValue::default() };
+        let old = self.keys.get(&put.key).map_or(&absent, |old| old);
+        self.keys.record(KeyValue {
+            key: own(&put.key),
+            create_revision: old.create_revision,
+            mod_revision: self.revision,
+            version: old.version + 1,
+            value: if put.ignore_value { old.value.clone() } else { own(&put.value) },
+            lease: if put.ignore_lease { old.lease } else { put.lease },
+        });
+    }
+
+    pub(super) fn restore(&mut self, version: &KeyValue) {
+        self.keys.record(KeyValue { key: own(&version.key), value: own(&version.value), ..*version });
+    }
+
+    pub(super) fn delete_range(&mut self, delete: &DeleteRangeRequest) {
+        let present = self.keys.scan(KeyRange::new(&delete.key, &delete.range_end), self.revision).flatten();
+        self.delete(present.map(|version| version.key.clone()).collect());
+    }
+
+    pub(super) fn revoke(&mut self, lease: i64) {
+        self.delete(self.keys.attached_to(lease).cloned().collect());
+        self.leases.remove(lease);
+    }
+
+    fn delete(&mut self, keys: Vec<Bytes>) {
+        for key in keys {
+            self.keys.record(KeyValue { key, mod_revision: self.revision, ..KeyValue::default() });
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The watchers of one stream.
+//!
+//! A watcher is a position in the history. It has no queue: the stream asks for the next response when it can send one, so a slow
+//! client takes no more memory than a fast one.
+//!
+//! The watchers advance in *rounds*, each up to one revision. Progress is reported only between rounds, so it never overtakes an
+//! event.
+
+use super::checks::REQUEST_BYTES_MAX;
+use super::key_range::KeyRange;
+use super::keys;
+use super::state::State;
+use crate::api::event::EventType;
+use crate::api::watch_create_request::FilterType;
+use crate::api::watch_request::RequestUnion;
+use crate::api::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse, header};
+use bytes::Bytes;
+use prost::Message;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeBounds;
+
+/// Stands for all watchers in a progress response, and for none in a refusal.
+const NO_ID: i64 = -1;
+/// A response ends with the revision that makes it this large.
+const RESPONSE_BYTES: usize = 256 << 10;
+/// How many events are looked at before other work gets a turn.
+const EVENTS_PER_STEP: usize = 4096;
+const WATCHER_OVERHEAD_BYTES: usize = 256;
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Step {
+    Send(WatchResponse),
+    /// There is more to do.
+    Busy,
+    /// Nothing happens before a new revision, request or tick.
+    Idle,
+}
+
+#[derive(Debug)]
+struct Watcher {
+    range: KeyRange,
+    /// The first revision that has not been delivered.
+    next: i64,
+    wants_puts: bool,
+    wants_deletes: bool,
+    /// Events after this revision come with the previous version.
+    previous_after: i64,
+    wants_fragments: bool,
+    wants_progress: bool,
+    /// Ticks since its last response.
+    quiet_ticks: u32,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Watchers {
+    by_id: BTreeMap<i64, Watcher>,
+    next_id: i64,
+    bytes: usize,
+    /// These responses come before all others.
+    replies: VecDeque<WatchResponse>,
+    /// The revision of the present round, and the watchers that have yet to reach it.
+    revision: i64,
+    behind: VecDeque<i64>,
+    needs_round: bool,
+    /// The client has asked for progress at this revision.
+    progress_wanted: Option<i64>,
+}
+
+fn response(watch_id: i64, revision: i64) -> WatchResponse {
+    WatchResponse { header: header(revision), watch_id, ..WatchResponse::default() }
+}
+
+fn compacted(watch_id: i64, state: &State) -> WatchResponse {
+    WatchResponse { canceled: true, compact_revision: state.keys.compacted(), ..response(watch_id, 0) }
+}
+
+impl Watchers {
+    /// The memory that the watchers take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether all requests have been answered.
+    pub(crate) fn accepts_requests(&self) -> bool {
+        self.replies.is_empty()
+    }
+
+    pub(crate) fn handle(&mut self, request: WatchRequest, state: &State) {
+        self.needs_round = true;
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(&create, state),
+            Some(RequestUnion::CancelRequest(cancel)) if self.by_id.contains_key(&cancel.watch_id) => {
+                self.remove(cancel.watch_id);
+                self.replies.push_back(WatchResponse { canceled: true, ..response(cancel.watch_id, state.revision) });
+            }
+            Some(RequestUnion::ProgressRequest(_)) => self.progress_wanted = Some(state.revision),
+            Some(RequestUnion::CancelRequest(_)) | None => {}
+        }
+    }
+
+    /// Watchers that have asked for it hear of the progress after a whole tick without events.
+    pub(crate) fn tick(&mut self) {
+        for watcher in self.by_id.values_mut().filter(|watcher| watcher.wants_progress) {
+            watcher.quiet_ticks = watcher.quiet_ticks.saturating_add(1);
+            self.needs_round = true;
+        }
+    }
+
+    fn create(&mut self, request: &WatchCreateRequest, state: &State) {
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+        let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
+        let created = |id| WatchResponse { created: true, ..response(id, state.revision) };
+        let id = match self.choose_id(request.watch_id, &range) {
+            Ok(id) => id,
+            Err(why) => {
+                let cancel_reason = why.to_owned();
+                return self.replies.push_back(WatchResponse { canceled: true, cancel_reason, ..created(NO_ID) });
+            }
+        };
+        self.replies.push_back(created(id));
+        let next = if request.start_revision == 0 { state.revision + 1 } else { request.start_revision };
+        if next < state.keys.compacted().max(0) {
+            return self.replies.push_back(compacted(id, state));
+        }
+        let watcher = Watcher {
+            range,
+            next,
+            wants_puts: !request.filters.contains(&FilterType::Noput.into()),
+            wants_deletes: !request.filters.contains(&FilterType::Nodelete.into()),
+            previous_after: if request.prev_kv { state.keys.compacted() } else { i64::MAX },
+            wants_fragments: request.fragment,
+            wants_progress: request.progress_notify,
+            quiet_ticks: u32::from(request.progress_notify),
+            bytes: key.len() + request.range_end.len() + WATCHER_OVERHEAD_BYTES,
+        };
+        self.bytes += watcher.bytes;
+        self.by_id.insert(id, watcher);
+    }
+
+    fn choose_id(&mut self, wanted: i64, range: &KeyRange) -> Result<i64, &'static str> {
+        if range.is_empty() {
+            return Err("mvcc: watcher range is empty");
+        }
+        if wanted != 0 {
+            let is_free = !self.by_id.contains_key(&wanted);
+            return if is_free { Ok(wanted) } else { Err("mvcc: duplicate watch ID provided on the WatchStream") };
+        }
+        while self.by_id.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        Ok(self.next_id - 1)
+    }
+
+    fn remove(&mut self, id: i64) {
+        self.bytes -= self.by_id.remove(&id).map_or(0, |watcher| watcher.bytes);
+    }
+
+    /// The next response. Each `state` must be at least as new as the last one.
+    pub(crate) fn step(&mut self, state: &State) -> Step {
+        let mut looked_at = 0;
+        loop {
+            if let Some(reply) = self.replies.pop_front() {
+                return Step::Send(reply);
+            } else if looked_at >= EVENTS_PER_STEP {
+                return Step::Busy;
+            } else if let Some(id) = self.behind.pop_front() {
+                looked_at += 1;
+                self.advance(id, state, &mut looked_at);
+            } else if self.may_report_progress() {
+                self.progress_wanted = None;
+                return Step::Send(response(NO_ID, self.revision));
+            } else if std::mem::take(&mut self.needs_round) || state.revision > self.revision {
+                self.revision = state.revision;
+                self.behind.extend(self.by_id.keys());
+            } else {
+                return Step::Idle;
+            }
+        }
+    }
+
+    /// Clients resume after the reported revision. So no watcher may be behind it, or begin later.
+    fn may_report_progress(&self) -> bool {
+        self.progress_wanted.is_some_and(|wanted| wanted <= self.revision)
+            && self.by_id.values().all(|watcher| watcher.next == self.revision + 1)
+    }
+
+    fn advance(&mut self, id: i64, state: &State, looked_at: &mut usize) {
+        let Some(watcher) = self.by_id.get_mut(&id) else { return };
+        if watcher.next < state.keys.events_from() {
+            self.remove(id);
+            return self.replies.push_back(compacted(id, state));
+        }
+        let events = watcher.take_events(state, self.revision, looked_at);
+        if watcher.next <= self.revision {
+            self.behind.push_back(id);
+        }
+        if !events.is_empty() || (watcher.quiet_ticks > 1 && watcher.next == self.revision + 1) {
+            watcher.quiet_ticks = u32::from(events.is_empty());
+            let bytes_max = if watcher.wants_fragments { REQUEST_BYTES_MAX } else { usize::MAX };
+            self.replies.extend(fragments(&response(id, watcher.next - 1), events, bytes_max));
+        }
+    }
+}
+
+impl Watcher {
+    /// The events of whole revisions, up to `last` at most.
+    fn take_events(&mut self, state: &State, last: i64, looked_at: &mut usize) -> Vec<Event> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for event in state.keys.events_since(self.next).take_while(|event| event.version.mod_revision <= last) {
+            let begins_revision = event.version.mod_revision >= self.next;
+            if begins_revision && (bytes >= RESPONSE_BYTES || *looked_at > EVENTS_PER_STEP) {
+                return events;
+            }
+            self.next = event.version.mod_revision + 1;
+            *looked_at += 1;
+            if let Some(event) = self.select(event) {
+                bytes += size_of::<Event>() + event.encoded_len();
+                events.push(event);
+            }
+        }
+        self.next = self.next.max(last + 1);
+        events
+    }
+
+    fn select(&self, keys::Event { version, previous }: &keys::Event) -> Option<Event> {
+        let (kind, is_wanted) = match version.is_deletion() {
+            true => (EventType::Delete, self.wants_deletes),
+            false => (EventType::Put, self.wants_puts),
+        };
+        let has_previous =
+            version.mod_revision > self.previous_after && version.create_revision != version.mod_revision;
+        (is_wanted && self.range.contains(&version.key)).then(|| Event {
+            r#type: kind.into(),
+            kv: Some(KeyValue::clone(version)),
+            prev_kv: previous.as_deref().filter(|_| has_previous).cloned(),
+        })
+    }
+}
+
+/// Divides events among responses like `empty`. All but the last are marked as fragments.
+fn fragments(empty: &WatchResponse, events: Vec<Event>, bytes_max: usize) -> Vec<WatchResponse> {
+    let (mut all, mut last, mut bytes) = (Vec::new(), empty.clone(), 0);
+    for event in events {
+        let length = event.encoded_len() + 8;
+        if bytes > 0 && bytes + length > bytes_max {
+            all.push(WatchResponse { fragment: true, ..std::mem::replace(&mut last, empty.clone()) });
+            bytes = 0;
+        }
+        bytes += length;
+        last.events.push(event);
+    }
+    all.push(last);
+    all
+}

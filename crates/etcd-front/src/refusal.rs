@@ -1,0 +1,86 @@
+//! Why a call fails. Clients recognise etcd's errors by their code and their exact text.
+
+use tonic::Code;
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("etcdserver: key is not provided")]
+    EmptyKey,
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    #[error("etcdserver: value is provided")]
+    ValueProvided,
+    #[error("etcdserver: lease is provided")]
+    LeaseProvided,
+    #[error("etcdserver: too many operations in txn request")]
+    TooManyOperations,
+    #[error("etcdserver: duplicate key given in txn request")]
+    DuplicateKey,
+    #[error("etcdserver: invalid sort option")]
+    InvalidSort,
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    #[error("etcdserver: too large lease TTL")]
+    TtlTooLarge,
+    #[error("etcdserver: request is too large")]
+    RequestTooLarge,
+    #[error("grpc: received message larger than max ({bytes} vs. {bytes_max})")]
+    MessageTooLarge { bytes: usize, bytes_max: usize },
+    #[error("etcdserver: too many requests")]
+    TooManyRequests,
+    #[error("etcdserver: user name is empty")]
+    UserEmpty,
+    #[error("etcdserver: authentication failed, invalid user ID or password")]
+    AuthenticationFailed,
+    #[error("etcdserver: authentication is not enabled")]
+    AuthenticationOff,
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    #[error("etcdserver: permission denied")]
+    PermissionDenied,
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// A write may or may not take effect.
+    #[error("etcdserver: request timed out")]
+    Timeout,
+
+    #[error("the transaction reads the same keys too often; split it")]
+    TooMuchWork,
+    #[error("the request is malformed: {0}")]
+    Malformed(String),
+    #[error("Ringleader's etcd front does not support {0}; see docs/etcd.md")]
+    Unimplemented(String),
+    /// An operator has to act.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl Refusal {
+    pub(crate) fn malformed(why: impl std::fmt::Display) -> Refusal {
+        Refusal::Malformed(format!("{:.200}", why.to_string()))
+    }
+
+    pub(crate) fn code(&self) -> Code {
+        use Refusal::*;
+        match self {
+            EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey | InvalidSort
+            | RequestTooLarge | UserEmpty | AuthenticationFailed | Malformed(_) => Code::InvalidArgument,
+            Compacted | FutureRevision | TtlTooLarge => Code::OutOfRange,
+            NoSpace | MessageTooLarge { .. } | TooManyRequests | TooMuchWork => Code::ResourceExhausted,
+            LeaseNotFound => Code::NotFound,
+            LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
+            InvalidToken => Code::Unauthenticated,
+            PermissionDenied => Code::PermissionDenied,
+            NoLeader | Timeout => Code::Unavailable,
+            Unimplemented(_) => Code::Unimplemented,
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! A call, whether it has come by gRPC or as JSON.
+
+use super::access::Caller;
+use super::connection::Connection;
+use super::limits::{Limits, Permit};
+use crate::api::{self, Answer, ResponseHeader};
+use crate::blocking;
+use crate::machine::checks::REQUEST_BYTES_MAX;
+use crate::refusal::Refusal;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::http::request::Parts;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use std::convert::Infallible;
+use std::sync::{Arc, LazyLock};
+use types::access::Permission;
+
+/// As in etcd, a message may be somewhat larger than a write.
+pub(super) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+/// A request that strangers can send.
+const LOGIN_BYTES_MAX: usize = 4096;
+/// Larger messages are converted on another thread.
+pub(super) const LONG_MESSAGE_BYTES: usize = 128 << 10;
+/// No front has terms. Clients only check that theirs never falls.
+pub(super) const TERM: u64 = 1;
+
+static SCHEMA: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(api::DESCRIPTORS).expect("the build writes valid descriptors"));
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Method {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+    Compact,
+    Watch,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseKeepAlive,
+    LeaseTimeToLive,
+    LeaseLeases,
+    MemberList,
+    Alarm,
+    Status,
+    Authenticate,
+}
+
+pub(super) const READ: &[Permission] = &[Permission::Read];
+/// Writes can return what they replace.
+pub(super) const WRITE: &[Permission] = &[Permission::Read, Permission::Write];
+/// A watch can begin in the past.
+pub(super) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
+
+/// Each method with its gRPC name, its JSON route, and the permissions that it needs at least.
+pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 15] = [
+    (Method::Range, "KV/Range", "kv/range", READ),
+    (Method::Put, "KV/Put", "kv/put", WRITE),
+    (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
+    (Method::Txn, "KV/Txn", "kv/txn", READ),
+    (Method::Compact, "KV/Compact", "kv/compaction", WRITE),
+    (Method::Watch, "Watch/Watch", "watch", WATCH),
+    (Method::LeaseGrant, "Lease/LeaseGrant", "lease/grant", WRITE),
+    (Method::LeaseRevoke, "Lease/LeaseRevoke", "lease/revoke", WRITE),
+    (Method::LeaseKeepAlive, "Lease/LeaseKeepAlive", "lease/keepalive", WRITE),
+    (Method::LeaseTimeToLive, "Lease/LeaseTimeToLive", "lease/timetolive", READ),
+    (Method::LeaseLeases, "Lease/LeaseLeases", "lease/leases", READ),
+    (Method::MemberList, "Cluster/MemberList", "cluster/member/list", READ),
+    (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
+    (Method::Status, "Maintenance/Status", "maintenance/status", READ),
+    (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),
+];
+
+impl Method {
+    fn row(self) -> (Method, &'static str, &'static str, &'static [Permission]) {
+        METHODS[self as usize]
+    }
+
+    pub(super) fn needs(self) -> &'static [Permission] {
+        self.row().3
+    }
+
+    pub(super) fn message_bytes_max(self) -> usize {
+        if self.needs().is_empty() { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX }
+    }
+
+    pub(super) fn descriptor(self) -> MethodDescriptor {
+        let (service, method) = self.row().1.split_once('/').unwrap_or_default();
+        let service = SCHEMA.get_service_by_name(&format!("etcdserverpb.{service}"));
+        service.and_then(|service| service.methods().find(|it| it.name() == method)).expect("it is in the schema")
+    }
+}
+
+/// A message from the client, in protobuf.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) bytes: Bytes,
+    pub(super) _room: Permit,
+}
+
+impl Incoming {
+    pub(super) fn decode<M: Message + Default>(&self) -> Result<M, Refusal> {
+        M::decode(self.bytes.clone()).map_err(Refusal::malformed)
+    }
+}
+
+pub(super) type Input = BoxStream<'static, Result<Incoming, Refusal>>;
+pub(super) type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+
+/// Encoded answers. An error ends them.
+pub(super) type Output = BoxStream<'static, Result<Bytes, Refusal>>;
+
+#[derive(Clone, Debug)]
+pub(super) enum Encoding {
+    Grpc,
+    Json { answer: MessageDescriptor, is_stream: bool },
+}
+
+#[derive(Debug)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    pub(super) caller: Caller,
+    /// The address that the client has used.
+    pub(super) authority: String,
+    /// The client wants its stream to end if the front is cut off from the store.
+    pub(super) requires_leader: bool,
+    pub(super) connection: Arc<Connection>,
+    encoding: Encoding,
+    _permit: Permit,
+}
+
+impl Call {
+    pub(super) fn new(
+        method: Method,
+        encoding: Encoding,
+        request: &Parts,
+        connection: Arc<Connection>,
+        permit: Permit,
+    ) -> Call {
+        let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).filter(|it| !it.is_empty());
+        let caller = match (header("token").or(header("authorization")), &connection.certified) {
+            (Some(token), _) => Caller::with_token(token),
+            (None, Some(name)) => Caller::Certified(name.clone()),
+            (None, None) => Caller::Stranger { is_encrypted: connection.is_encrypted },
+        };
+        let authority = request.uri.authority().map(|it| it.as_str()).or(header("host")).unwrap_or_default().to_owned();
+        let requires_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
+        Call { method, caller, authority, requires_leader, connection, encoding, _permit: permit }
+    }
+
+    /// `ids` are those of the cluster and of the member.
+    pub(super) async fn encode(&self, mut answer: impl Answer, ids: (u64, u64), limits: &Limits) -> Bytes {
+        let header = answer.header_mut();
+        *header = ResponseHeader { cluster_id: ids.0, member_id: ids.1, revision: header.revision, raft_term: TERM };
+        let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
+        let room = limits.answer(if matches!(encoding, Encoding::Grpc) { length } else { 2 * length }).await;
+        let bytes = blocking::run_if(length > LONG_MESSAGE_BYTES, move || match encoding {
+            Encoding::Grpc => as_grpc(&answer, length),
+            Encoding::Json { answer: descriptor, is_stream } => as_json(&answer, descriptor, is_stream),
+        });
+        self.connection.track(bytes.await, room)
+    }
+}
+
+/// A byte that says "not compressed", the length, and the message.
+fn as_grpc(answer: &impl Message, length: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(5 + length);
+    bytes.push(0);
+    bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    answer.encode(&mut bytes).expect("a vector grows");
+    bytes
+}
+
+fn as_json(answer: &impl Message, descriptor: MessageDescriptor, is_stream: bool) -> Vec<u8> {
+    let mut message = DynamicMessage::new(descriptor);
+    message.transcode_from(answer).expect("the descriptor is that of the answer");
+    let mut bytes = if is_stream { br#"{"result":"#.to_vec() } else { Vec::new() };
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    message.serialize_with_options(&mut serde_json::Serializer::new(&mut bytes), &options).expect("a vector grows");
+    bytes.extend(if is_stream { &b"}\n"[..] } else { &[] });
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_has_its_row_and_its_descriptor() {
+        for (method, ..) in METHODS {
+            assert_eq!(method.descriptor().name(), format!("{method:?}"));
+        }
+        assert_eq!(SCHEMA.services().map(|service| service.methods().len()).sum::<usize>(), METHODS.len());
+    }
+}

@@ -1,0 +1,127 @@
+//! A whole front: its ports, and a namespace behind each.
+
+use super::access::Access;
+use super::members::Members;
+use super::port;
+use super::service::Service;
+use crate::namespace::Namespace;
+use crate::storage::{Error, Name, Namespaces};
+use client::{Client, Leaders, Options};
+use daemon::{Exit, Failure};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tls::{CertificateFiles, FileAcceptor};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use types::ErrorCode;
+
+/// Shorter than a call's timeout, so that a stuck commit doesn't use up the time of the writes behind it.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const CONNECTIONS_MAX: usize = 10_000;
+
+/// Where a namespace is served.
+#[derive(Clone, Debug)]
+pub struct Port {
+    pub namespace: Name,
+    /// `HOST:PORT`.
+    pub address: String,
+}
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub ports: Vec<Port>,
+    /// Under which hosts clients reach this front and the others of its namespaces. Each may have a port.
+    pub advertise: Vec<String>,
+    /// With a certificate, all ports are encrypted.
+    pub tls: CertificateFiles,
+    /// Other machines may connect without encryption.
+    pub is_insecure: bool,
+}
+
+/// A front whose ports are open.
+#[derive(Debug)]
+pub struct Front {
+    listeners: Vec<(Name, TcpListener, SocketAddr)>,
+    advertise: Vec<String>,
+    tls: Option<Arc<FileAcceptor>>,
+}
+
+impl Front {
+    /// # Errors
+    /// If a port can't be opened or would be unprotected, or a certificate can't be used.
+    pub async fn bind(config: Config) -> Result<Front, Failure> {
+        let tls = config.tls.own.is_some().then(|| FileAcceptor::new(config.tls).map(Arc::new));
+        let tls = tls.transpose().map_err(Failure::usage)?;
+        let mut listeners = Vec::new();
+        for Port { namespace, address } in config.ports {
+            let (listener, bound) = match daemon::listen::bind(
+                &address,
+                "--listen",
+                config.is_insecure || tls.is_some(),
+            )
+            .await
+            {
+                Err(daemon::Error::NotLoopback { .. }) => Err(Failure::usage(format!(
+                    "other machines can reach {address}; encrypt it with --cert-file and --key-file, or add --insecure"
+                ))),
+                bound => bound.map_err(Failure::from),
+            }?;
+            listeners.push((namespace, listener, bound));
+        }
+        Ok(Front { listeners, advertise: config.advertise, tls })
+    }
+
+    /// Waits for the cluster, creates the namespaces that don't exist, and serves until this future is dropped.
+    ///
+    /// # Errors
+    /// If the cluster refuses the front when it starts.
+    pub async fn serve(self, leaders: Leaders) -> Result<(), Failure> {
+        let connect =
+            || async { Ok(Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT }).await?) };
+        let namespaces = Namespaces::new(insist(connect).await?);
+        let (access, follow_users) = Access::new(leaders);
+        // One more share is left for the connections to the cluster.
+        let connections_max = (daemon::connections::files_max() / (self.listeners.len() + 1)).clamp(1, CONNECTIONS_MAX);
+        let mut ports = JoinSet::new();
+        for (name, listener, address) in self.listeners {
+            let (namespaces, access, tls) = (namespaces.clone(), access.clone(), self.tls.clone());
+            let members = Members::new(&self.advertise, address);
+            ports.spawn(async move {
+                if insist(|| namespaces.ensure(&name)).await? {
+                    tracing::info!(namespace = %name, "created the namespace");
+                }
+                tracing::info!(namespace = %name, %address, "listening");
+                let service = Service::new(Namespace::start(namespaces.log(&name)), access, members);
+                port::serve(listener, Arc::new(service), tls, connections_max).await;
+                Ok(())
+            });
+        }
+        tokio::select! {
+            () = follow_users => Ok(()),
+            Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string()))?,
+        }
+    }
+}
+
+/// Repeats a call until the cluster answers.
+async fn insist<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Failure> {
+    let mut has_warned = false;
+    loop {
+        match call().await {
+            Ok(answer) => return Ok(answer),
+            Err(Error::Store(error @ client::Error::NotDone { code: ErrorCode::Refused, .. })) => {
+                return Err(Failure::new(Exit::Denied, error.to_string()));
+            }
+            Err(Error::Store(error @ (client::Error::Usage(_) | client::Error::NotAServer { .. }))) => {
+                return Err(Failure::usage(error.to_string()));
+            }
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(%error, "waiting for the cluster")
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,21 @@
+//! The ports of a front. Each serves one namespace, with gRPC and JSON.
+//!
+//! ```text
+//! front ──► port ──► grpc ──┬──► service ──► namespace
+//!               └──► json ──┘       └── access, limits, encoding, watch_stream
+//! ```
+
+mod access;
+mod call;
+mod connection;
+mod front;
+mod grpc;
+mod json;
+mod limits;
+mod members;
+mod port;
+mod service;
+mod url_authority;
+mod watch_stream;
+
+pub use front::{Config, Front, Port};

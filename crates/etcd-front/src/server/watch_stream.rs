@@ -1,0 +1,100 @@
+//! Gives the [`Watchers`] of one stream their requests, states and ticks.
+
+use super::call::{Incoming, Input};
+use super::limits::{Limits, Permit};
+use crate::api::WatchResponse;
+use crate::machine::{Step, Watchers};
+use crate::namespace::{Namespace, Published, Snapshot};
+use crate::refusal::Refusal;
+use futures::StreamExt;
+use futures::stream::{Fuse, ReadyChunks};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+/// How often quiet watchers hear of the progress, if they want to. Kubernetes's installers choose the same for etcd.
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// The most requests that share one read of the head.
+const REQUESTS_MAX: usize = 256;
+
+pub(super) struct WatchStream {
+    watchers: Watchers,
+    room: Option<Permit>,
+    requests: Fuse<ReadyChunks<Input>>,
+    published: watch::Receiver<Published>,
+    ticks: Interval,
+    /// The namespace's ID, from the first request on.
+    id: Option<u64>,
+    requires_leader: bool,
+}
+
+impl WatchStream {
+    pub(super) fn new(namespace: &Namespace, input: Input, requires_leader: bool) -> WatchStream {
+        let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (requests, published) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.subscribe());
+        WatchStream { watchers: Watchers::default(), room: None, requests, published, ticks, id: None, requires_leader }
+    }
+
+    /// The next response, and the namespace's ID. The stream goes on when the client has no more requests.
+    pub(super) async fn next(
+        &mut self,
+        namespace: &Namespace,
+        limits: &Limits,
+    ) -> Result<(WatchResponse, u64), Refusal> {
+        let mut is_idle = false;
+        loop {
+            tokio::select! {
+                biased;
+                Some(requests) = self.requests.next(), if self.watchers.accepts_requests() => {
+                    self.handle(requests, namespace, limits).await?;
+                }
+                _ = self.ticks.tick() => self.watchers.tick(),
+                () = std::future::ready(()), if !is_idle => {}
+                changed = self.published.changed() => changed.map_err(|_| Refusal::Timeout)?,
+            }
+            match (self.step()?, self.id) {
+                (Step::Send(response), Some(id)) => return Ok((response, id)),
+                (step, _) => is_idle = step != Step::Busy,
+            }
+            if !is_idle {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<Step, Refusal> {
+        let published = self.published.borrow_and_update().clone();
+        match published {
+            _ if self.id.is_none() => Ok(Step::Idle),
+            Ok(snapshot) => self.check_id(&snapshot).map(|()| self.watchers.step(&snapshot.state)),
+            Err(Refusal::Timeout) if self.requires_leader => Err(Refusal::NoLeader),
+            Err(Refusal::Timeout) => Ok(Step::Idle),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn check_id(&mut self, snapshot: &Snapshot) -> Result<(), Refusal> {
+        match *self.id.get_or_insert(snapshot.head.id) == snapshot.head.id {
+            true => Ok(()),
+            false => Err(Refusal::Unusable("the namespace was removed and created again; watch it anew".to_owned())),
+        }
+    }
+
+    async fn handle(
+        &mut self,
+        requests: Vec<Result<Incoming, Refusal>>,
+        namespace: &Namespace,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        // "From now on" means after everything that any front has acknowledged.
+        let snapshot = namespace.current().await?;
+        self.check_id(&snapshot)?;
+        for request in requests {
+            self.watchers.handle(request?.decode()?, &snapshot.state);
+        }
+        self.room = None;
+        self.room = Some(limits.watchers(self.watchers.bytes())?);
+        Ok(())
+    }
+}

@@ -1,0 +1,25 @@
+//! What can go wrong with a stored namespace.
+
+use super::name::Name;
+
+/// Each message is one line for people.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Store(#[from] client::Error),
+    #[error("there is no namespace {0}; create it with: dhtctl namespace create {0}")]
+    Missing(Name),
+    #[error("the namespace {0} exists already; choose another name, or remove it first")]
+    Exists(Name),
+    #[error("the namespace {0} was written by a later version of Ringleader; upgrade this program")]
+    NewerFormat(Name),
+    #[error("the namespace {0} is damaged: {1}; its keys were changed from outside, so restore a backup")]
+    Damaged(Name, &'static str),
+    #[error("can't copy from {url}: {why}")]
+    Source { url: String, why: String },
+}
+
+/// A number from 1 to 2^63 - 1, which fits every kind of ID.
+pub(crate) fn random() -> u64 {
+    (getrandom::u64().expect("the client library has used random numbers before") >> 1).max(1)
+}

@@ -1,0 +1,146 @@
+//! Encrypted connections with certificates from an operator's PEM files.
+//!
+//! Clients of etcd load their certificates once, and can't follow the cluster's frequent renewals.
+
+use crate::certificate::common_name;
+use crate::credentials::provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+/// What one side of a connection shows, and whom it trusts.
+#[derive(Clone, Debug, Default)]
+pub struct CertificateFiles {
+    /// A certificate, followed by its chain, and its private key.
+    pub own: Option<(PathBuf, PathBuf)>,
+    /// The authorities that sign the certificates of the other side.
+    pub authority: Option<PathBuf>,
+}
+
+type Chain = Vec<CertificateDer<'static>>;
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> String {
+    format!("can't use {}: {why}", path.display())
+}
+
+fn read_chain(path: &Path) -> Result<Chain, String> {
+    let chain = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Chain, _>>);
+    let chain = chain.map_err(|error| unusable(path, error))?;
+    if chain.is_empty() { Err(unusable(path, "it has no certificate in PEM format")) } else { Ok(chain) }
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let advice =
+        |error| unusable(path, format!("{error}; it must have a private key in PEM format, without a passphrase"));
+    PrivateKeyDer::from_pem_file(path).map_err(advice)
+}
+
+fn read_roots(path: &Path) -> Result<Arc<RootCertStore>, String> {
+    let mut roots = RootCertStore::empty();
+    read_chain(path)?.into_iter().try_for_each(|root| roots.add(root)).map_err(|error| unusable(path, error))?;
+    Ok(Arc::new(roots))
+}
+
+impl CertificateFiles {
+    /// Opens an HTTP/2 connection to `host`.
+    ///
+    /// # Errors
+    /// If a file can't be used, or the handshake fails.
+    pub async fn connect<IO: AsyncRead + AsyncWrite + Unpin + Send>(
+        &self,
+        host: &str,
+        io: IO,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<IO>> {
+        let config = self.client_config().map_err(io::Error::other)?;
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        TlsConnector::from(Arc::new(config)).connect(name, io).await
+    }
+
+    fn client_config(&self) -> Result<ClientConfig, String> {
+        let roots = read_roots(self.authority.as_ref().ok_or("name the file with the server's authority")?)?;
+        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
+        let mut config = match &self.own {
+            Some((chain, key)) => builder
+                .with_client_auth_cert(read_chain(chain)?, read_key(key)?)
+                .map_err(|error| unusable(chain, error))?,
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(config)
+    }
+
+    fn server_config(&self) -> Result<Arc<ServerConfig>, String> {
+        let (chain, key) = self.own.as_ref().ok_or("a server needs a certificate and a key")?;
+        let clients = match &self.authority {
+            Some(path) => {
+                let verifier = WebPkiClientVerifier::builder_with_provider(read_roots(path)?, provider());
+                verifier.allow_unauthenticated().build().map_err(|error| unusable(path, error))?
+            }
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
+        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let builder = builder.map_err(|error| error.to_string())?.with_client_cert_verifier(clients);
+        let config = builder.with_single_cert(read_chain(chain)?, read_key(key)?);
+        let mut config = config.map_err(|error| unusable(chain, format!("{error}; is {} its key?", key.display())))?;
+        // Without resumption, each handshake checks the certificates.
+        config.send_tls13_tickets = 0;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Arc::new(config))
+    }
+
+    fn changed_at(&self) -> Vec<Option<SystemTime>> {
+        let paths = self.own.iter().flat_map(|(chain, key)| [chain, key]).chain(&self.authority);
+        paths.map(|path| path.metadata().and_then(|file| file.modified()).ok()).collect()
+    }
+}
+
+/// Accepts connections with HTTP/1 or HTTP/2. New connections use new files as soon as they fit together.
+#[derive(Debug)]
+pub struct FileAcceptor {
+    files: CertificateFiles,
+    loaded: Mutex<(Vec<Option<SystemTime>>, Arc<ServerConfig>)>,
+}
+
+impl FileAcceptor {
+    /// # Errors
+    /// One line that names the file that can't be used.
+    pub fn new(files: CertificateFiles) -> Result<FileAcceptor, String> {
+        Ok(FileAcceptor { loaded: Mutex::new((files.changed_at(), files.server_config()?)), files })
+    }
+
+    /// Also returns the common name in the client's certificate, if it has shown one. That may be empty.
+    ///
+    /// # Errors
+    /// If the handshake fails, for example because another authority has signed the client's certificate.
+    pub async fn accept<IO: AsyncRead + AsyncWrite + Unpin + Send>(
+        &self,
+        io: IO,
+    ) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<IO>, Option<String>)> {
+        let stream = TlsAcceptor::from(self.config()).accept(io).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let name = certificate.map(|certificate| common_name(certificate).unwrap_or_default().to_owned());
+        Ok((stream, name))
+    }
+
+    fn config(&self) -> Arc<ServerConfig> {
+        let changed_at = self.files.changed_at();
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.0 != changed_at {
+            loaded.0 = changed_at;
+            match self.files.server_config() {
+                Ok(config) => loaded.1 = config,
+                Err(error) => tracing::warn!(error, "keeping the certificates that were read before"),
+            }
+        }
+        loaded.1.clone()
+    }
+}
