@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis book upgrade power chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis etcd book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -37,6 +37,10 @@ for suite in "${suites[@]}"; do
             run tests/redis/programs.sh
             run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;
+        etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd; needs what tests/etcd/README.md lists
+            run cargo build --locked -p dhtctl
+            run tests/etcd/programs.sh
+            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;

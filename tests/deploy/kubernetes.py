@@ -89,6 +89,7 @@ def main():
         cluster.kubectl("label namespace store pod-security.kubernetes.io/enforce=restricted")
         for name in ("first-start", "viewleaders", "storage", "later-starts"):
             print(cluster.kubectl(f"apply --validate=strict -f {MANIFESTS}/{name}.yaml"), end="")
+        print(cluster.kubectl(f"apply --validate=strict --dry-run=server -f {MANIFESTS}/etcd.yaml"), end="")
         machines = ["a", "b"]
         for machine in machines:
             cluster.add_machine(machine)

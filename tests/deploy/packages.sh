@@ -19,6 +19,7 @@ for prefix in root/usr root/usr/local; do
         grep -q "^ExecStart=${prefix#root}/bin/$server " $prefix/lib/systemd/system/$server.service
         $prefix/bin/$server --version
     done
+    grep -q "^ExecStart=${prefix#root}/bin/dhtctl etcd " $prefix/lib/systemd/system/ringleader-etcd.service
     $prefix/bin/dhtctl playground >$prefix/said 2>&1 &
     until grep -qs '^export DHT_LEADERS' $prefix/said; do
         kill -0 $! || { cat $prefix/said; exit 1; }

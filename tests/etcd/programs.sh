@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Installs programs that are built on etcd under target/, and runs them against the fronts of $DHTCTL.
+#
+#   tests/etcd/programs.sh            all parts: clients, patroni and kubernetes
+#   tests/etcd/programs.sh patroni    only these
+set -euo pipefail
+DHTCTL=$(realpath --canonicalize-missing "${DHTCTL:-$(dirname "$0")/../../target/debug/dhtctl}")
+cd "$(dirname "$0")/../.."
+packages=$PWD/target/etcd-programs
+export DHTCTL NODE_PATH=$packages/node_modules PATH=$PATH:$packages/kubernetes/bin:/usr/lib/postgresql/15/bin
+
+need() { command -v "$1" >/dev/null || { echo "$1 is missing; $2" >&2; exit 1; }; }
+from_pypi() { "$packages/bin/pip" install --quiet --disable-pip-version-check "$@"; }
+
+need "$DHTCTL" "run cargo build, or name the program in DHTCTL"
+need etcdctl "install Debian's etcd-client"
+/usr/bin/python3 -m venv "$packages" # Patroni's user may be unable to run a Python in your home directory.
+from_pypi pytest pytest-timeout
+
+[ $# -gt 0 ] || set -- clients patroni kubernetes
+files=()
+for part; do
+    case $part in
+        clients)
+            need etcd "install Debian's etcd-server"
+            from_pypi etcd3gw==2.8.0
+            npm install --prefix "$packages" --silent --ignore-scripts etcd3@1.1.2 ;;
+        patroni)
+            need initdb "install Debian's postgresql-15"
+            from_pypi 'patroni[etcd3,psycopg3]==4.1.5' ;;
+        kubernetes)
+            command -v kube-apiserver kube-controller-manager >/dev/null ||
+                micromamba create --quiet --yes --root-prefix "$packages/mamba" --prefix "$packages/kubernetes" \
+                    --channel conda-forge kubernetes-server=1.34.3 ;;
+        *) echo "unknown part: $part" >&2; exit 2 ;;
+    esac
+    files+=("tests/etcd/test_$part.py")
+done
+
+"$packages/bin/python" -B -m pytest --quiet -p no:cacheprovider --timeout 300 "${files[@]}"
