@@ -15,6 +15,7 @@ pub(super) struct Effort(u64);
 
 impl Effort {
     const PER_KEY_VISITED: usize = 16;
+    const BYTES_COMPARED_PER_UNIT: usize = 32;
 
     /// Enough to return all keys twice.
     pub(super) fn allowed_in(state: &State) -> Effort {
@@ -60,6 +61,10 @@ pub(super) fn read(state: &State, request: &RangeRequest, effort: &mut Effort) -
         {
             found.push(version);
         }
+    }
+    if request.sort_target() == SortTarget::Value {
+        let bytes: usize = found.iter().map(|version| version.value.len()).sum();
+        effort.spend(bytes / Effort::BYTES_COMPARED_PER_UNIT * found.len().max(1).ilog2() as usize)?;
     }
     match request.sort_order() {
         SortOrder::Descend => found.sort_by(|a, b| order(request.sort_target(), b, a)),

@@ -1,1 +1,218 @@
+//! The state machine by itself. `tests/e2e` compares its answers with those of a real etcd.
 
+use super::{Change, Draft, Replay, State, Step, Watchers};
+use crate::api::request_op::Request;
+use crate::api::watch_request::RequestUnion;
+use crate::api::*;
+use crate::refusal::Refusal;
+use proptest::prelude::*;
+
+fn draft() -> Draft {
+    Draft::new(State::default(), u64::MAX, 0)
+}
+
+fn put(key: &str, bytes: usize) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: vec![0; bytes].into(), ..PutRequest::default() }
+}
+
+fn delete_from(key: &str) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: key.to_owned().into(), range_end: vec![0].into(), prev_kv: false }
+}
+
+fn transaction(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
+    TxnRequest {
+        success: requests.into_iter().map(|it| RequestOp { request: Some(it) }).collect(),
+        ..Default::default()
+    }
+}
+
+fn write(draft: &mut Draft, key: &str, bytes: usize) {
+    draft.run(|draft| draft.put(&put(key, bytes))).unwrap();
+}
+
+fn request(request: RequestUnion) -> WatchRequest {
+    WatchRequest { request_union: Some(request) }
+}
+
+fn all_from(start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        start_revision,
+        prev_kv: true,
+        ..Default::default()
+    }
+}
+
+fn watchers(create: WatchCreateRequest, state: &State) -> Watchers {
+    let mut watchers = Watchers::default();
+    watchers.handle(request(RequestUnion::CreateRequest(create)), state);
+    assert!(matches!(watchers.step(state, true), Step::Send(response) if response.created));
+    watchers
+}
+
+fn responses(watchers: &mut Watchers, state: &State) -> Vec<WatchResponse> {
+    let steps = std::iter::repeat_with(|| watchers.step(state, true)).take_while(|step| *step != Step::Idle);
+    steps.filter_map(|step| if let Step::Send(response) = step { Some(response) } else { None }).collect()
+}
+
+/// All that clients can find out.
+fn observe(state: &State) -> String {
+    let mut draft = Draft::new(state.clone(), 0, 0);
+    let at = |revision| RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() };
+    let reads: Vec<_> = (1..=state.revision).map(|revision| draft.range(&at(revision))).collect();
+    let leases = [1, 2].map(|id| draft.time_to_live(LeaseTimeToLiveRequest { id, keys: true }));
+    let events = responses(&mut watchers(all_from(state.keys.compacted().max(1)), state), state);
+    format!("{reads:?} {leases:?} {events:?} {}", state.bytes())
+}
+
+fn replayed(log: &[u8], piece_bytes: usize) -> State {
+    let mut replay = Replay::new(State::default());
+    log.chunks(piece_bytes).for_each(|piece| replay.feed(piece, 0).unwrap());
+    replay.finish().unwrap()
+}
+
+proptest! {
+    /// Guards against a front that differs from another one because it has read the log, or a checkpoint.
+    #[test]
+    fn log_and_checkpoint_give_the_same_state(
+        steps in proptest::collection::vec((0..9u8, "[a-d]", 0..3i64), 0..60),
+        piece_bytes in 1..200usize,
+    ) {
+        let mut draft = draft();
+        for (kind, key, number) in steps {
+            let put = PutRequest { lease: number, ..put(&key, 200) };
+            let (write, delete) = (Request::RequestPut(put.clone()), Request::RequestDeleteRange(delete_from("b")));
+            let _refused = draft.run(|draft| match kind {
+                0 => draft.grant(number + 1, 9).map(drop),
+                1 => draft.revoke(number).map(drop),
+                2 => draft.compact(draft.state.revision - number).map(drop),
+                3 => draft.delete(&delete_from(&key)).map(drop),
+                4 => draft.transact(&transaction([write, delete])).map(drop),
+                5 => draft.transact(&transaction([delete, write, Request::RequestPut(PutRequest { ignore_lease: true, ..self::put("d", 1) })])).map(drop),
+                _ => draft.put(&put).map(drop),
+            });
+        }
+        let mut checkpoint = Vec::new();
+        Change::checkpoint(&draft.state).for_each(|change| change.append_to(&mut checkpoint));
+        prop_assert_eq!(observe(&replayed(&draft.log, piece_bytes)), observe(&draft.state));
+        prop_assert_eq!(observe(&replayed(&checkpoint, piece_bytes)), observe(&draft.state));
+
+        draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
+        draft.state.keys.compact(draft.state.revision);
+        prop_assert_eq!(draft.state.keys.bytes(), 0);
+    }
+}
+
+/// Guards against a change of the stored format.
+#[test]
+fn a_log_of_the_first_format_is_read() {
+    let log = b"\x08\x08\x01\x22\x04\x08\x09\x10\x01\
+                \x12\x08\x02\x3a\x0e\x0a\x01v\x10\x02\x18\x02\x20\x05\x2a\x01x\x30\x01\
+                \x04\x08\x02\x40\x02\
+                \x0a\x08\x03\x12\x06\x0a\x01a\x12\x01y\
+                \x07\x08\x04\x12\x03\x0a\x01b\
+                \x07\x08\x05\x1a\x03\x0a\x01b\
+                \x04\x08\x06\x28\x01\
+                \x04\x08\x06\x30\x05";
+    let mut draft = Draft::new(replayed(log, 7), 0, 0);
+    let mut keys_at = |revision| {
+        let all =
+            draft.range(&RangeRequest { key: "a".into(), range_end: "z".into(), revision, ..Default::default() })?;
+        Ok(all.kvs.into_iter().map(|it| (it.key, it.value, it.version)).collect::<Vec<_>>())
+    };
+    assert_eq!(keys_at(4), Err(Refusal::Compacted));
+    assert_eq!(keys_at(5), Ok(vec![("a".into(), "y".into(), 1), ("v".into(), "x".into(), 5)]));
+    assert_eq!(keys_at(6), Ok(vec![("a".into(), "y".into(), 1)]));
+}
+
+#[test]
+fn a_transaction_cannot_multiply_values_past_the_quota() {
+    let mut draft = Draft::new(State::default(), 11 << 20, 0);
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
+    keys.iter().for_each(|key| write(&mut draft, key, 1 << 20));
+    let again = transaction(keys.map(|key| Request::RequestPut(PutRequest { ignore_value: true, ..put(key, 0) })));
+    assert_eq!(draft.run(|draft| draft.transact(&again)), Err(Refusal::NoSpace));
+    assert_eq!(draft.state.revision, 11);
+}
+
+#[test]
+fn a_renewal_postpones_the_end_of_a_lease() {
+    let at = |draft: Draft, now_ms| Draft::new(draft.state, u64::MAX, now_ms);
+    let mut draft = draft();
+    draft.grant(1, 5).unwrap();
+    draft.run(|draft| draft.put(&PutRequest { lease: 1, ..put("a", 0) })).unwrap();
+    draft = at(draft, 4_000);
+    assert_eq!(draft.renew(1).ttl, 5);
+    for (now_ms, revision) in [(8_999, 2), (9_000, 3)] {
+        draft = at(draft, now_ms);
+        draft.expire(9);
+        assert_eq!(draft.state.revision, revision);
+    }
+}
+
+/// Guards against a client that resumes after the reported revision, and so skips events.
+#[test]
+fn progress_comes_after_all_events() {
+    let mut draft = draft();
+    (0..5).for_each(|_| write(&mut draft, "a", 30_000));
+    let mut watchers = watchers(all_from(1), &draft.state);
+    watchers.handle(request(RequestUnion::ProgressRequest(WatchProgressRequest {})), &draft.state);
+    assert!(matches!(watchers.step(&draft.state, true), Step::Send(response) if response.events.len() == 2));
+    // This one begins while the first is still catching up.
+    watchers.handle(request(RequestUnion::CreateRequest(all_from(5))), &draft.state);
+    let mut rest = responses(&mut watchers, &draft.state);
+    let progress = rest.pop().unwrap();
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 6));
+    assert_eq!(rest.iter().map(|response| response.events.len()).sum::<usize>(), 3 + 2);
+}
+
+#[test]
+fn only_quiet_watchers_are_notified() {
+    let mut draft = draft();
+    let mut watchers = watchers(WatchCreateRequest { progress_notify: true, ..all_from(0) }, &draft.state);
+    write(&mut draft, "a", 0);
+    assert_eq!(responses(&mut watchers, &draft.state).len(), 1);
+    for notifications in [0, 1, 1] {
+        watchers.tick();
+        assert_eq!(responses(&mut watchers, &draft.state).len(), notifications);
+    }
+}
+
+/// Guards against cancelling a watcher because a write and a compaction were committed together.
+#[test]
+fn a_compaction_cancels_only_watchers_that_stay_behind() {
+    let mut draft = draft();
+    let [mut quick, mut slow] = [(); 2].map(|()| watchers(all_from(0), &draft.state));
+    write(&mut draft, "a", 1);
+    draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
+    draft.compact(3).unwrap();
+    assert!(responses(&mut quick, &draft.state)[0].events[1].prev_kv.is_some());
+    draft.state.keys.forget_events(3);
+    assert_eq!(responses(&mut slow, &draft.state)[0].compact_revision, 3);
+    let deletion = &responses(&mut watchers(all_from(3), &draft.state), &draft.state)[0].events[0];
+    assert_eq!((deletion.r#type(), &deletion.prev_kv), (event::EventType::Delete, &None));
+}
+
+#[test]
+fn a_revision_is_divided_only_into_fragments() {
+    let mut draft = draft();
+    ["a", "b", "c"].iter().for_each(|key| write(&mut draft, key, 1 << 20));
+    draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
+    for (fragment, expected) in [(false, vec![(3, false)]), (true, vec![(1, true), (1, true), (1, false)])] {
+        let all = responses(&mut watchers(WatchCreateRequest { fragment, ..all_from(5) }, &draft.state), &draft.state);
+        assert_eq!(all.iter().map(|it| (it.events.len(), it.fragment)).collect::<Vec<_>>(), expected);
+    }
+}
+
+/// Guards against thousands of streams that each build a huge response at once.
+#[test]
+fn a_large_revision_waits_for_permission() {
+    let mut draft = draft();
+    (0..300).for_each(|number| write(&mut draft, &format!("k{number}"), 0));
+    draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
+    let mut watchers = watchers(all_from(301), &draft.state);
+    assert!(matches!(watchers.step(&draft.state, false), Step::Send(response) if response.events.len() == 1));
+    assert_eq!(watchers.step(&draft.state, false), Step::Large);
+    assert!(matches!(watchers.step(&draft.state, true), Step::Send(response) if response.events.len() == 300));
+}

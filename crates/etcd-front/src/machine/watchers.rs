@@ -16,13 +16,15 @@ use crate::api::watch_request::RequestUnion;
 use crate::api::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse, header};
 use bytes::Bytes;
 use prost::Message;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeBounds;
 
 /// Stands for all watchers in a progress response, and for none in a refusal.
 const NO_ID: i64 = -1;
 /// A response ends with the revision that makes it this large.
-const RESPONSE_BYTES: usize = 256 << 10;
+const RESPONSE_BYTES: usize = 64 << 10;
+/// A revision with more events is large. It can delete a whole namespace, and no response may divide it.
+const SMALL_REVISION_EVENTS: usize = 256;
 /// How many events are looked at before other work gets a turn.
 const EVENTS_PER_STEP: usize = 4096;
 const WATCHER_OVERHEAD_BYTES: usize = 256;
@@ -32,6 +34,8 @@ pub(crate) enum Step {
     Send(WatchResponse),
     /// There is more to do.
     Busy,
+    /// The next revision is large. Its response takes much time and memory.
+    Large,
     /// Nothing happens before a new revision, request or tick.
     Idle,
 }
@@ -55,6 +59,8 @@ struct Watcher {
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     by_id: BTreeMap<i64, Watcher>,
+    /// A compaction has ended these watchers. As in etcd, their IDs stay in use until the client cancels them.
+    ended: BTreeSet<i64>,
     next_id: i64,
     bytes: usize,
     /// These responses come before all others.
@@ -71,14 +77,10 @@ fn response(watch_id: i64, revision: i64) -> WatchResponse {
     WatchResponse { header: header(revision), watch_id, ..WatchResponse::default() }
 }
 
-fn compacted(watch_id: i64, state: &State) -> WatchResponse {
-    WatchResponse { canceled: true, compact_revision: state.keys.compacted(), ..response(watch_id, 0) }
-}
-
 impl Watchers {
     /// The memory that the watchers take.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.ended.len() * WATCHER_OVERHEAD_BYTES
     }
 
     /// Whether all requests have been answered.
@@ -90,7 +92,7 @@ impl Watchers {
         self.needs_round = true;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create, state),
-            Some(RequestUnion::CancelRequest(cancel)) if self.by_id.contains_key(&cancel.watch_id) => {
+            Some(RequestUnion::CancelRequest(cancel)) if self.is_used(cancel.watch_id) => {
                 self.remove(cancel.watch_id);
                 self.replies.push_back(WatchResponse { canceled: true, ..response(cancel.watch_id, state.revision) });
             }
@@ -121,7 +123,7 @@ impl Watchers {
         self.replies.push_back(created(id));
         let next = if request.start_revision == 0 { state.revision + 1 } else { request.start_revision };
         if next < state.keys.compacted().max(0) {
-            return self.replies.push_back(compacted(id, state));
+            return self.end(id, state);
         }
         let watcher = Watcher {
             range,
@@ -143,22 +145,38 @@ impl Watchers {
             return Err("mvcc: watcher range is empty");
         }
         if wanted != 0 {
-            let is_free = !self.by_id.contains_key(&wanted);
+            let is_free = !self.is_used(wanted);
             return if is_free { Ok(wanted) } else { Err("mvcc: duplicate watch ID provided on the WatchStream") };
         }
-        while self.by_id.contains_key(&self.next_id) {
+        while self.is_used(self.next_id) {
             self.next_id += 1;
         }
         self.next_id += 1;
         Ok(self.next_id - 1)
     }
 
+    fn is_used(&self, id: i64) -> bool {
+        self.by_id.contains_key(&id) || self.ended.contains(&id)
+    }
+
+    /// Tells a watcher that its next revision is compacted.
+    fn end(&mut self, id: i64, state: &State) {
+        self.remove(id);
+        self.ended.insert(id);
+        self.replies.push_back(WatchResponse {
+            canceled: true,
+            compact_revision: state.keys.compacted(),
+            ..response(id, 0)
+        });
+    }
+
     fn remove(&mut self, id: i64) {
+        self.ended.remove(&id);
         self.bytes -= self.by_id.remove(&id).map_or(0, |watcher| watcher.bytes);
     }
 
     /// The next response. Each `state` must be at least as new as the last one.
-    pub(crate) fn step(&mut self, state: &State) -> Step {
+    pub(crate) fn step(&mut self, state: &State, allows_large: bool) -> Step {
         let mut looked_at = 0;
         loop {
             if let Some(reply) = self.replies.pop_front() {
@@ -167,7 +185,10 @@ impl Watchers {
                 return Step::Busy;
             } else if let Some(id) = self.behind.pop_front() {
                 looked_at += 1;
-                self.advance(id, state, &mut looked_at);
+                if !self.advance(id, state, allows_large, &mut looked_at) {
+                    self.behind.push_front(id);
+                    return Step::Large;
+                }
             } else if self.may_report_progress() {
                 self.progress_wanted = None;
                 return Step::Send(response(NO_ID, self.revision));
@@ -186,13 +207,14 @@ impl Watchers {
             && self.by_id.values().all(|watcher| watcher.next == self.revision + 1)
     }
 
-    fn advance(&mut self, id: i64, state: &State, looked_at: &mut usize) {
-        let Some(watcher) = self.by_id.get_mut(&id) else { return };
+    /// Returns `false` if the watcher stands before a large revision.
+    fn advance(&mut self, id: i64, state: &State, allows_large: bool, looked_at: &mut usize) -> bool {
+        let Some(watcher) = self.by_id.get_mut(&id) else { return true };
         if watcher.next < state.keys.events_from() {
-            self.remove(id);
-            return self.replies.push_back(compacted(id, state));
+            self.end(id, state);
+            return true;
         }
-        let events = watcher.take_events(state, self.revision, looked_at);
+        let Some(events) = watcher.take_events(state, self.revision, allows_large, looked_at) else { return false };
         if watcher.next <= self.revision {
             self.behind.push_back(id);
         }
@@ -201,27 +223,42 @@ impl Watchers {
             let bytes_max = if watcher.wants_fragments { REQUEST_BYTES_MAX } else { usize::MAX };
             self.replies.extend(fragments(&response(id, watcher.next - 1), events, bytes_max));
         }
+        true
     }
 }
 
 impl Watcher {
-    /// The events of whole revisions, up to `last` at most.
-    fn take_events(&mut self, state: &State, last: i64, looked_at: &mut usize) -> Vec<Event> {
+    /// The events of whole revisions, up to `last` at most. `None` if the first revision is too large.
+    fn take_events(
+        &mut self,
+        state: &State,
+        last: i64,
+        allows_large: bool,
+        looked_at: &mut usize,
+    ) -> Option<Vec<Event>> {
         let (mut events, mut bytes) = (Vec::new(), 0);
+        // How many events were selected before the present revision, and how many it has had so far.
+        let (mut earlier, mut count) = (0, 0);
         for event in state.keys.events_since(self.next).take_while(|event| event.version.mod_revision <= last) {
-            let begins_revision = event.version.mod_revision >= self.next;
-            if begins_revision && (bytes >= RESPONSE_BYTES || *looked_at > EVENTS_PER_STEP) {
-                return events;
+            if event.version.mod_revision >= self.next {
+                if bytes >= RESPONSE_BYTES || *looked_at > EVENTS_PER_STEP {
+                    return Some(events);
+                }
+                (self.next, earlier, count) = (event.version.mod_revision + 1, events.len(), 0);
             }
-            self.next = event.version.mod_revision + 1;
-            *looked_at += 1;
+            (count, *looked_at) = (count + 1, *looked_at + 1);
+            if count > SMALL_REVISION_EVENTS && !allows_large {
+                self.next = event.version.mod_revision;
+                events.truncate(earlier);
+                return (earlier > 0).then_some(events);
+            }
             if let Some(event) = self.select(event) {
                 bytes += size_of::<Event>() + event.encoded_len();
                 events.push(event);
             }
         }
         self.next = self.next.max(last + 1);
-        events
+        Some(events)
     }
 
     fn select(&self, keys::Event { version, previous }: &keys::Event) -> Option<Event> {

@@ -200,10 +200,11 @@ impl Writer {
     }
 
     async fn read_state(&mut self, head: &Head) -> Result<Result<State, Gap>, Error> {
-        let (log, now_ms) = (&self.shared.log, || self.shared.clock.now_ms());
-        match self.known.as_ref().filter(|known| known.head.id == head.id) {
+        let shared = self.shared.clone();
+        match self.known.clone().filter(|known| known.head.id == head.id) {
             Some(known) if !self.has_diverged => {
-                match log.replay(known.state.clone(), known.head.end, head, now_ms).await? {
+                let replay = shared.log.replay(known.state.clone(), known.head.end, head, shared.clock.now_ms());
+                match self.call(replay).await? {
                     Ok(state) => return Ok(Ok(state)),
                     Err(Gap::Missing) => {}
                     Err(Gap::Mismatch) => (self.has_diverged, self.upkeep) = (true, Upkeep::default()),
@@ -212,7 +213,7 @@ impl Writer {
             Some(_) => {}
             None => (self.has_diverged, self.upkeep) = (false, Upkeep::default()),
         }
-        log.load(head, now_ms).await
+        self.call(shared.log.load(head, shared.clock.now_ms())).await
     }
 
     /// P36 (etcd namespaces): after a restore or a loss of data, clients know revisions that the log lacks. None may be used again.

@@ -55,7 +55,8 @@ pub(super) const WRITE: &[Permission] = &[Permission::Read, Permission::Write];
 /// A watch can begin in the past.
 pub(super) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
 
-/// Each method with its gRPC name, its JSON route, and the permissions that it needs at least.
+/// Each method with its gRPC name, its JSON route, and the permissions that it needs at least. Patroni may list the
+/// members before it authenticates.
 pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 15] = [
     (Method::Range, "KV/Range", "kv/range", READ),
     (Method::Put, "KV/Put", "kv/put", WRITE),
@@ -68,7 +69,7 @@ pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 15] = [
     (Method::LeaseKeepAlive, "Lease/LeaseKeepAlive", "lease/keepalive", WRITE),
     (Method::LeaseTimeToLive, "Lease/LeaseTimeToLive", "lease/timetolive", READ),
     (Method::LeaseLeases, "Lease/LeaseLeases", "lease/leases", READ),
-    (Method::MemberList, "Cluster/MemberList", "cluster/member/list", READ),
+    (Method::MemberList, "Cluster/MemberList", "cluster/member/list", &[]),
     (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
     (Method::Status, "Maintenance/Status", "maintenance/status", READ),
     (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),
@@ -129,17 +130,10 @@ pub(super) struct Call {
     pub(super) requires_leader: bool,
     pub(super) connection: Arc<Connection>,
     encoding: Encoding,
-    _permit: Permit,
 }
 
 impl Call {
-    pub(super) fn new(
-        method: Method,
-        encoding: Encoding,
-        request: &Parts,
-        connection: Arc<Connection>,
-        permit: Permit,
-    ) -> Call {
+    pub(super) fn new(method: Method, encoding: Encoding, request: &Parts, connection: Arc<Connection>) -> Call {
         let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).filter(|it| !it.is_empty());
         let caller = match (header("token").or(header("authorization")), &connection.certified) {
             (Some(token), _) => Caller::with_token(token),
@@ -148,7 +142,7 @@ impl Call {
         };
         let authority = request.uri.authority().map(|it| it.as_str()).or(header("host")).unwrap_or_default().to_owned();
         let requires_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
-        Call { method, caller, authority, requires_leader, connection, encoding, _permit: permit }
+        Call { method, caller, authority, requires_leader, connection, encoding }
     }
 
     /// `ids` are those of the cluster and of the member.
@@ -157,11 +151,12 @@ impl Call {
         *header = ResponseHeader { cluster_id: ids.0, member_id: ids.1, revision: header.revision, raft_term: TERM };
         let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
         let room = limits.answer(if matches!(encoding, Encoding::Grpc) { length } else { 2 * length }).await;
-        let bytes = blocking::run_if(length > LONG_MESSAGE_BYTES, move || match encoding {
-            Encoding::Grpc => as_grpc(&answer, length),
-            Encoding::Json { answer: descriptor, is_stream } => as_json(&answer, descriptor, is_stream),
+        let encoded = blocking::run_if(length > LONG_MESSAGE_BYTES, move || match encoding {
+            Encoding::Grpc => (as_grpc(&answer, length), room),
+            Encoding::Json { answer: descriptor, is_stream } => (as_json(&answer, descriptor, is_stream), room),
         });
-        self.connection.track(bytes.await, room)
+        let (bytes, room) = encoded.await;
+        self.connection.track(bytes, room)
     }
 }
 

@@ -73,6 +73,11 @@ impl Front {
         Ok(Front { listeners, advertise: config.advertise, tls })
     }
 
+    /// Where the namespaces are served, in the order of [`Config::ports`].
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.listeners.iter().map(|(_, _, address)| *address)
+    }
+
     /// Waits for the cluster, creates the namespaces that don't exist, and serves until this future is dropped.
     ///
     /// # Errors

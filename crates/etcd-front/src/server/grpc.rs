@@ -56,7 +56,7 @@ async fn begin(
     let Some((method, ..)) = METHODS.into_iter().find(|(_, known, ..)| Some(*known) == name) else {
         return Err(Refusal::Unimplemented(format!("{:.100}", parts.uri.path())));
     };
-    let call = Call::new(method, Encoding::Grpc, &parts, connection, service.limits.call()?);
+    let call = Call::new(method, Encoding::Grpc, &parts, connection);
     let messages = Messages { service: service.clone(), method, body, unread: Bytes::new() };
     let input =
         stream::try_unfold(messages, |mut messages| async { Ok(messages.next().await?.map(|it| (it, messages))) });

@@ -79,7 +79,7 @@ async fn gateway(
     }
     let descriptor = method.descriptor();
     let encoding = Encoding::Json { answer: descriptor.output(), is_stream: descriptor.is_server_streaming() };
-    let call = Call::new(method, encoding, &parts, connection, service.limits.call()?);
+    let call = Call::new(method, encoding, &parts, connection);
     let input = stream::once(read(service.clone(), method, body)).map_ok(stream::iter).try_flatten();
     let mut answers = service.serve(call, input.boxed()).await?;
     if !descriptor.is_server_streaming() {

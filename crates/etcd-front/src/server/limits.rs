@@ -7,7 +7,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Calls and streams at a time.
 const CALLS_MAX: usize = 16_384;
-/// Requests that look at a range of keys. Each takes a thread, and its answer is not counted before it is encoded.
+/// Calls whose sender is not known to be a user.
+const STRANGERS_MAX: usize = 1024;
+/// Requests that look at a range of keys, and watchers at a large revision. Each takes a thread, and its answer is not counted before it is encoded.
 const SCANS_MAX: usize = 8;
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 const WATCHER_BYTES_MAX: usize = 64 << 20;
@@ -22,6 +24,7 @@ pub(super) type Permit = OwnedSemaphorePermit;
 #[derive(Debug)]
 pub(super) struct Limits {
     calls: Arc<Semaphore>,
+    strangers: Arc<Semaphore>,
     scans: Arc<Semaphore>,
     request_bytes: Arc<Semaphore>,
     watcher_bytes: Arc<Semaphore>,
@@ -38,6 +41,7 @@ impl Limits {
         let limit = |count| Arc::new(Semaphore::new(count));
         Limits {
             calls: limit(CALLS_MAX),
+            strangers: limit(STRANGERS_MAX),
             scans: limit(SCANS_MAX),
             request_bytes: limit(REQUEST_BYTES_MAX),
             watcher_bytes: limit(WATCHER_BYTES_MAX),
@@ -49,12 +53,20 @@ impl Limits {
         take(&self.calls, 1)
     }
 
+    pub(super) fn stranger(&self) -> Result<Permit, Refusal> {
+        take(&self.strangers, 1)
+    }
+
+    /// A watcher would lose its stream by an error, so it waits as long as it takes.
+    pub(super) async fn scan_patiently(&self) -> Option<Permit> {
+        self.scans.clone().acquire_owned().await.ok()
+    }
+
     pub(super) async fn scan(&self, scans: bool) -> Result<Option<Permit>, Refusal> {
         if !scans {
             return Ok(None);
         }
-        let permit = tokio::time::timeout(CALL_TIMEOUT, self.scans.clone().acquire_owned()).await;
-        permit.ok().and_then(Result::ok).map(Some).ok_or(Refusal::TooManyRequests)
+        tokio::time::timeout(CALL_TIMEOUT, self.scan_patiently()).await.map_err(|_| Refusal::TooManyRequests)
     }
 
     pub(super) fn request(&self, bytes: usize) -> Result<Permit, Refusal> {

@@ -2,7 +2,7 @@
 
 use super::access::Access;
 use super::call::{Call, Incoming, Input, Method, Output, TERM, WATCH, WRITE};
-use super::limits::Limits;
+use super::limits::{Limits, Permit};
 use super::members::Members;
 use super::watch_stream::WatchStream;
 use crate::api::alarm_request::AlarmAction;
@@ -38,19 +38,32 @@ impl Service {
 
     /// Reads nothing from a caller who is not allowed in.
     pub(super) async fn serve(self: Arc<Self>, call: Call, mut input: Input) -> Result<Output, Refusal> {
-        if call.method != Method::Authenticate {
-            self.access.admit(&call.caller, call.method.needs(), &self.prefix).await?;
-        }
-        match call.method {
-            Method::Watch => Ok(self.watch(call, input)),
-            Method::LeaseKeepAlive => Ok(self.keep_alive(call, input)),
+        let permit = self.admit(&call).await?;
+        let answers = match call.method {
+            Method::Watch => self.watch(call, input),
+            Method::LeaseKeepAlive => self.keep_alive(call, input),
             _ => {
                 let request =
                     tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
                 let request = request.ok_or_else(|| Refusal::malformed("it has no message"))?;
-                Ok(stream::iter([Ok(Box::pin(self.unary(&call, &request)).await?)]).boxed())
+                stream::iter([Ok(Box::pin(self.unary(&call, &request)).await?)]).boxed()
             }
+        };
+        // The permit lasts as long as the stream.
+        Ok(answers.map(move |answer| (answer, &permit).0).boxed())
+    }
+
+    /// Strangers have a limit of their own, so they can't keep users out.
+    async fn admit(&self, call: &Call) -> Result<Permit, Refusal> {
+        let needs = call.method.needs();
+        if needs.is_empty() {
+            return self.limits.stranger();
         }
+        if self.access.check(&call.caller, needs, &self.prefix).is_err() {
+            let _waiting = self.limits.stranger()?;
+            self.access.admit(&call.caller, needs, &self.prefix).await?;
+        }
+        self.limits.call()
     }
 
     async fn unary(&self, call: &Call, request: &Incoming) -> Result<Bytes, Refusal> {
@@ -159,8 +172,10 @@ impl Service {
         scans: bool,
         request: impl FnOnce(&mut Draft) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Bytes, Refusal> {
-        let _turn = self.limits.scan(scans).await?;
-        let (answer, snapshot) = self.namespace.read(scans, request).await?;
+        let turn = Arc::new(self.limits.scan(scans).await?);
+        // The work goes on if the client leaves, so it keeps the turn, too.
+        let kept = turn.clone();
+        let (answer, snapshot) = self.namespace.read(scans, move |draft| (request(draft), kept).0).await?;
         Ok(self.encode(call, answer, &snapshot).await)
     }
 
@@ -170,6 +185,7 @@ impl Service {
         scans: bool,
         request: impl Fn(&mut Draft) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Bytes, Refusal> {
+        // The writer evaluates one request at a time, so only the answer needs the turn.
         let _turn = self.limits.scan(scans).await?;
         let (answer, snapshot) = self.namespace.write(request).await?;
         Ok(self.encode(call, answer, &snapshot).await)
@@ -182,7 +198,7 @@ impl Service {
     fn watch(self: Arc<Self>, call: Call, input: Input) -> Output {
         let watch = WatchStream::new(&self.namespace, input, call.requires_leader);
         let answers = stream::try_unfold((self, call, watch), |(service, call, mut watch)| async {
-            let (response, id) = watch.next(&service.namespace, &service.limits).await?;
+            let (response, id, _turn) = watch.next(&service.namespace, &service.limits).await?;
             service.access.check(&call.caller, WATCH, &service.prefix)?;
             let answer = call.encode(response, (id, service.members.own_id()), &service.limits).await;
             Ok(Some((answer, (service, call, watch))))

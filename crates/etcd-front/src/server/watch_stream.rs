@@ -3,11 +3,13 @@
 use super::call::{Incoming, Input};
 use super::limits::{Limits, Permit};
 use crate::api::WatchResponse;
+use crate::blocking;
 use crate::machine::{Step, Watchers};
 use crate::namespace::{Namespace, Published, Snapshot};
 use crate::refusal::Refusal;
 use futures::StreamExt;
 use futures::stream::{Fuse, ReadyChunks};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -36,12 +38,13 @@ impl WatchStream {
         WatchStream { watchers: Watchers::default(), room: None, requests, published, ticks, id: None, requires_leader }
     }
 
-    /// The next response, and the namespace's ID. The stream goes on when the client has no more requests.
+    /// The next response, the namespace's ID, and a turn to keep until the response is encoded. The stream goes on when the client
+    /// has no more requests.
     pub(super) async fn next(
         &mut self,
         namespace: &Namespace,
         limits: &Limits,
-    ) -> Result<(WatchResponse, u64), Refusal> {
+    ) -> Result<(WatchResponse, u64, Option<Permit>), Refusal> {
         let mut is_idle = false;
         loop {
             tokio::select! {
@@ -53,8 +56,9 @@ impl WatchStream {
                 () = std::future::ready(()), if !is_idle => {}
                 changed = self.published.changed() => changed.map_err(|_| Refusal::Timeout)?,
             }
-            match (self.step()?, self.id) {
-                (Step::Send(response), Some(id)) => return Ok((response, id)),
+            let (step, turn) = self.step(limits).await?;
+            match (step, self.id) {
+                (Step::Send(response), Some(id)) => return Ok((response, id, turn)),
                 (step, _) => is_idle = step != Step::Busy,
             }
             if !is_idle {
@@ -63,13 +67,28 @@ impl WatchStream {
         }
     }
 
-    fn step(&mut self) -> Result<Step, Refusal> {
+    async fn step(&mut self, limits: &Limits) -> Result<(Step, Option<Permit>), Refusal> {
+        let step = self.snapshot()?.map_or(Step::Idle, |snapshot| self.watchers.step(&snapshot.state, false));
+        if step != Step::Large {
+            return Ok((step, None));
+        }
+        let turn = limits.scan_patiently().await;
+        let Some(snapshot) = self.snapshot()? else { return Ok((Step::Idle, None)) };
+        let mut watchers = std::mem::take(&mut self.watchers);
+        let (step, watchers, turn) =
+            blocking::run(move || (watchers.step(&snapshot.state, true), watchers, turn)).await;
+        self.watchers = watchers;
+        Ok((step, turn))
+    }
+
+    /// `None` while there is nothing to do but wait.
+    fn snapshot(&mut self) -> Result<Option<Arc<Snapshot>>, Refusal> {
         let published = self.published.borrow_and_update().clone();
         match published {
-            _ if self.id.is_none() => Ok(Step::Idle),
-            Ok(snapshot) => self.check_id(&snapshot).map(|()| self.watchers.step(&snapshot.state)),
+            _ if self.id.is_none() => Ok(None),
+            Ok(snapshot) => self.check_id(&snapshot).map(|()| Some(snapshot)),
             Err(Refusal::Timeout) if self.requires_leader => Err(Refusal::NoLeader),
-            Err(Refusal::Timeout) => Ok(Step::Idle),
+            Err(Refusal::Timeout) => Ok(None),
             Err(refusal) => Err(refusal),
         }
     }

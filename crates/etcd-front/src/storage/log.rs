@@ -109,10 +109,10 @@ impl Log {
     }
 
     /// The state at the head, from its checkpoint and the log.
-    pub(crate) async fn load(&self, head: &Head, now_ms: impl Fn() -> i64) -> Result<Result<State, Gap>, Error> {
+    pub(crate) async fn load(&self, head: &Head, now_ms: i64) -> Result<Result<State, Gap>, Error> {
         let prefix = self.checkpoint_prefix(head.id, &head.checkpoint);
         let chunks = |chunk| format!("{prefix}{chunk:08x}");
-        match self.apply(State::default(), Position::default(), head.checkpoint.end, chunks, &now_ms).await? {
+        match self.apply(State::default(), Position::default(), head.checkpoint.end, chunks, now_ms).await? {
             Ok(state) => self.replay(state, head.checkpoint.at, head, now_ms).await,
             gap => Ok(gap),
         }
@@ -124,7 +124,7 @@ impl Log {
         state: State,
         from: Position,
         head: &Head,
-        now_ms: impl Fn() -> i64,
+        now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
         self.apply(state, from, head.end, |slot| self.slot_key(head.id, slot), now_ms).await
     }
@@ -135,7 +135,7 @@ impl Log {
         mut position: Position,
         end: Position,
         key_of: impl Fn(u64) -> String,
-        now_ms: impl Fn() -> i64,
+        now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
         let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.client.get(key_of(slot)));
         let mut batches = pin!(reads.buffered(READS_MAX).ready_chunks(READS_MAX));
@@ -145,7 +145,6 @@ impl Log {
                 return Ok(Err(Gap::Missing));
             };
             position = pieces.iter().fold(position, |position, piece| position.after(&piece.value));
-            let now_ms = now_ms();
             let feed = move || pieces.iter().try_for_each(|piece| replay.feed(&piece.value, now_ms)).map(|()| replay);
             let Ok(fed) = crate::blocking::run(feed).await else { return Ok(Err(Gap::Mismatch)) };
             replay = fed;
@@ -174,6 +173,11 @@ impl Log {
                 let key = format!("{prefix}{:08x}", checkpoint.end.slot);
                 self.client.put(key, bytes.slice_ref(chunk), Condition::None).await?;
             }
+            // A removal may have passed these chunks already.
+            if self.any_head().await?.is_none_or(|head| head.is_removed || head.id != id) {
+                self.delete_before(&prefix, &format!("{prefix}~"), None).await?;
+                return Err(Error::Missing(self.name.clone()));
+            }
         }
         Ok(checkpoint)
     }
@@ -185,7 +189,7 @@ impl Log {
         let (checkpoints, log) = (format!("{:016x}/checkpoint/", head.id), format!("{:016x}/log/", head.id));
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
-        self.delete_before(&self.key(&checkpoints), &later, Some(&current)).await?;
+        self.delete_before(&self.key(&checkpoints), &later, Some(current.as_str())).await?;
         self.delete_before(&self.key(&log), &self.slot_key(head.id, at.slot + 1), None).await
     }
 
