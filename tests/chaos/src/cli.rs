@@ -8,8 +8,6 @@ use std::time::Duration;
 use storaged::EngineKind;
 
 const MINUTES_DEFAULT: u64 = 5;
-/// The workload of Redis clients.
-const REDIS: &str = "redis";
 
 /// One week. Histories are kept in memory until the end, about 3 GiB per hour.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -197,8 +195,9 @@ impl RunFlags {
     /// One line that names an unknown or repeated workload.
     pub(crate) fn chosen_workloads(&self) -> Result<Vec<usize>, String> {
         if self.workloads == ["all"] {
-            // This workload doesn't know the Redis ports of a cluster that is running already.
-            let is_possible = |which: &usize| self.attach.is_empty() || WORKLOADS[*which].0 != REDIS;
+            // One workload doesn't know the Redis ports of a running cluster, and another would leave its namespace there.
+            let is_possible =
+                |which: &usize| self.attach.is_empty() || !["redis", "etcd"].contains(&WORKLOADS[*which].0);
             return Ok((0..WORKLOADS.len()).filter(is_possible).collect());
         }
         let index = |wanted: &String| {

@@ -65,6 +65,9 @@ struct Arguments {
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
+    /// Reach Ringleader through an etcd front, with the same clients as etcd.
+    #[arg(long, conflicts_with_all = ["redis_port", "encryption"])]
+    etcd_port: bool,
     /// Measure this dhtctl instead of the working tree's.
     #[arg(long, value_name = "FILE", conflicts_with = "encryption")]
     program: Option<PathBuf>,
@@ -156,9 +159,10 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         Some(base) => Some(builds::build_commit(base, directory)?),
         None => Some(builds::build_commit(builds::commit_before_changes()?, directory)?),
     };
-    let access = match arguments.redis_port {
-        true => Access::RedisPort { load: builds::build_load(directory)? },
-        false => Access::Plain,
+    let access = match (arguments.redis_port, arguments.etcd_port) {
+        (true, _) => Access::RedisPort { load: builds::build_load(directory)? },
+        (_, true) => Access::EtcdPort { load: builds::build_load(directory)? },
+        _ => Access::Plain,
     };
     // The working tree is built after the commit, so that target/release has its programs afterwards.
     let build = match &arguments.program {

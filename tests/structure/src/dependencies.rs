@@ -28,7 +28,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
     ("doubles", &["types", "wal", "engine"]),
     ("faults", &["daemon", "wal"]),
-    ("chaos", &["types", "tls", "wal", "client", "daemon", "faults", "check", "viewleader", "storaged"]),
+    ("chaos", &["types", "tls", "wal", "client", "daemon", "faults", "check", "viewleader", "storaged", "etcd-front"]),
     ("model", &["types", "viewcore", "replcore"]),
     ("fuzz", &["types", "wire", "replcore", "viewcore", "wal", "engine", "client", "daemon", "doubles"]),
     ("catalogue", &[]),

@@ -43,6 +43,7 @@ impl LoadClients {
                 tasks.spawn(workload.clone().client(WorkloadClient {
                     client: client.clone(),
                     connector: connector.clone(),
+                    viewleaders: access.viewleaders.clone(),
                     coordination: coordination.clone(),
                     workload: index,
                     number,

@@ -10,6 +10,7 @@ mod appends;
 mod bank;
 mod contract;
 mod counters;
+mod etcd;
 mod locks;
 mod redis_commands;
 mod registers;
@@ -40,4 +41,5 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("appends", "append to lists with compare-and-set: strictly serializable", appends::make),
     ("bulk", "like counters, with values of 32 KiB: keeps the storage engines and the log busy", counters::make_bulk),
     ("ttls", "write keys with TTLs and read them: none ends early, is served late, or returns", ttls::make),
+    ("etcd", "use etcd's API through two fronts that die: keys, watches and leases are right", etcd::make),
 ];

@@ -15,6 +15,7 @@ pub(crate) struct WorkloadClient {
     pub(crate) client: Client,
     /// Opens connections with the credentials of `client`, which keeps them valid.
     pub(crate) connector: Connector,
+    pub(crate) viewleaders: Vec<String>,
     pub(crate) coordination: Coordination,
     /// The index of the workload in the list of this run.
     pub(crate) workload: usize,

@@ -19,6 +19,10 @@ pub(crate) enum Access {
     RedisPort {
         load: PathBuf,
     },
+    /// Through the first of two etcd fronts.
+    EtcdPort {
+        load: PathBuf,
+    },
 }
 
 pub(super) fn start(
@@ -31,6 +35,7 @@ pub(super) fn start(
         .args(["playground", "--data-dir"])
         .arg(data.path())
         .args((*access == Access::Encrypted).then_some("--secure"))
+        .args(matches!(access, Access::EtcdPort { .. }).then_some("--etcd"))
         .args(preferred_primary.then_some("--preferred-primary"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -52,13 +57,18 @@ pub(super) fn start(
     let processes = cluster["processes"].as_array().context("cluster.json lists no processes")?;
     let of = |role: &'static str| processes.iter().filter(move |process| process["role"] == role);
     let leaders: Vec<&str> = of("viewleader").filter_map(|process| process["grpc"].as_str()).collect();
-    let data_pids = of("storaged").filter_map(|process| process["pid"].as_u64()?.try_into().ok()).collect();
+    let data_pids =
+        of("storaged").chain(of("etcd")).filter_map(|process| process["pid"].as_u64()?.try_into().ok()).collect();
     let mut bench: Vec<OsString> = Vec::new();
-    if let Access::RedisPort { load } = access {
-        let port = of("storaged").find_map(|node| node["redis"].as_str()).context("this version has no Redis port")?;
+    if let Access::RedisPort { load } | Access::EtcdPort { load } = access {
+        let (client, port) = match of("etcd").next() {
+            Some(front) => ("etcd", front["grpc"].as_str()),
+            None => ("ringleader", of("storaged").find_map(|node| node["redis"].as_str())),
+        };
+        let port = port.context("this version has no Redis port")?;
         let pids: Vec<String> = processes.iter().map(|process| process["pid"].to_string()).collect();
         bench.push(load.into());
-        bench.extend(["ringleader", "--servers", port, "--pids", &pids.join(",")].map(OsString::from));
+        bench.extend([client, "--servers", port, "--pids", &pids.join(",")].map(OsString::from));
     } else {
         bench.push(dhtctl.into());
         bench.extend(["bench", "--output", "json", "--leaders", &leaders.join(",")].map(OsString::from));

@@ -9,6 +9,7 @@ mod crashes;
 mod disasters;
 mod encryption;
 mod engines;
+mod etcd;
 mod everyday_commands;
 mod exports_and_backups;
 mod floods;

@@ -71,7 +71,7 @@ async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Proce
     let (grpc, http, data_dir) = (free_address()?, free_address()?, directory.path().join(format!("{role:?}")));
     let leaders = match role {
         Role::Viewleader => vec![grpc.clone(), free_address()?, free_address()?],
-        Role::Storaged => vec![free_address()?],
+        Role::Storaged | Role::Etcd => vec![free_address()?],
     };
     let process = Process { name: format!("{role:?}"), role, pid: 0, grpc, http, redis: None, data_dir };
     let server = Server::start(&process, &leaders, &[])?;

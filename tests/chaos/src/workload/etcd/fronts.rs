@@ -1,0 +1,131 @@
+//! Two fronts, and connections to them.
+//!
+//! A front has no disk, so a thread with a runtime of its own does as well as a process. Dropping the runtime kills the front
+//! wherever its tasks are, and blocking the thread pauses it.
+
+use crate::random::Random;
+use crate::workload::WorkloadClient;
+use crate::workload::request_outcome::RequestOutcome;
+use crate::workload::timed_request::TimedRequest;
+use client::{Connector, Leaders};
+use etcd_front::{Config, Front, Port};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
+
+const LIFE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each write without an answer makes the history harder to check.
+const REST_AFTER_FAILURE: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+struct Shared {
+    ports: [AtomicU16; 2],
+    faults: AtomicUsize,
+    is_stopped: AtomicBool,
+}
+
+pub(super) struct Fronts(Arc<Shared>);
+
+impl Fronts {
+    pub(super) fn start(worker: &mut WorkloadClient) -> Fronts {
+        let shared = Arc::new(Shared::default());
+        for index in 0..2 {
+            let (shared, mut worker) =
+                (shared.clone(), WorkloadClient { random: Random::new(worker.random.next()), ..worker.clone() });
+            std::thread::spawn(move || {
+                while !shared.is_stopped.load(Relaxed) {
+                    let runtime =
+                        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
+                    runtime.block_on(async {
+                        tokio::select! {
+                            () = serve(&shared.ports[index], worker.connector.clone(), worker.viewleaders.clone()) => {}
+                            () = disturb(&shared, &mut worker) => {}
+                        }
+                    });
+                    shared.ports[index].store(0, Relaxed);
+                    runtime.shutdown_background();
+                }
+            });
+        }
+        Fronts(shared)
+    }
+
+    pub(super) fn faults(&self) -> usize {
+        self.0.faults.load(Relaxed)
+    }
+
+    pub(super) fn stop(&self) {
+        self.0.is_stopped.store(true, Relaxed);
+    }
+
+    pub(super) async fn connect(&self, index: usize) -> Option<Channel> {
+        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", self.0.ports[index].load(Relaxed))).ok()?;
+        endpoint.timeout(CALL_TIMEOUT).connect().await.ok()
+    }
+}
+
+async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>) {
+    let ports = vec![Port { namespace: "chaos".parse().expect("it is a name"), address: "127.0.0.1:0".to_owned() }];
+    let config = Config { ports, advertise: Vec::new(), tls: tls::CertificateFiles::default(), is_insecure: false };
+    let front = Front::bind(config).await.expect("a port is free");
+    front.addresses().for_each(|address| port.store(address.port(), Relaxed));
+    let leaders = Leaders::through(connector, &viewleaders).expect("other clients use these addresses");
+    // Servers whose clocks are wrong may refuse its certificate. It then starts again, as under a supervisor.
+    let _refused = front.serve(leaders).await;
+    tokio::time::sleep(REST_AFTER_FAILURE).await;
+}
+
+/// Returns when the front is to be killed.
+async fn disturb(shared: &Shared, worker: &mut WorkloadClient) {
+    while !shared.is_stopped.load(Relaxed) {
+        tokio::time::sleep(worker.random.between(LIFE.0, LIFE.1)).await;
+        if worker.load.has_ended() {
+            continue;
+        }
+        shared.faults.fetch_add(1, Relaxed);
+        if worker.random.percent(50) {
+            return;
+        }
+        std::thread::sleep(worker.random.between(PAUSE.0, PAUSE.1));
+    }
+}
+
+/// Sends each call to a random front.
+pub(super) struct Caller<'a> {
+    fronts: &'a Fronts,
+    channels: [Option<Channel>; 2],
+    pub(super) worker: WorkloadClient,
+}
+
+impl<'a> Caller<'a> {
+    pub(super) fn new(fronts: &'a Fronts, worker: WorkloadClient) -> Caller<'a> {
+        Caller { fronts, channels: [None, None], worker }
+    }
+
+    pub(super) async fn call<T, F>(&mut self, call: impl FnOnce(Channel) -> F) -> TimedRequest<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let (index, called_us) = (self.worker.random.below(2), self.worker.load.now_us());
+        if self.channels[index].is_none() {
+            self.channels[index] = self.fronts.connect(index).await;
+        }
+        let outcome = match self.channels[index].clone() {
+            Some(channel) => {
+                call(channel).await.map_or(RequestOutcome::Unknown, |it| RequestOutcome::Done(it.into_inner()))
+            }
+            None => RequestOutcome::NotDone,
+        };
+        let answered_us = self.worker.load.now_us();
+        self.worker.count(&outcome, called_us, true);
+        if !matches!(outcome, RequestOutcome::Done(_)) {
+            self.channels[index] = None;
+            tokio::time::sleep(REST_AFTER_FAILURE).await;
+        }
+        TimedRequest { called_us, answered_us, outcome }
+    }
+}

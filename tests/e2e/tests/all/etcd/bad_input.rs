@@ -1,0 +1,118 @@
+//! Clients that ask too much, or read nothing, get an error and cost little.
+
+use super::support::*;
+use anyhow::{Result, ensure};
+use e2e::Role;
+use e2e::dhtctl_commands::{exit_code, run_refused};
+use e2e::http_client::ask;
+use etcd_front::api::request_op::Request;
+use etcd_front::api::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+fn transaction(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
+    TxnRequest {
+        success: requests.into_iter().map(|it| RequestOp { request: Some(it) }).collect(),
+        ..TxnRequest::default()
+    }
+}
+
+#[tokio::test]
+async fn requests_past_the_limits_are_refused() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let ([front, _], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[0].pid.cast_unsigned());
+    let idle_mib = memory_mib(pid, "VmHWM")?;
+    ensure_refused(&front.put("a", vec![0; 1_600_000]).await, "etcdserver: request is too large")?;
+    ensure_refused(&front.put("a", vec![0; 50_000_000]).await, "larger than max")?;
+    let deep = (0..120).fold(TxnRequest::default(), |inner, _| transaction([Request::RequestTxn(inner)]));
+    let wide = TxnRequest { success: vec![RequestOp::default(); 900_000], ..TxnRequest::default() };
+    for request in [deep, wide] {
+        ensure_refused(&front.kv().txn(request).await, "etcdserver: too many operations")?;
+    }
+    front.put("a", vec![0; 1_000_000]).await?;
+    ensure_refused(&front.kv().txn(transaction(vec![Request::RequestRange(all_keys()); 128])).await, "too often")?;
+
+    let deep = format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(5000), "}]}".repeat(5000));
+    let wide = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(1_000_000));
+    for body in [
+        &deep,
+        &wide,
+        "{",
+        "[]",
+        "{}{}",
+        r#"{"compare": [{"key": "%"}]}"#,
+        r#"{"compare": [{"key": "YQ==", "target": 9}]}"#,
+    ] {
+        let answer = ask(&front.address, "POST", "/v3/kv/txn", &[], body).await?;
+        ensure!(answer.status == 400 && answer.json()?["code"] == 3, "{body:.50}: {answer:?}");
+    }
+    ensure!(ask(&front.address, "POST", "/v3/kv/txn", &[("origin", "http://example.org")], "{}").await?.status == 403);
+    ensure!(ask(&front.address, "POST", "/v3/cluster/member/add", &[], "{}").await?.status == 501);
+
+    ensure!(front.put("a", "").await? == 3, "a refused request has made a revision");
+    let more_mib = memory_mib(pid, "VmHWM")? - idle_mib;
+    ensure!(more_mib < 80, "the front has taken {more_mib} MiB more");
+    run_refused(&playground.leaders()?, "etcd --listen 0.0.0.0:0", exit_code::USAGE, &["--cert-file", "--insecure"])?;
+    run_refused(&playground.leaders()?, "etcd --namespace a,b", exit_code::USAGE, &["b=PORT"])
+}
+
+/// Guards against a queue for each watcher, and against connections that keep their memory for good.
+#[tokio::test]
+#[ignore = "slow"]
+async fn watchers_that_never_read_are_dropped() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let ([front, _], mut deaf) = (fronts(&playground)?, Vec::new());
+    let body = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
+    for _ in 0..8 {
+        let mut socket = TcpStream::connect(&front.address).await?;
+        let request = format!("POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        socket.write_all(request.as_bytes()).await?;
+        deaf.push(socket);
+    }
+    let (mut deaf_grpc, mut attentive) =
+        (Etcd::at(&front.address)?.watch(watch_all_from(1)).await?, front.watch(watch_all_from(1)).await?);
+    for _ in 0..30 {
+        let revision = front.put("a", vec![0; 1_000_000]).await?;
+        ensure!(attentive.revisions_until(revision).await? == [revision]);
+    }
+    let log = playground.directory().join("e1.log");
+    let closed = || std::fs::read_to_string(&log).unwrap_or_default().matches("reads nothing").count();
+    eventually("the connections are closed", async || closed() == deaf.len() + 1).await?;
+    ensure!(deaf_grpc.revisions_until(31).await.is_err());
+    for mut socket in deaf {
+        tokio::time::timeout(PATIENCE, socket.read_to_end(&mut Vec::new())).await??;
+    }
+    // The other front has the same keys and no watchers. Queues would take 9 times 30 MB.
+    let peak = |front: usize| memory_mib(playground.of(Role::Etcd)?[front].pid.cast_unsigned(), "VmHWM");
+    ensure!(peak(0)? < peak(1)? + 200, "the fronts have taken {} and {} MiB", peak(0)?, peak(1)?);
+    ensure!(attentive.revisions_until(front.put("a", "").await?).await? == [32]);
+    Ok(())
+}
+
+/// Guards against a flood that takes the memory or the turns of another namespace.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_flood_gets_errors_and_stops_no_neighbour() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let (flooded, quiet) = (e2e::free_address()?, e2e::free_address()?);
+    let _front =
+        Front::start(&playground, &flooded, &format!("a,b={}", quiet.rsplit(':').next().unwrap_or_default()), "")?;
+    Etcd::at(&flooded)?.put("a", "").await?;
+    // Each announces a large request, and sends none of it.
+    let mut sockets = Vec::new();
+    for _ in 0..64 {
+        sockets.push(TcpStream::connect(&flooded).await?);
+    }
+    for socket in &mut sockets {
+        socket.write_all(b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: 4000000\r\n\r\n").await?;
+    }
+    let statuses = sockets.iter_mut().map(|socket| {
+        Box::pin(async {
+            let mut status = [0; 12];
+            socket.read_exact(&mut status).await.map(|_| status)
+        })
+    });
+    ensure!(&futures::future::select_all(statuses).await.0? == b"HTTP/1.1 429");
+    ensure!(Etcd::at(&quiet)?.put("a", vec![0; 1_000_000]).await? == 2);
+    Ok(())
+}

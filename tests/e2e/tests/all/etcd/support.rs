@@ -1,0 +1,161 @@
+//! A small client of etcd's API.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use e2e::dhtctl_commands::command;
+use e2e::playground::await_condition;
+use e2e::{Playground, Role};
+use etcd_front::api::kv_client::KvClient;
+use etcd_front::api::lease_client::LeaseClient;
+use etcd_front::api::watch_client::WatchClient;
+use etcd_front::api::watch_request::RequestUnion;
+use etcd_front::api::*;
+use futures::channel::mpsc;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Status, Streaming};
+
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// One viewleader, one storage node and two fronts.
+pub(super) fn small_playground(more: &[&str]) -> Result<Playground> {
+    let arguments = [&["--etcd", "--leaders", "1", "--storage", "1"], more].concat();
+    Playground::start(&arguments, &[("DHT_REPLICATION", "1"), ("DHT_PARTITIONS", "4")])
+}
+
+pub(super) fn fronts(playground: &Playground) -> Result<[Etcd; 2]> {
+    let fronts = playground.of(Role::Etcd)?;
+    Ok([Etcd::at(&fronts[0].grpc)?, Etcd::at(&fronts[1].grpc)?])
+}
+
+/// A front that a test starts itself. It ends when this is dropped.
+pub(super) struct Front(pub(super) Child);
+
+impl Front {
+    pub(super) fn start(playground: &Playground, address: &str, namespaces: &str, token: &str) -> Result<Front> {
+        let mut command = command(&playground.leaders()?, &format!("etcd --listen {address} --namespace {namespaces}"));
+        let front = Front(command.env("DHT_TOKEN", token).stderr(Stdio::null()).spawn()?);
+        await_condition("the front listens", || Ok(std::net::TcpStream::connect(address).is_ok()))?;
+        Ok(front)
+    }
+}
+
+impl Drop for Front {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+pub(super) fn memory_mib(pid: u32, field: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)).context("no such field")?;
+    Ok(kib.trim_matches(|c: char| !c.is_ascii_digit()).parse::<u64>()? >> 10)
+}
+
+pub(super) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) -> Result<()> {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, wait).await.with_context(|| format!("not in time: {what}"))
+}
+
+pub(super) fn ensure_refused<T: std::fmt::Debug>(answer: &Result<T, Status>, text: &str) -> Result<()> {
+    ensure!(answer.as_ref().is_err_and(|status| status.message().contains(text)), "expected {text:?}: {answer:.200?}");
+    Ok(())
+}
+
+pub(super) fn all_keys() -> RangeRequest {
+    RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() }
+}
+
+pub(super) fn watch_all_from(start_revision: i64) -> RequestUnion {
+    let RangeRequest { key, range_end, .. } = all_keys();
+    RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
+}
+
+#[derive(Clone)]
+pub(super) struct Etcd {
+    pub(super) address: String,
+    pub(super) channel: Channel,
+}
+
+impl Etcd {
+    pub(super) fn at(address: &str) -> Result<Etcd> {
+        let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
+        Ok(Etcd { address: address.to_owned(), channel })
+    }
+
+    pub(super) fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    pub(super) fn leases(&self) -> LeaseClient<Channel> {
+        LeaseClient::new(self.channel.clone())
+    }
+
+    /// Returns the revision.
+    pub(super) async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<i64, Status> {
+        let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
+        Ok(self.kv().put(put).await?.into_inner().header.unwrap_or_default().revision)
+    }
+
+    /// Writes a key with a new lease.
+    pub(super) async fn put_for(&self, key: &str, ttl: i64) -> Result<i64> {
+        let lease = self.leases().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.into_inner().id;
+        self.kv().put(PutRequest { key: key.to_owned().into(), lease, ..PutRequest::default() }).await?;
+        Ok(lease)
+    }
+
+    pub(super) async fn get(&self, key: &str) -> Result<Option<KeyValue>, Status> {
+        Ok(self.range(RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }).await?.kvs.pop())
+    }
+
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        Ok(self.kv().range(request).await?.into_inner())
+    }
+
+    pub(super) async fn compact(&self, revision: i64) -> Result<CompactionResponse, Status> {
+        Ok(self.kv().compact(CompactionRequest { revision, physical: true }).await?.into_inner())
+    }
+
+    pub(super) async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        let mut answers = self.leases().lease_keep_alive(futures::stream::iter([LeaseKeepAliveRequest { id }])).await?;
+        answers.get_mut().message().await?.ok_or_else(|| Status::unknown("no answer"))
+    }
+
+    pub(super) async fn watch(&self, first: RequestUnion) -> Result<Watch> {
+        let (requests, sent) = mpsc::unbounded();
+        requests.unbounded_send(WatchRequest { request_union: Some(first) })?;
+        let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        Ok(Watch { requests, responses: client.watch(sent).await?.into_inner() })
+    }
+}
+
+pub(super) struct Watch {
+    requests: mpsc::UnboundedSender<WatchRequest>,
+    responses: Streaming<WatchResponse>,
+}
+
+impl Watch {
+    pub(super) fn send(&self, request: RequestUnion) -> Result<()> {
+        Ok(self.requests.unbounded_send(WatchRequest { request_union: Some(request) })?)
+    }
+
+    pub(super) async fn next(&mut self) -> Result<WatchResponse> {
+        tokio::time::timeout(PATIENCE, self.responses.message()).await??.context("the watch has ended")
+    }
+
+    /// The revisions of all events up to this one.
+    pub(super) async fn revisions_until(&mut self, last: i64) -> Result<Vec<i64>> {
+        let mut revisions = Vec::new();
+        while revisions.last() < Some(&last) {
+            let response = self.next().await?;
+            ensure!(!response.canceled, "{response:?}");
+            revisions.extend(response.events.into_iter().map(|event| event.kv.unwrap_or_default().mod_revision));
+        }
+        Ok(revisions)
+    }
+}
