@@ -123,3 +123,8 @@ def engines(reader):
 
 def redis(reader):
     reader.read_on()
+
+
+def etcd(reader):
+    reader.read_on()
+    reader.type("etcdctl get greeting", "hello")

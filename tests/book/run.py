@@ -28,6 +28,7 @@ PAGES = {
     "docs/security.md": pages.security,
     "docs/engines.md": pages.engines,
     "docs/redis.md": pages.redis,
+    "docs/etcd.md": pages.etcd,
     "docs/http.md": pages.http,
     "docs/grpc.md": pages.grpc,
     "docs/traces.md": traces.traces,

@@ -123,7 +123,7 @@ async fn insist<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -
                 return Err(Failure::usage(error.to_string()));
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::warn!(%error, "waiting for the cluster")
+                tracing::warn!(%error, "waiting for the cluster");
             }
             Err(_) => {}
         }

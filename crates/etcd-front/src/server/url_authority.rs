@@ -45,7 +45,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for UrlAuthority<R> {
             beginning.extend(new.iter().take(BEGINNING_BYTES_MAX));
             match find_authority(&beginning) {
                 Some(at) => {
-                    at.checked_sub(before).and_then(|at| new[at..].first_chunk_mut()).into_iter().for_each(mend)
+                    at.checked_sub(before).and_then(|at| new[at..].first_chunk_mut()).into_iter().for_each(mend);
                 }
                 None => self.beginning = Some(beginning).filter(|beginning| beginning.len() < BEGINNING_BYTES_MAX),
             }

@@ -1,0 +1,72 @@
+//! Connections with an operator's own certificates.
+
+#![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use std::path::{Path, PathBuf};
+use tls::{CertificateFiles, FileAcceptor};
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+/// rcgen is built without its feature for this.
+fn write_pem(path: PathBuf, label: &str, der: &[u8]) -> PathBuf {
+    let text = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, der);
+    std::fs::write(&path, format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")).unwrap();
+    path
+}
+
+impl Authority {
+    fn new() -> Authority {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    /// The files of a holder who trusts `trusted`.
+    fn issue(&self, directory: &Path, name: &str, trusted: &Authority) -> CertificateFiles {
+        let (mut params, key) =
+            (CertificateParams::new(["localhost".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        params.distinguished_name.remove(DnType::CommonName);
+        params.distinguished_name.push(DnType::OrganizationName, "not the name");
+        params.distinguished_name.push(DnType::CommonName, name);
+        let write =
+            |extension, label, der: &[u8]| write_pem(directory.join(name).with_extension(extension), label, der);
+        let certificate = write("pem", "CERTIFICATE", params.signed_by(&key, &self.0).unwrap().der());
+        let own = Some((certificate, write("key", "PRIVATE KEY", &key.serialize_der())));
+        CertificateFiles { own, authority: Some(write("ca", "CERTIFICATE", trusted.0.der())) }
+    }
+}
+
+/// The client's name; `None` if the handshake fails.
+async fn connect(server: &FileAcceptor, client: &CertificateFiles) -> Option<Option<String>> {
+    let (near, far) = tokio::io::duplex(64 << 10);
+    let (accepted, connected) = tokio::join!(server.accept(near), client.connect("localhost", far));
+    connected.and(accepted).ok().map(|(_, name)| name)
+}
+
+#[tokio::test]
+async fn only_the_trusted_authority_names_clients() {
+    let (directory, ours, theirs) = (tempfile::tempdir().unwrap(), Authority::new(), Authority::new());
+    let server = FileAcceptor::new(ours.issue(directory.path(), "server", &ours)).unwrap();
+    let (ann, eve) = (ours.issue(directory.path(), "ann", &ours), theirs.issue(directory.path(), "eve", &ours));
+    assert_eq!(connect(&server, &ann).await, Some(Some("ann".to_owned())));
+    assert_eq!(connect(&server, &CertificateFiles { own: None, ..ann.clone() }).await, Some(None));
+    assert_eq!(connect(&server, &eve).await, None);
+
+    // A file that is half written changes nothing. Complete ones count at once.
+    std::fs::write(directory.path().join("server.pem"), "").unwrap();
+    assert!(connect(&server, &ann).await.is_some());
+    let replaced = ours.issue(directory.path(), "server", &theirs).authority.unwrap();
+    std::fs::File::open(replaced).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!((connect(&server, &ann).await, connect(&server, &eve).await), (None, Some(Some("eve".to_owned()))));
+}
+
+#[test]
+fn an_error_names_the_file() {
+    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let [a, b] = ["a", "b"].map(|name| authority.issue(directory.path(), name, &authority).own.unwrap());
+    for (own, named) in [((a.0.clone(), b.1), "b.key its key?"), ((a.1.clone(), a.1), "a.key: it has no certificate")] {
+        let error = FileAcceptor::new(CertificateFiles { own: Some(own), authority: None }).unwrap_err();
+        assert!(error.contains(named), "{error}");
+    }
+}
