@@ -17,6 +17,8 @@ use types::limits::numbers_unused_at;
 const COMMIT_BYTES: usize = 1 << 20;
 const COMMIT_JOBS_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Each attempt at a damaged namespace reads all of it.
+const RELOAD_PAUSE: Duration = Duration::from_secs(5);
 /// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
 const OUTAGE: Duration = Duration::from_secs(1);
 const RENEWAL_TIME: Duration = Duration::from_secs(2);
@@ -70,7 +72,7 @@ impl Writer {
                 finish(std::mem::take(&mut self.jobs), &Err(Refusal::from(&error)));
                 self.shared.note_version(Shared::UNKNOWN);
                 self.expires_after = Instant::now() + RENEWAL_TIME;
-                sleep(RETRY_PAUSE).await;
+                sleep(if matches!(error, Error::Damaged(..)) { RELOAD_PAUSE } else { RETRY_PAUSE }).await;
             }
         }
     }

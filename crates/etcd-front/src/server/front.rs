@@ -83,8 +83,7 @@ impl Front {
     /// # Errors
     /// If the cluster refuses the front when it starts.
     pub async fn serve(self, leaders: Leaders) -> Result<(), Failure> {
-        let connect =
-            || async { Ok(Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT }).await?) };
+        let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
         let namespaces = Namespaces::new(insist(connect).await?);
         let (access, follow_users) = Access::new(leaders);
         // One more share is left for the connections to the cluster.
@@ -94,7 +93,14 @@ impl Front {
             let (namespaces, access, tls) = (namespaces.clone(), access.clone(), self.tls.clone());
             let members = Members::new(&self.advertise, address);
             ports.spawn(async move {
-                if insist(|| namespaces.ensure(&name)).await? {
+                let create = || async {
+                    match namespaces.ensure(&name).await {
+                        Err(Error::Store(error)) => Err(error),
+                        // A namespace that can't be read tells its clients why.
+                        created => Ok(created.unwrap_or(false)),
+                    }
+                };
+                if insist(create).await? {
                     tracing::info!(namespace = %name, "created the namespace");
                 }
                 tracing::info!(namespace = %name, %address, "listening");
@@ -111,15 +117,15 @@ impl Front {
 }
 
 /// Repeats a call until the cluster answers.
-async fn insist<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Failure> {
+async fn insist<T, F: Future<Output = Result<T, client::Error>>>(call: impl Fn() -> F) -> Result<T, Failure> {
     let mut has_warned = false;
     loop {
         match call().await {
             Ok(answer) => return Ok(answer),
-            Err(Error::Store(error @ client::Error::NotDone { code: ErrorCode::Refused, .. })) => {
+            Err(error @ client::Error::NotDone { code: ErrorCode::Refused, .. }) => {
                 return Err(Failure::new(Exit::Denied, error.to_string()));
             }
-            Err(Error::Store(error @ (client::Error::Usage(_) | client::Error::NotAServer { .. }))) => {
+            Err(error @ (client::Error::Usage(_) | client::Error::NotAServer { .. })) => {
                 return Err(Failure::usage(error.to_string()));
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => {

@@ -68,7 +68,13 @@ async fn a_damaged_namespace_is_not_served() -> Result<()> {
     front.put("a", "1").await?;
     let keys = String::from_utf8(run(&leaders, "scan --keys-only --output raw", 0)?.stdout)?;
     let slot = keys.lines().find(|key| key.contains("/log/")).context("no slot")?;
-    for (change, words) in [(format!("setr {slot} x"), "checksum"), (format!("delr {slot}"), "missing")] {
+    let head = "setr _etcd/{default}/head";
+    for (change, words) in [
+        (format!("setr {slot} x"), "checksum"),
+        (format!("delr {slot}"), "missing"),
+        (format!("{head} x"), "its head can't be read"),
+        (format!(r#"{head} {{"format":2}}"#), "upgrade"),
+    ] {
         run(&leaders, &change, 0)?;
         let address = free_address()?;
         let _front = Front::start(&playground, &address, "default", "")?;

@@ -1,12 +1,13 @@
 //! The playground's processes: starts, watches, restarts and stops them.
 
 use super::additions::Addition;
-use super::cluster_file::{ClusterFile, Process, Role};
+use super::cluster_file::{self, ClusterFile, Process, Role};
 use super::flags::PlaygroundFlags;
 use crate::terminal::output;
 use daemon::Failure;
 use daemon::identity_directory::IdentityDirectory;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
@@ -49,6 +50,8 @@ pub(super) struct Processes {
     memory_bytes: Option<u64>,
     engines: Vec<EngineKind>,
     prefers_first_node: bool,
+    /// For the etcd fronts. A cluster from an earlier start may have users.
+    token: Option<OsString>,
     running: BTreeMap<String, Running>,
     ends: (mpsc::UnboundedSender<Ended>, mpsc::UnboundedReceiver<Ended>),
 }
@@ -67,6 +70,7 @@ impl Processes {
             memory_bytes: flags.memory,
             engines: flags.engine.clone(),
             prefers_first_node: flags.preferred_primary,
+            token: std::env::var_os("DHT_TOKEN").filter(|_| directory.join(cluster_file::NAME).exists()),
             directory: directory.to_owned(),
             identity,
             running: BTreeMap::new(),
@@ -196,6 +200,7 @@ impl Processes {
             .env_remove("DHT_IDENTITY_DIR")
             .env_remove("DHT_TOKEN")
             .env_remove("DHT_TOKEN_FILE")
+            .envs(self.token.iter().filter(|_| process.role == Role::Etcd).map(|token| ("DHT_TOKEN", token)))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::from(log))
