@@ -24,6 +24,8 @@ const REST_AFTER_FAILURE: Duration = Duration::from_millis(200);
 #[derive(Default)]
 struct Shared {
     ports: [AtomicU16; 2],
+    /// The front has answered since its last fault. Only then may the other one fail, so that one should always serve.
+    has_answered: [AtomicBool; 2],
     faults: AtomicUsize,
     is_stopped: AtomicBool,
 }
@@ -43,10 +45,11 @@ impl Fronts {
                     runtime.block_on(async {
                         tokio::select! {
                             () = serve(&shared.ports[index], worker.connector.clone(), worker.viewleaders.clone()) => {}
-                            () = disturb(&shared, &mut worker) => {}
+                            () = disturb(&shared, index, &mut worker) => {}
                         }
                     });
                     shared.ports[index].store(0, Relaxed);
+                    shared.has_answered[index].store(false, Relaxed);
                     runtime.shutdown_background();
                 }
             });
@@ -80,12 +83,13 @@ async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>)
 }
 
 /// Returns when the front is to be killed.
-async fn disturb(shared: &Shared, worker: &mut WorkloadClient) {
+async fn disturb(shared: &Shared, index: usize, worker: &mut WorkloadClient) {
     while !shared.is_stopped.load(Relaxed) {
         tokio::time::sleep(worker.random.between(LIFE.0, LIFE.1)).await;
-        if worker.load.has_ended() {
+        if worker.load.has_ended() || !shared.has_answered[1 - index].load(Relaxed) {
             continue;
         }
+        shared.has_answered[index].store(false, Relaxed);
         shared.faults.fetch_add(1, Relaxed);
         if worker.random.percent(50) {
             return;
@@ -122,7 +126,9 @@ impl<'a> Caller<'a> {
         };
         let answered_us = self.worker.load.now_us();
         self.worker.count(&outcome, called_us, true);
-        if !matches!(outcome, RequestOutcome::Done(_)) {
+        if matches!(outcome, RequestOutcome::Done(_)) {
+            self.fronts.0.has_answered[index].store(true, Relaxed);
+        } else {
             self.channels[index] = None;
             tokio::time::sleep(REST_AFTER_FAILURE).await;
         }
