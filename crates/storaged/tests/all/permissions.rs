@@ -126,7 +126,9 @@ async fn no_request_gets_around_a_prefix() {
         for (way, operation) in transactions.into_iter().chain(others) {
             // Without a check, some of them would wait for the viewleaders.
             let outcome = timeout(PATIENCE, ann.insist(operation)).await;
-            assert!(outcome.as_ref().is_ok_and(is_denied), "{way} at node {node}: {outcome:?}");
+            // A fencing token that was never issued is refused with the same code.
+            let is_not_allowed = outcome.as_ref().is_ok_and(is_denied) && format!("{outcome:?}").contains("may not");
+            assert!(is_not_allowed, "{way} at node {node}: {outcome:?}");
         }
         assert_eq!(ann.get("app/x").await.as_deref(), Some("old"));
         let list = ann.insist(scan("app/", "")).await;
