@@ -5,7 +5,12 @@ use super::range::{self, Effort};
 use super::state::State;
 use crate::api::request_op::Request;
 use crate::api::response_op::Response;
-use crate::api::*;
+use crate::api::{
+    CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
+    header,
+};
 use crate::refusal::Refusal;
 
 /// The shortest TTL that etcd grants with its default election timeout, and the longest.
