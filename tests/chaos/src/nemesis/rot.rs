@@ -34,7 +34,12 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
         let tag = format!("<{:06x}>", context.random.below(1 << 24));
         let value = tag.repeat(TAGS_PER_VALUE);
         for key in &keys {
-            client.put(key.clone(), value.clone(), Condition::None).await?;
+            let put = || client.put(key.clone(), value.clone(), Condition::None);
+            // P29 (honest outcomes): after wrong clocks, a new client's first stamp may be refused when it repeats an attempt.
+            match put().await {
+                Err(client::Error::Unknown { .. }) => put().await?,
+                outcome => outcome?,
+            };
         }
         let flipped = flip_when_stored(context, target, &tag).await?;
         if context.cluster.verify(target).await?.is_empty() {
