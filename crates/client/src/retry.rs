@@ -22,6 +22,8 @@ use wire::v1;
 /// How long the first attempt waits for an answer. Each timeout doubles it, so a primary that hangs costs little, and a
 /// slow one gets its chance.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
+/// A node reads the pages of a scan one after the other. Asking again too soon would make it read them twice.
+const PAGE_TIME_FACTOR: u32 = 8;
 /// The pause between attempts doubles from the first value to the second. Its actual length is random, at least half of
 /// it.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -149,7 +151,9 @@ impl<'a> RetriedRequest<'a> {
 
     /// Sends the next attempt. Returns `None` if the view knows no node for it.
     fn send(&mut self, now: Instant) -> Option<(oneshot::Receiver<Reply>, Option<PendingReceipt>)> {
-        let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(self.operation.time_factor() << self.timeouts.min(10));
+        let is_page = matches!(self.operation, ClientOperation::Scan(..));
+        let factor = if is_page { PAGE_TIME_FACTOR } else { self.operation.time_factor() };
+        let attempt_timeout = ATTEMPT_TIMEOUT_MIN.saturating_mul(factor << self.timeouts.min(10));
         let attempt_deadline = self.deadline.min(now + attempt_timeout);
         let remaining_ms = self.deadline.duration_since(now).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         let operation = Some(self.operation.to_wire());
