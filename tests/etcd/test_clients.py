@@ -1,4 +1,4 @@
-"""etcdctl, a Python library on the JSON gateway, and a Node library on gRPC."""
+"""etcdctl, CoreDNS, a Python library on the JSON gateway, and a Node library on gRPC."""
 
 import json
 import signal
@@ -6,6 +6,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import dns.message
+import dns.query
 import etcd3gw
 import pytest
 from conftest import free_port, until
@@ -101,6 +103,19 @@ def test_certificates(cluster):
     cluster.certificate("front", "front", "other")
     assert is_served("other", "app")
     assert not is_served("ca", "app")
+
+
+@only_plain
+def test_coredns(cluster):
+    """Version 1.8.4 has etcd's client 3.5.0. Its `:authority` is no address, and comes again after some dozen calls."""
+    port = free_port()
+    (cluster.work / "Corefile").write_text(f"test:{port} {{\nbind 127.0.0.1\netcd {{\nendpoint {' '.join(cluster.urls)}\n}}\n}}\n")
+    cluster.run(cluster.etcdctl('put /skydns/test/www {"host":"192.0.2.1"}'))
+    cluster.start("coredns", "coredns")
+    until(lambda: "CoreDNS-" in cluster.log("coredns"))
+    for _ in range(1000):
+        reply = dns.query.udp(dns.message.make_query("www.test", "A"), "127.0.0.1", port=port, timeout=10)
+        assert [record.address for records in reply.answer for record in records] == ["192.0.2.1"]
 
 
 @only_plain

@@ -1,6 +1,7 @@
 //! A call, whether it has come by gRPC or as JSON.
 
 use super::access::Caller;
+use super::authority;
 use super::connection::Connection;
 use super::limits::{Limits, Permit};
 use crate::api::{self, Answer, ResponseHeader};
@@ -12,6 +13,7 @@ use futures::stream::BoxStream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use std::convert::Infallible;
@@ -124,8 +126,7 @@ pub(super) enum Encoding {
 pub(super) struct Call {
     pub(super) method: Method,
     pub(super) caller: Caller,
-    /// The address that the client has used.
-    pub(super) authority: String,
+    authority: Option<Authority>,
     /// The client wants its stream to end if the front is cut off from the store.
     pub(super) requires_leader: bool,
     pub(super) connection: Arc<Connection>,
@@ -140,9 +141,13 @@ impl Call {
             (None, Some(name)) => Caller::Certified(name.clone()),
             (None, None) => Caller::Stranger { is_encrypted: connection.is_encrypted },
         };
-        let authority = request.uri.authority().map(|it| it.as_str()).or(header("host")).unwrap_or_default().to_owned();
         let requires_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
-        Call { method, caller, authority, requires_leader, connection, encoding }
+        Call { method, caller, authority: authority::of(request), requires_leader, connection, encoding }
+    }
+
+    /// Where this client reaches the front.
+    pub(super) fn address(&self) -> String {
+        self.authority.as_ref().map_or_else(|| self.connection.address.to_string(), Authority::to_string)
     }
 
     /// `ids` are those of the cluster and of the member.

@@ -3,6 +3,7 @@
 use super::limits::Permit;
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,8 +13,10 @@ use tokio::time::Instant;
 const SEND_MAX: Duration = Duration::from_secs(30);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Connection {
+    /// The front's end of it.
+    pub(super) address: SocketAddr,
     /// The common name in the client's certificate.
     pub(super) certified: Option<Arc<str>>,
     pub(super) is_encrypted: bool,
@@ -31,8 +34,18 @@ struct Unsent {
 }
 
 impl Connection {
-    pub(super) fn encrypted(certified: Option<String>) -> Connection {
-        Connection { certified: certified.map(Arc::from), is_encrypted: true, ..Connection::default() }
+    pub(super) fn plain(address: SocketAddr) -> Connection {
+        Connection {
+            address,
+            certified: None,
+            is_encrypted: false,
+            unsent: Mutex::default(),
+            serial: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn encrypted(address: SocketAddr, certified: Option<String>) -> Connection {
+        Connection { certified: certified.map(Arc::from), is_encrypted: true, ..Connection::plain(address) }
     }
 
     fn unsent(&self) -> MutexGuard<'_, BTreeSet<(Instant, u64)>> {
@@ -74,7 +87,7 @@ mod tests {
     /// Guards against closing an idle connection, and against keeping one whose client reads nothing.
     #[tokio::test(start_paused = true)]
     async fn only_an_unsent_answer_stalls_a_connection() {
-        let connection = Arc::new(Connection::default());
+        let connection = Arc::new(Connection::plain(([127, 0, 0, 1], 2379).into()));
         drop(connection.track(vec![1], None));
         assert!(tokio::time::timeout(10 * SEND_MAX, connection.stalled()).await.is_err());
         let _unsent = connection.track(vec![1], None);

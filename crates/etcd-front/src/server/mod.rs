@@ -6,6 +6,7 @@
 //! ```
 
 mod access;
+mod authority;
 mod call;
 mod connection;
 mod front;
@@ -15,7 +16,6 @@ mod limits;
 mod members;
 mod port;
 mod service;
-mod url_authority;
 mod watch_stream;
 
 pub use front::{Config, Front, Port};

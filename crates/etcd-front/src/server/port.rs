@@ -1,8 +1,8 @@
 //! Accepts the connections of one namespace. HTTP/1 and HTTP/2 share the port.
 
+use super::authority::Renaming;
 use super::connection::Connection;
 use super::service::Service;
-use super::url_authority::UrlAuthority;
 use super::{grpc, json};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -51,11 +51,13 @@ pub(super) async fn serve(
 
 async fn greet(socket: TcpStream, service: Arc<Service>, tls: Option<Arc<FileAcceptor>>) {
     // Fails only if the connection has ended.
-    let (Ok(()), Ok(client)) = (socket.set_nodelay(true), socket.peer_addr()) else { return };
+    let (Ok(()), Ok(client), Ok(own)) = (socket.set_nodelay(true), socket.peer_addr(), socket.local_addr()) else {
+        return;
+    };
     let has_stalled = match tls {
-        None => talk(socket, &service, Connection::default()).await,
+        None => talk(socket, &service, Connection::plain(own)).await,
         Some(tls) => match timeout(HANDSHAKE_MAX, tls.accept(socket)).await.unwrap_or_else(|late| Err(late.into())) {
-            Ok((socket, name)) => talk(socket, &service, Connection::encrypted(name)).await,
+            Ok((socket, name)) => talk(socket, &service, Connection::encrypted(own, name)).await,
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                 return tracing::warn!(namespace = %service.namespace.name(), %client, %error, "refused a TLS handshake");
             }
@@ -89,7 +91,7 @@ async fn talk(
         !has_asked.load(Ordering::Relaxed)
     };
     let (reader, writer) = tokio::io::split(socket);
-    let socket = tokio::io::join(UrlAuthority::new(reader), writer);
+    let socket = tokio::io::join(Renaming::new(reader), writer);
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
     let mut http2 = builder.http2();

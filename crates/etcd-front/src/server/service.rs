@@ -36,7 +36,7 @@ impl Service {
         Service { prefix: namespace.name().prefix(), namespace, limits: Limits::new(), access, members }
     }
 
-    /// Reads nothing from a caller who is not allowed in.
+    /// Checks the permissions before it reads a message.
     pub(super) async fn serve(self: Arc<Self>, call: Call, mut input: Input) -> Result<Output, Refusal> {
         let permit = self.admit(&call).await?;
         let answers = match call.method {
@@ -106,7 +106,7 @@ impl Service {
             }
             Method::LeaseLeases => self.read(call, true, |draft| Ok(draft.leases())).await,
             Method::MemberList => {
-                let members = self.members.list(&call.authority, call.connection.is_encrypted);
+                let members = self.members.list(&call.address(), call.connection.is_encrypted);
                 self.read(call, false, |_| Ok(MemberListResponse { header: None, members })).await
             }
             Method::Alarm => self.alarm(call, request.decode()?).await,
