@@ -60,6 +60,21 @@ async fn a_removed_namespace_leaves_nothing() -> Result<()> {
     eventually("the new namespace is served", async || front.get("a").await.is_ok_and(|found| found.is_none())).await
 }
 
+#[tokio::test]
+async fn a_redis_client_that_clears_its_cache_leaves_the_namespaces() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let [front, _] = fronts(&playground)?;
+    let address = playground.of(Role::Storaged)?.remove(0).redis.context("no Redis port")?;
+    let mut cache = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        front.put(flush, "").await?;
+        let (is_cached,): (bool,) =
+            redis::pipe().set("a", 1).ignore().cmd(flush).ignore().exists("a").query(&mut cache)?;
+        ensure!(!is_cached && front.get(flush).await?.is_some());
+    }
+    Ok(())
+}
+
 /// Guards against serving a namespace that lacks a part of its log.
 #[tokio::test]
 async fn a_damaged_namespace_is_not_served() -> Result<()> {
@@ -169,7 +184,7 @@ async fn a_running_etcd_is_copied() -> Result<()> {
     run_refused(&leaders, &copy, exit_code::NOT_FOUND, &["exists"])
 }
 
-/// Guards against namespaces that cost much, or write, while nobody uses them.
+/// Guards against idle namespaces that take much memory, or write.
 #[tokio::test]
 #[ignore = "slow"]
 async fn idle_namespaces_cost_little() -> Result<()> {
