@@ -137,11 +137,14 @@ impl Draft {
             },
             // It would miss the writes of the scripts before it.
             Task::AllKeys(_) if self.turn == Turn::Shared => return Err(Reply::error(MUST_RUN_ALONE)),
-            Task::AllKeys(task) if !command.writes => match lua::wait(all_keys::run(&self.gateway, task, arguments)) {
-                // P29 (honest outcomes): that error says that nothing was done.
-                Reply::Error(why) if why.starts_with("UNAVAILABLE") => return Err(Reply::Error(why)),
-                reply => reply,
-            },
+            Task::AllKeys(task) if !command.writes => {
+                let gateway = self.gateway.clone();
+                match lua::wait(async move { all_keys::run(&gateway, task, arguments).await })? {
+                    // P29 (honest outcomes): that error says that nothing was done.
+                    Reply::Error(why) if why.starts_with("UNAVAILABLE") => return Err(Reply::Error(why)),
+                    reply => reply,
+                }
+            }
             Task::Connection(Word::Select) => arguments
                 .database_number()
                 .map(|selected| *database = selected)
@@ -190,7 +193,7 @@ impl Draft {
         let keys = || steps.iter().map(TransactionOperation::key);
         let unread: BTreeSet<Bytes> = keys().filter(|key| !self.originals.contains_key(*key)).cloned().collect();
         if !unread.is_empty() {
-            self.read_more(&unread)?;
+            self.read_more(unread)?;
         }
         for key in keys() {
             self.progress.touched.entry(key.clone()).or_insert_with(|| {
@@ -201,14 +204,16 @@ impl Draft {
         Ok(())
     }
 
-    fn read_more(&mut self, keys: &BTreeSet<Bytes>) -> Result<(), Reply> {
+    fn read_more(&mut self, keys: BTreeSet<Bytes>) -> Result<(), Reply> {
         if self.turn == Turn::Shared && self.later_reads >= SHARED_READS_MAX {
             return Err(Reply::error(MUST_RUN_ALONE));
         }
         if self.originals.len() + keys.len() > TRANSACTION_KEYS_MAX || self.original_bytes > TRANSACTION_BYTES_MAX {
             return Err(Reply::error(TOO_LARGE));
         }
-        let copies = lua::wait(optimistic::read(&self.gateway, Vec::new(), keys))?.ok_or(Reply::NullList)?;
+        let gateway = self.gateway.clone();
+        let copies =
+            lua::wait(async move { optimistic::read(&gateway, Vec::new(), &keys).await })??.ok_or(Reply::NullList)?;
         self.later_reads += 1;
         self.original_bytes += copies.values().map(KeyState::length).sum::<usize>();
         self.originals.extend(copies);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 /// A script that runs longer is slow. After each such slice, it leaves the other slow ones their share of one core.
 const SLICE: Duration = Duration::from_millis(5);
 const NO_TIME: &str = "ERR the script had no effect: it ran for more than a second; split its work";
+const NODE_ENDS: &str = "UNAVAILABLE nothing was done: this node is stopping; try another one";
 
 static SLOW_SCRIPTS: AtomicU32 = AtomicU32::new(0);
 
@@ -73,10 +74,39 @@ pub(super) fn check() -> mlua::Result<()> {
 }
 
 /// Waits for the cluster. That does not count as the script's time.
-pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
-    let began = Instant::now();
-    let result = tokio::runtime::Handle::current().block_on(future);
+///
+/// # Errors
+/// If the node ends meanwhile.
+pub(crate) fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Result<T, Reply> {
+    let (began, runtime) = (Instant::now(), tokio::runtime::Handle::current());
+    // A runtime that ends drops its tasks. On this thread, the future would go on, and its timers would panic.
+    let result = runtime.block_on(runtime.spawn(future)).map_err(|_| Reply::error(NODE_ENDS));
     let waited = began.elapsed();
     with_meter(|meter| (meter.deadline, meter.slice_end) = (meter.deadline + waited, meter.slice_end + waited));
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::runtime::Builder;
+
+    /// Guards against a node that reports a bug, instead of its own reason, if it ends during a script.
+    #[test]
+    fn a_wait_fails_when_the_node_ends() {
+        for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+            let runtime = builder.enable_time().build().unwrap();
+            let (handle, (begins, has_begun)) = (runtime.handle().clone(), tokio::sync::oneshot::channel());
+            let script = std::thread::spawn(move || {
+                let _in_node = handle.enter();
+                wait(async {
+                    begins.send(()).unwrap();
+                    tokio::time::sleep(Duration::from_secs(3600)).await;
+                })
+            });
+            runtime.block_on(has_begun).unwrap();
+            drop(runtime);
+            assert_eq!(script.join().unwrap(), Err(Reply::error(NODE_ENDS)));
+        }
+    }
 }
