@@ -16,6 +16,8 @@ pub(crate) struct ScrubRecord {
     pub(crate) read_bytes: u64,
     /// The last damage that was found.
     pub(crate) finding: Option<Finding>,
+    #[serde(skip)]
+    pub(crate) is_rebuilding: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,7 +74,12 @@ pub(crate) struct Damage {
 impl ScrubRecord {
     /// JSON, followed by its SHA-1 as a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_vec(self).expect("a record has no maps");
+        let mut stored = self.clone();
+        // A rebuild that kills the process must not be repeated at every start.
+        if self.is_rebuilding {
+            stored.end_rebuild(Repair::Failed("the node ended while it copied its store".to_owned()));
+        }
+        let json = serde_json::to_vec(&stored).expect("a record has no maps");
         [&json[..], &Sha1::digest(&json)[..]].concat()
     }
 
@@ -118,6 +125,20 @@ impl ScrubRecord {
         self.finding = Some(finding);
     }
 
+    /// Returns whether the store needs it.
+    pub(crate) fn begin_rebuild(&mut self) -> bool {
+        let Some(finding) = self.finding.as_mut().filter(|finding| finding.in_store) else { return false };
+        (finding.in_store, finding.repair, self.is_rebuilding) = (false, Repair::Running, true);
+        true
+    }
+
+    pub(crate) fn end_rebuild(&mut self, outcome: Repair) {
+        self.is_rebuilding = false;
+        if let Some(finding) = &mut self.finding {
+            (finding.in_store, finding.repair) = (false, outcome);
+        }
+    }
+
     /// Whether damage was found and is still there.
     pub(crate) fn is_damaged(&self) -> bool {
         self.finding.as_ref().is_some_and(|finding| !matches!(finding.repair, Repair::Done(_)))
@@ -160,6 +181,21 @@ mod tests {
         let due =
             [100 * DAY_MS, 101 * DAY_MS - 1, 101 * DAY_MS, 50 * DAY_MS].map(|now| restarted(&record).is_due(now, DAY));
         assert_eq!(due, [false, false, true, true]);
+    }
+
+    /// Guards against telling an operator that a running repair has failed, and against repeating one that kills the node.
+    #[test]
+    fn a_rebuild_has_failed_only_if_the_node_ends_during_it() {
+        let repair = |record: &ScrubRecord| record.finding.clone().unwrap().repair;
+        let mut record = ScrubRecord::default();
+        assert!(!record.begin_rebuild());
+        record.note_damage(Damage { what: "rot".to_owned(), segment: None }, 1);
+        assert!(record.begin_rebuild());
+        assert_eq!(repair(&record), Repair::Running);
+        assert!(matches!(repair(&restarted(&record)), Repair::Failed(_)));
+        assert!(!restarted(&record).begin_rebuild());
+        record.end_rebuild(Repair::Done(String::new()));
+        assert!(!restarted(&record).is_damaged());
     }
 
     /// Guards against a new finding that makes the node forget a repair.

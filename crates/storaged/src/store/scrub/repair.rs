@@ -126,19 +126,12 @@ fn partitions_that_need(view: &View, node: NodeId) -> usize {
 
 /// Rebuilds the store if it is damaged, whatever the node stops for: the next start might discard all of it. Blocks.
 fn rebuild_store(scrub: &Scrub) {
-    let note = |repair| {
-        if let Some(finding) = &mut scrub.record().finding {
-            (finding.in_store, finding.repair) = (false, repair);
-        }
-        scrub.save();
-    };
-    if !scrub.record().finding.as_ref().is_some_and(|finding| finding.in_store) {
+    if !scrub.record().begin_rebuild() {
         return;
     }
     tracing::info!("copying what can be read of the damaged store");
-    // Saved first, so that a rebuild that kills the process isn't repeated at every start.
-    note(Repair::Failed("the node ended while it copied its store".to_owned()));
-    note(match scrub.engine.rebuild() {
+    scrub.save();
+    let outcome = match scrub.engine.rebuild() {
         Ok(lost) if lost.is_empty() => Repair::Done("the store was rebuilt without loss".to_owned()),
         Ok(lost) => {
             let partitions: Vec<String> = lost.iter().map(|keyspace| keyspace.partition.to_string()).collect();
@@ -151,7 +144,9 @@ fn rebuild_store(scrub: &Scrub) {
             tracing::error!(%error, "cannot rebuild the damaged store");
             Repair::Failed(error.to_string())
         }
-    });
+    };
+    scrub.record().end_rebuild(outcome);
+    scrub.save();
 }
 
 #[cfg(test)]
