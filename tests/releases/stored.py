@@ -8,6 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import namespace
 from cluster import Cluster
 
 # The first keys are in the stores when the servers crash, and the last ones only in their logs.
@@ -16,6 +17,7 @@ LAST = {"key-1": "overwritten", "after-a-restart": "yes"}
 KEPT = {key: value for key, value in (FIRST | LAST).items() if key != "key-2"} | {"left": "1", "right": "2", "expiring": "soon"}
 # For each kind of cluster: the flags of its playground, and its settings.
 KINDS = {"sled": ([], {}), "redb": ([], {"DHT_ENGINE": "redb"}), "encrypted": (["--secure"], {})}
+NAMESPACE_KEYS = ("scan", "--prefix", "_etcd/", "--keys-only")
 
 
 def playground(dhtctl, directory, kind, **variables):
@@ -23,7 +25,7 @@ def playground(dhtctl, directory, kind, **variables):
     return Cluster(dhtctl, directory / kind, *flags, **settings, **variables)
 
 
-def write(dhtctl, kinds, has_backups, archive):
+def write(dhtctl, kinds, has_backups, has_namespaces, archive):
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         for kind in kinds:
@@ -37,6 +39,11 @@ def write(dhtctl, kinds, has_backups, archive):
                     cluster.run("setr", *pair)
                 cluster.run("delr", "key-2")
                 cluster.run("txn", "-", stdin="set left 1\nset right 2\n")
+                if has_namespaces:
+                    cluster.run("namespace", "create", namespace.NAME, "--quota", "50MiB", "--keep-revisions", "1000")
+                    with namespace.front(dhtctl, cluster.variables):
+                        seen = namespace.write(lambda cluster=cluster: "/checkpoint/" in cluster.run(*NAMESPACE_KEYS))
+                    (directory / f"{kind}.namespace.json").write_text(json.dumps(seen))
                 if kind == "encrypted":
                     cluster.run("user", "add", "ann", "--allow", "read:app/")
                 if has_backups and kind == "sled":
@@ -54,10 +61,18 @@ def write(dhtctl, kinds, has_backups, archive):
 
 def ensure_whole(exported, what):
     lines = [json.loads(line) for line in exported.splitlines()]
-    found = {line["key"]: line["value"] for line in lines}
+    found = {line["key"]: line["value"] for line in lines if not line["key"].startswith("_etcd/{")}
     assert found == KEPT, f"{what}: these keys differ: {[key for key in found | KEPT if found.get(key) != KEPT.get(key)]}"
     assert [line["key"] for line in lines if "ttl_ms" in line] == ["expiring"], f"{what}: a TTL has changed"
     print(f"{what}: {len(found)} keys")
+
+
+def ensure_namespace(cluster, record, has_history):
+    if record.exists():
+        [listed] = json.loads(cluster.run("namespace", "list", "--output", "json"))["namespaces"]
+        assert (listed["quota_bytes"], listed["keep_revisions"]) == (50 << 20, 1000), f"its settings have changed: {listed}"
+        with namespace.front(cluster.dhtctl, cluster.variables):
+            namespace.ensure_whole(json.loads(record.read_text()), has_history=has_history)
 
 
 def an_hour_after(written_s):
@@ -85,8 +100,12 @@ def check(dhtctl, archive):
                 assert "ann" in cluster.run("locks"), "a lock is gone"
                 assert kind != "encrypted" or "ann" in cluster.run("user", "list"), "a user is gone"
                 cluster.run("setr", "key-1", "new")
+                if kind == "encrypted":
+                    cluster.run("user", "add", "anyone", "--allow", "read,write:_etcd/")
+                ensure_namespace(cluster, directory / f"{kind}.namespace.json", has_history=True)
         for command, path in (("restore", directory / "backup"), ("import", directory / "export.jsonl")):
             if path.exists():
                 with Cluster(dhtctl, directory / command) as cluster:
                     cluster.run(command, path)
                     ensure_whole(cluster.run("export"), f"{release}, {path.name}")
+                    ensure_namespace(cluster, directory / "sled.namespace.json", has_history=False)

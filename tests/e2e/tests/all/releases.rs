@@ -9,3 +9,7 @@ mod first {
 mod second {
     include!("../../../releases/0.2/program.rs");
 }
+
+mod third {
+    include!("../../../releases/0.3/program.rs");
+}
