@@ -25,6 +25,7 @@
 #![warn(missing_docs)]
 
 mod address_cache;
+mod audit;
 mod batch_pacer;
 mod client;
 mod coordination;
@@ -58,6 +59,7 @@ mod verification;
 mod view_cache;
 mod watch;
 
+pub use audit::Denial;
 pub use client::{Client, Options};
 pub use coordination::{Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus};
 #[allow(deprecated, reason = "this is where they are offered")]

@@ -187,6 +187,10 @@ impl v1::leaders_server::Leaders for FakeLeaders {
         Ok(Response::new(v1::MovesReply { error, epoch: self.views.borrow().epoch.0, ..Default::default() }))
     }
 
+    async fn audit(&self, _: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
+        Err(Status::permission_denied("ann may not operate the cluster"))
+    }
+
     async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
         Err(Status::permission_denied("ann may not operate the cluster"))
     }

@@ -135,6 +135,10 @@ impl Leaders for KnownView {
         Ok(Response::new(v1::ListUsersReply { error: self.only_viewleaders(), ..Default::default() }))
     }
 
+    async fn audit(&self, _: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
+        Ok(Response::new(v1::AuditReply { error: self.only_viewleaders() }))
+    }
+
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
         Ok(Response::new(v1::MovesReply { error: self.only_viewleaders(), ..Default::default() }))
     }

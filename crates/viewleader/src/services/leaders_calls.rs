@@ -94,6 +94,18 @@ impl Leaders for LeadersService {
         Ok(Response::new(self.answer_moves(request).await))
     }
 
+    async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
+        let visitor = Visitor::of(&request)?;
+        let v1::AuditRequest { command, failure, denials } = request.into_inner();
+        if !command.is_empty() {
+            visitor.log_command(&command, if failure.is_empty() { Ok(()) } else { Err(&failure) });
+        }
+        for v1::Denial { who, from, what } in denials {
+            visitor.log_reported_denial(&who, from.parse().ok(), &what);
+        }
+        Ok(Response::new(v1::AuditReply::default()))
+    }
+
     async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
         Ok(Response::new(self.answer_users(request).await))
     }

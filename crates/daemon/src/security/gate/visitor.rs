@@ -283,6 +283,11 @@ impl Visitor {
         self.audit.denied(&self.name(), self.from, what);
     }
 
+    /// Writes a denial into the audit log that the visitor has decided for a client of its own.
+    pub fn log_reported_denial(&self, who: &str, from: Option<IpAddr>, what: &str) {
+        self.audit.denied(who, from, &format!("{what} (reported by {})", self.name()));
+    }
+
     fn denied(&self, denied: Denied) -> Denied {
         self.log_denial(&denied.to_string());
         denied

@@ -404,6 +404,10 @@ impl Leaders for FakeLeaders {
         Err(Status::unimplemented("not asked by nodes"))
     }
 
+    async fn audit(&self, _: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
+        Err(Status::unimplemented("not asked by nodes"))
+    }
+
     async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {
         Err(Status::unimplemented("not asked by nodes"))
     }
