@@ -85,6 +85,7 @@ async fn keep_credentials(leaders: Leaders) {
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
+    pub(crate) hides_namespaces: bool,
 }
 
 #[derive(Debug)]
@@ -132,7 +133,14 @@ impl Client {
             clock: RequestClock::default(),
             _view_tasks: view_tasks,
         };
-        Ok(Client { inner: Arc::new(inner) })
+        Ok(Client { inner: Arc::new(inner), hides_namespaces: false })
+    }
+
+    /// A client whose scans, counts, watches and deletes of prefixes leave out the keys of
+    /// [etcd namespaces](types::namespaces), unless the prefix begins with `_etcd/`.
+    #[must_use]
+    pub fn hiding_namespaces(self) -> Client {
+        Client { hides_namespaces: true, ..self }
     }
 
     /// Reads a key. Linearizable: the result includes every write that was acknowledged before the call.

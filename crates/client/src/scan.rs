@@ -238,7 +238,7 @@ impl Scan {
             return Err(Error::NotDone { code: ErrorCode::Internal, message });
         };
         let partition = &mut self.partitions[index];
-        let page = match page {
+        let mut page = match page {
             Ok(page) => page,
             Err(error) => {
                 partition.resume = Some(after);
@@ -246,6 +246,9 @@ impl Scan {
                 return Err(error);
             }
         };
+        if self.client.hides_namespaces {
+            page.hide_namespaces(&self.options.prefix);
+        }
         let was_empty = partition.items.is_empty();
         partition.is_finished = page.resume.is_none();
         partition.resume = page.resume;

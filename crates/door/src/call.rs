@@ -4,7 +4,7 @@ use crate::cluster_client::ClusterClient;
 use crate::hot_keys::{HotKeys, Running};
 use crate::memory::{CALLS, Held, REQUESTS, SMALL_BYTES};
 use crate::node::Node;
-use crate::operation::{Operation, answer_bytes_max, is_repeatable_read};
+use crate::operation::{Operation, answer_bytes_max, is_repeatable_read, writes_namespace};
 use crate::response::{Failure, Response, ResponseSlot};
 use daemon::gate::Visitor;
 use replcore::Answer;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use types::access::Action;
-use types::{Condition, ErrorCode, NodeId, OperationResult, RequestId, Stamp};
+use types::{Condition, ErrorCode, NodeId, OperationResult, RequestId, Stamp, namespaces};
 use wire::requests::ClientOperation;
 
 /// The pause between two attempts doubles from the first value to the second.
@@ -73,6 +73,10 @@ impl Door {
         if let Err(malformed) = operation.check() {
             return Failure::new(ErrorCode::Invalid, malformed.to_string()).into();
         }
+        if writes_namespace(&operation) {
+            visitor.log_denial(namespaces::READ_ONLY);
+            return Failure::new(ErrorCode::Refused, namespaces::READ_ONLY).into();
+        }
         let _running = self.choose_home(visitor, &mut operation);
         let _request_memory = REQUESTS.take(operation.bytes());
         let began = Instant::now();
@@ -95,7 +99,12 @@ impl Door {
                     let failure = Failure::new(Unknown, "the first attempt was not answered; read the key");
                     return Answered { node, result: Err(failure), memory };
                 }
-                Ok(answer) => return Answered { node, result: Ok(answer), memory },
+                Ok(mut answer) => {
+                    if let (Answer::Page(page), ClientOperation::Scan(_, query)) = (&mut answer, &operation) {
+                        page.hide_namespaces(&query.prefix);
+                    }
+                    return Answered { node, result: Ok(answer), memory };
+                }
                 Err(failure) => failure,
             };
             // There is nothing that a read could have done.

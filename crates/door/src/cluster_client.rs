@@ -33,13 +33,16 @@ impl ClusterClient {
         Ok(self.leaders.get_or_try_init(connect).await?.clone().on_behalf_of(sender))
     }
 
-    /// A client that acts for this sender. All unnamed ones share one.
+    /// A client that acts for this sender. All unnamed ones share one. It hides etcd namespaces.
     ///
     /// # Errors
     /// As [`Client::connect`].
     pub async fn client(&self, sender: Sender) -> Result<Client, Error> {
         let is_shared = sender == Sender::Unnamed;
-        let connect = || async { Client::connect_through(self.leaders(sender).await?, Options::default()).await };
+        let connect = || async {
+            let client = Client::connect_through(self.leaders(sender).await?, Options::default()).await;
+            client.map(Client::hiding_namespaces)
+        };
         if is_shared { self.client.get_or_try_init(connect).await.cloned() } else { connect().await }
     }
 }

@@ -7,6 +7,7 @@ use client::WatchTarget;
 use daemon::gate::Visitor;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use types::access::{Action, Sender};
+use types::namespaces;
 
 /// A user with this many feeds gets wider ones from then on.
 const NARROW_FEEDS_MAX: usize = 16;
@@ -45,8 +46,9 @@ impl<F: Feed> Feeds<F> {
         let names = names_of(target);
         let common = own.map(|(_, other, _)| names.iter().zip(names_of(other)).take_while(|(a, b)| a == b).count());
         let shortest = common.clone().min().filter(|_| common.count() >= NARROW_FEEDS_MAX).unwrap_or(names.len());
-        let allowed = (shortest..names.len()).find(|length| visitor.may_see(&Action::Watch(&names[..*length])));
-        let target = allowed.map_or_else(|| target.clone(), |length| WatchTarget::Prefix(names.slice(..length)));
+        let wider = (shortest..names.len()).map(|length| WatchTarget::Prefix(names.slice(..length)));
+        let mut allowed = wider.filter(|it| covers(it, target) && visitor.may_see(&Action::Watch(names_of(it))));
+        let target = allowed.next().unwrap_or_else(|| target.clone());
         let feed = Arc::new(start(sender.clone(), target.clone()));
         feeds.push((sender, target, Arc::downgrade(&feed)));
         Some(feed)
@@ -58,10 +60,16 @@ pub fn names_of((WatchTarget::Key(names) | WatchTarget::Prefix(names)): &WatchTa
     names
 }
 
-/// Whether all keys of `part` belong to `whole`.
+/// Whether all keys of `part` belong to `whole`. Those of etcd namespaces do only if it names them.
 pub fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
+    let has_namespaces = match part {
+        WatchTarget::Key(key) => namespaces::contains(key),
+        WatchTarget::Prefix(prefix) => namespaces::are_named_by(prefix),
+    };
     match whole {
-        WatchTarget::Prefix(prefix) => names_of(part).starts_with(prefix),
+        WatchTarget::Prefix(prefix) => {
+            names_of(part).starts_with(prefix) && (!has_namespaces || namespaces::are_named_by(prefix))
+        }
         WatchTarget::Key(_) => whole == part,
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use types::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{
     Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction,
-    TransactionOperation,
+    TransactionOperation, namespaces,
 };
 use wire::requests::ClientOperation;
 
@@ -16,7 +16,8 @@ pub enum Operation {
     Transact(Transaction, OnFailure),
     /// Reads several keys of one partition at the same instant.
     Collect(Vec<Bytes>),
-    /// Lists the first keys of a partition that have the prefix and follow `after`.
+    /// Lists the first keys of a partition that have the prefix and follow `after`. Those of etcd namespaces are left out,
+    /// unless the prefix names them.
     List {
         partition: PartitionId,
         prefix: Bytes,
@@ -52,6 +53,17 @@ impl Operation {
 /// Whether this is a read that can simply be repeated if there is no memory for its answer. It needs no reservation at first.
 pub fn is_repeatable_read(operation: &ClientOperation) -> bool {
     matches!(operation, ClientOperation::Get(_) | ClientOperation::Collect(_))
+}
+
+pub(crate) fn writes_namespace(operation: &ClientOperation) -> bool {
+    match operation {
+        ClientOperation::Mutate(mutation, ..) => namespaces::contains(&mutation.key),
+        ClientOperation::Transact(transaction, ..) => {
+            let mut steps = transaction.then.iter().chain(&transaction.otherwise);
+            steps.any(|step| step.writes() && namespaces::contains(step.key()))
+        }
+        ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => false,
+    }
 }
 
 /// The most bytes of keys and values in the answer.

@@ -34,8 +34,6 @@ const PAGE_KEYS_MAX: usize = 10_000;
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The bits of a cursor that are a place within a partition. With the 16 of the partition, it fits into JavaScript's numbers.
 const PLACE_BITS: u32 = 37;
-/// What the keys of etcd's namespaces begin with. A program that clears its cache must not delete them.
-const ETCD_NAMESPACES: &[u8] = b"_etcd/{";
 
 /// Carries out one of these commands.
 pub(crate) async fn run(gateway: &Gateway, task: AllKeys, arguments: Arguments) -> Reply {
@@ -278,7 +276,6 @@ async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, 
         let mut keys = Vec::new();
         each_key(gateway, partition, prefix, |key| keys.push(Bytes::copy_from_slice(&key))).await?;
         keys.retain(|key| database.is_none_or(|database| Database::split(key).0 == database));
-        keys.retain(|key| !key.starts_with(ETCD_NAMESPACES));
         for keys in keys.chunks(SMALL_TRANSACTION_KEYS_MAX) {
             gateway.change(keys.iter().map(|key| edit(key.clone(), Edit::Delete)).collect()).await?;
         }

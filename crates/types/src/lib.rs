@@ -11,6 +11,7 @@
 //! - [`expiry`]: values with a limited lifetime; [`clocks`]: what time it is, if some clocks may be wrong
 //! - [`operation`] and [`rebalance`]: what operators can change, and the moves of replicas that follow
 //! - [`caller`]: who sends a request; [`access`]: who may do what
+//! - [`namespaces`]: the keys that belong to etcd fronts
 //! - [`receipt`]: how a client confirms its own reads
 //! - [`trust`]: whose certificates are accepted
 //! - [`log_mark`]: how far a storage node has got with its log
@@ -39,6 +40,7 @@ pub mod hash;
 pub mod ids;
 pub mod limits;
 pub mod log_mark;
+pub mod namespaces;
 pub mod operation;
 pub mod page;
 pub mod position;

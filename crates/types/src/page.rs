@@ -2,6 +2,7 @@
 
 use crate::expiry::Lifetime;
 use crate::ids::Seq;
+use crate::namespaces;
 use crate::record::RecordKind;
 use bytes::Bytes;
 
@@ -41,6 +42,16 @@ pub struct Page {
     pub at: Seq,
     /// Where the next page starts (after this name), or `None` if this is the last page.
     pub resume: Option<Bytes>,
+}
+
+impl Page {
+    /// Leaves out the keys of [namespaces], unless the query's `prefix` names them. The next page begins after all of them.
+    pub fn hide_namespaces(&mut self, prefix: &[u8]) {
+        self.items.retain(|item| !namespaces::is_hidden(&item.name, prefix));
+        if let Some(resume) = self.resume.as_mut().filter(|resume| namespaces::is_hidden(resume, prefix)) {
+            *resume = namespaces::last_key();
+        }
+    }
 }
 
 /// A record on a page.

@@ -30,12 +30,13 @@ pub use view_changes::ViewWatch;
 use crate::client::Client;
 use crate::error::Error;
 use crate::retry::NO_MAP;
+use bytes::Bytes;
 use events::EventBatch;
 use std::collections::VecDeque;
 use subscriber::Subscriber;
 use tokio::task::JoinHandle;
 use types::limits::KEY_BYTES_MAX;
-use types::{ErrorCode, PartitionId, Seq};
+use types::{ErrorCode, PartitionId, Seq, namespaces};
 use wire::requests::check_key;
 
 /// A running watch. It ends when it is dropped.
@@ -45,6 +46,8 @@ pub struct Watch {
     /// Events for the caller. Some move the cursor to the position beside them.
     queue: VecDeque<(WatchEvent, Option<(PartitionId, Seq)>)>,
     cursor: Cursor,
+    /// The watched prefix, if the keys of namespaces are left out.
+    hiding_prefix: Option<Bytes>,
     failure: Option<Error>,
     subscriber: JoinHandle<()>,
 }
@@ -76,10 +79,14 @@ impl Client {
             WatchFrom::After(cursor) => cursor.clone(),
             WatchFrom::Now | WatchFrom::Current | WatchFrom::CurrentWithLifetimes => Cursor::default(),
         };
+        let hiding_prefix = match &target {
+            WatchTarget::Prefix(prefix) if self.hides_namespaces => Some(prefix.clone()),
+            _ => None,
+        };
         let (sender, batches) = queue::new();
         let subscriber = Subscriber::new(self.clone(), target, from, &partitions, sender);
         let subscriber = tokio::spawn(subscriber.run());
-        Ok(Watch { batches, queue: VecDeque::new(), cursor, failure: None, subscriber })
+        Ok(Watch { batches, queue: VecDeque::new(), cursor, hiding_prefix, failure: None, subscriber })
     }
 }
 
@@ -115,7 +122,13 @@ impl Watch {
     }
 
     fn enqueue(&mut self, batch: EventBatch) {
-        let EventBatch { partition, events, complete_through } = batch;
+        let EventBatch { partition, mut events, complete_through } = batch;
+        events.retain(|event| match (event, &self.hiding_prefix) {
+            (WatchEvent::Present { key, .. } | WatchEvent::Changed { key, .. }, Some(prefix)) => {
+                !namespaces::is_hidden(key, prefix)
+            }
+            _ => true,
+        });
         let Some(through) = complete_through else {
             self.queue.extend(events.into_iter().map(|event| (event, None)));
             return;

@@ -205,6 +205,11 @@ impl GlobalFlags {
         Client::connect_through(self.leaders(flags)?, options).await.map_err(to_failure)
     }
 
+    /// For commands that list, watch or delete many keys: they leave out those of etcd namespaces.
+    pub(crate) async fn connect_for_keys(&self, flags: &ClusterFlags) -> Result<Client, Failure> {
+        self.connect(flags).await.map(Client::hiding_namespaces)
+    }
+
     pub(crate) fn coordination(&self, flags: &ClusterFlags) -> Result<Coordination, Failure> {
         Coordination::through(self.leaders(flags)?, self.timeout).map_err(to_failure)
     }

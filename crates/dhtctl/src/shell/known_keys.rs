@@ -26,7 +26,7 @@ impl KnownKeys {
         let mut found = Vec::new();
         let asking = async {
             let flags = ClusterFlags::default();
-            let client = self.client.get_or_try_init(|| self.globals.connect(&flags)).await.ok()?;
+            let client = self.client.get_or_try_init(|| self.globals.connect_for_keys(&flags)).await.ok()?;
             let prefix = prefix.to_owned().into();
             let options = ScanOptions { prefix, limit: Some(KEYS_MAX), keys_only: true, ..ScanOptions::default() };
             let mut scan = client.scan(options);

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
 use types::access::Action;
+use types::{ErrorCode, namespaces};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,6 +53,11 @@ pub(super) async fn delete(
     if prefix.is_empty() != all || !body.is_empty() || headers.contains_key(header::IF_MATCH) {
         let error = "give either ?prefix=P or ?all=true, optionally &dry_run=true, and no body or condition";
         return Ok(bad_request("DELETE", error));
+    }
+    if namespaces::are_named_by(prefix.as_bytes()) {
+        visitor.log_denial(namespaces::READ_ONLY);
+        let refused = client::Error::NotDone { code: ErrorCode::Refused, message: namespaces::READ_ONLY.to_owned() };
+        return Ok(client_failure("DELETE", &refused));
     }
     let _turn = gateway.listings.acquire().await;
     let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{NodeId, Page, PageQuery, PartitionId, RecordKind};
+use types::{NodeId, Page, PageQuery, PartitionId, RecordKind, namespaces};
 use wire::requests::ClientOperation;
 use wire::v1::kv_client::KvClient;
 use wire::{connection, v1};
@@ -85,16 +85,20 @@ fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>
     partitions.into_iter().map(|partition| stored.remove(&partition).unwrap_or_else(|| empty(partition))).collect()
 }
 
-/// The keys of each database. Empty if all are in database 0, and `None` unless this node is still the primary.
+/// The keys of each database, without those of etcd namespaces. Empty if all are in database 0, and `None` unless this node is still the primary.
 async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let partition = PartitionId(partition);
-    let reserved = list(node, partition, Database::RESERVED_PREFIX, Bytes::new()).await?;
-    if reserved.items.is_empty() && reserved.resume.is_none() {
+    let has_none = async |prefix| {
+        let page = list(node, partition, prefix, Bytes::new()).await?;
+        Some(page.items.is_empty() && page.resume.is_none())
+    };
+    if has_none(Database::RESERVED_PREFIX).await? && has_none(namespaces::ROOT).await? {
         return Some(Vec::new());
     }
     let (mut counts, mut resume) = (vec![0; Database::COUNT], Some(Bytes::new()));
     while let Some(after) = resume {
-        let page = list(node, partition, "", after).await?;
+        let mut page = list(node, partition, "", after).await?;
+        page.hide_namespaces(b"");
         page.items.iter().for_each(|item| counts[Database::split(&item.name).0.number()] += 1);
         resume = page.resume;
     }

@@ -2,6 +2,7 @@
 
 use super::permission::Permission;
 use super::users::User;
+use crate::namespaces;
 use crate::page::PageQuery;
 use crate::request::{Condition, Fence, Mutation};
 use crate::transaction::Transaction;
@@ -89,6 +90,19 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
         true => Ok(()),
         false => Err(not_allowed(user, permission, names)),
     };
+    // A tenant has `write` for its namespace, but may use it only through a front.
+    let needs_write = |key: &[u8]| {
+        needs(Permission::Write, key)?;
+        match namespaces::contains(key) && !user.permissions.allow(Permission::Operate, b"") {
+            true => Err(Denied::NotAllowed {
+                user: user.name.clone(),
+                permission: Permission::Write,
+                what: format!("{} directly, because it belongs to an etcd namespace", quoted(key)),
+                grant: "operate",
+            }),
+            false => Ok(()),
+        }
+    };
     // A condition tells whether it holds, so it reads its key.
     let needs_condition = |key: &Bytes, condition: &Condition| match condition {
         Condition::None => Ok(()),
@@ -103,9 +117,9 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
         Action::Look => Ok(()),
         Action::Operate => needs(Permission::Operate, b""),
         Action::Read(names) => needs(Permission::Read, names),
-        Action::Write(key) => needs(Permission::Write, key),
+        Action::Write(key) => needs_write(key),
         Action::Mutate(Mutation { key, kind: _, condition, fence }) => {
-            needs(Permission::Write, key)?;
+            needs_write(key)?;
             needs_condition(key, condition)?;
             needs_fence(fence)
         }
@@ -114,7 +128,7 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
             // Of both branches, because nobody knows yet which one will be carried out.
             for operation in then.iter().chain(otherwise) {
                 if operation.writes() {
-                    needs(Permission::Write, operation.key())?;
+                    needs_write(operation.key())?;
                 }
                 if operation.reads() {
                     needs(Permission::Read, operation.key())?;
@@ -141,14 +155,17 @@ pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
     }
 }
 
+fn quoted(names: &[u8]) -> String {
+    format!("\"{}\"", String::from_utf8_lossy(names).escape_debug().take(SHOWN_MAX).collect::<String>())
+}
+
 fn not_allowed(user: &User, permission: Permission, names: &[u8]) -> Denied {
-    let shown: String = String::from_utf8_lossy(names).escape_debug().take(SHOWN_MAX).collect();
     let (what, grant) = match permission {
         Permission::Operate => ("the cluster".to_owned(), "operate"),
-        Permission::Read => (format!("\"{shown}\""), "read:PREFIX"),
-        Permission::Write => (format!("\"{shown}\""), "write:PREFIX"),
-        Permission::Watch => (format!("\"{shown}\""), "watch:PREFIX"),
-        Permission::Lock => (format!("\"{shown}\""), "lock:PREFIX"),
+        Permission::Read => (quoted(names), "read:PREFIX"),
+        Permission::Write => (quoted(names), "write:PREFIX"),
+        Permission::Watch => (quoted(names), "watch:PREFIX"),
+        Permission::Lock => (quoted(names), "lock:PREFIX"),
     };
     Denied::NotAllowed { user: user.name.clone(), permission, what, grant }
 }
@@ -202,6 +219,20 @@ mod tests {
         assert_eq!(may(&operator, &foreign), Ok(()));
         assert_eq!(may(&ann, &Action::UseLease { owner: Some("ann") }), Ok(()));
         assert_eq!((may(&ann, &Action::CreateLease), may(&reader, &Action::CreateLease).is_err()), (Ok(()), true));
+    }
+
+    /// Guards against a tenant that raises its own quota, or damages its namespace.
+    #[test]
+    fn only_operators_write_the_keys_of_a_namespace() {
+        let key = Bytes::from("_etcd/{shop}/head");
+        let delete = Mutation { key: key.clone(), kind: MutationKind::Delete, condition: Condition::None, fence: None };
+        let otherwise = vec![TransactionOperation::Delete { key: key.clone() }];
+        let transaction = Transaction { otherwise, ..Transaction::default() };
+        for action in [Action::Write(&key), Action::Mutate(&delete), Action::Transact(&transaction)] {
+            let allowed =
+                ["write", "operate", "write,operate"].map(|it| may(&user(it.parse().unwrap()), &action).is_ok());
+            assert_eq!(allowed, [false, false, true], "{action:?}");
+        }
     }
 
     /// Guards against errors that control a terminal, or that don't say what to do.

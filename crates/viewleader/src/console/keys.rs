@@ -54,7 +54,7 @@ async fn browse(
         let client = Client::connect_through(leaders, Options::default()).await?;
         match key {
             Some(key) => Ok(json!({ "value": client.get(key).await?.map(|found| from_bytes(&found.value)) })),
-            None => list(&client, prefix, after.unwrap_or_default()).await,
+            None => list(&client.hiding_namespaces(), prefix, after.unwrap_or_default()).await,
         }
     };
     let found = read.await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;

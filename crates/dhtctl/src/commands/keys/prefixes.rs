@@ -24,7 +24,8 @@ pub(crate) struct CountFlags {
 }
 
 pub(crate) async fn count(globals: &GlobalFlags, flags: CountFlags) -> Result<Exit, Failure> {
-    let count = globals.connect(&flags.cluster).await?.count(flags.prefix.into_vec()).await.map_err(to_failure)?;
+    let count =
+        globals.connect_for_keys(&flags.cluster).await?.count(flags.prefix.into_vec()).await.map_err(to_failure)?;
     output::print(globals.output, || count.to_string(), || json!({ "count": count }), || vec![count.to_string()])
 }
 
@@ -34,7 +35,7 @@ pub(super) async fn delete(
     prefix: Bytes,
     dry_run: bool,
 ) -> Result<Exit, Failure> {
-    let client = globals.connect(cluster).await?;
+    let client = globals.connect_for_keys(cluster).await?;
     let count = if dry_run { client.count(prefix.clone()).await } else { client.delete_prefix(prefix.clone()).await };
     let count = count.map_err(to_failure)?;
     if count == 0 && prefix.ends_with(b"*") {

@@ -34,7 +34,7 @@ pub(crate) struct ScanFlags {
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit, Failure> {
     let ScanFlags { prefix, limit, keys_only, cluster } = flags;
-    let client = globals.connect(&cluster).await?;
+    let client = globals.connect_for_keys(&cluster).await?;
     let options = ScanOptions { prefix: prefix.into_vec().into(), limit, keys_only, ..ScanOptions::default() };
     let mut scan = client.scan(options);
     let mut lines = Lines::new();

@@ -51,7 +51,7 @@ pub(crate) struct WatchFlags {
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: WatchFlags) -> Result<Exit, Failure> {
-    let client = globals.connect(&flags.cluster).await?;
+    let client = globals.connect_for_keys(&flags.cluster).await?;
     if flags.view {
         return views(globals.output, &client, flags.limit).await;
     }

@@ -27,8 +27,9 @@ use stopped::StoppedCluster;
     If an export to a file fails, run it again within an hour to continue it. The keys are in order, so an export to standard \
     output continues with --after and its last key.\n\n\
     The result has every key that was written before the export began. Changes made meanwhile may be included or not, even \
-    half of a transaction. dhtctl backup copies all keys as they were at one instant.\n\n\
-    With --from-dir, nothing has to run, and nothing in the directories changes. TMPDIR needs room for a copy of their stores. \
+    half of a transaction. dhtctl backup copies all keys as they were at one instant. The keys of etcd namespaces are left \
+    out, unless --prefix begins with _etcd/.\n\n\
+    With --from-dir, nothing has to run, nothing in the directories changes, and namespaces are included. TMPDIR needs room for a copy of their stores. \
     The exit code is 4 if the directories are no majority for some partitions, which are then named."
 )]
 pub(crate) struct ExportFlags {
@@ -87,7 +88,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ExportFlags) -> Result<Exi
     let ExportFlags { file, prefix, after, from_dir, cluster } = flags;
     let prefix = Bytes::from(prefix.into_vec());
     let (mut source, origin) = if from_dir.is_empty() {
-        let client = globals.connect(&cluster).await?;
+        let client = globals.connect_for_keys(&cluster).await?;
         let (origin, scan) = (client.view().cluster.to_string(), scan(&client, prefix.clone(), Bytes::new()));
         (Source::Running(client, scan), origin)
     } else {
