@@ -106,6 +106,6 @@ def check(dhtctl, archive):
         for command, path in (("restore", directory / "backup"), ("import", directory / "export.jsonl")):
             if path.exists():
                 with Cluster(dhtctl, directory / command) as cluster:
-                    cluster.run(command, path)
+                    cluster.run(command, path, *(["--namespaces"] if command == "import" else []))
                     ensure_whole(cluster.run("export"), f"{release}, {path.name}")
                     ensure_namespace(cluster, directory / "sled.namespace.json", has_history=False)

@@ -8,10 +8,10 @@ mod generated {
 pub use generated::*;
 
 /// Describes the messages, for the JSON gateway.
-pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// A header that the server has yet to complete.
-pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
+pub fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
@@ -35,7 +35,7 @@ answers!(LeaseGrantResponse, LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseT
 answers!(MemberListResponse, AlarmResponse, StatusResponse, AuthenticateResponse);
 
 impl KeyValue {
-    pub(crate) fn is_deletion(&self) -> bool {
+    pub fn is_deletion(&self) -> bool {
         self.version == 0
     }
 }

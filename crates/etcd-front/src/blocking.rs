@@ -13,3 +13,11 @@ pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'st
 pub(crate) async fn run_if<T: Send + 'static>(is_long: bool, work: impl FnOnce() -> T + Send + 'static) -> T {
     if is_long { run(work).await } else { work() }
 }
+
+/// Frees something large on another thread. It waits a moment, so that the calls that share it have let go.
+pub(crate) fn free_later<T: Send + Sync + 'static>(large: std::sync::Arc<T>) {
+    tokio::spawn(async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        run(move || drop(large)).await;
+    });
+}

@@ -6,8 +6,9 @@ use crate::api::auth_client::AuthClient;
 use crate::api::kv_client::KvClient;
 use crate::api::lease_client::LeaseClient;
 use crate::api::*;
-use crate::machine::{Change, Kind, State};
-use crate::storage::{Error, Name, Namespaces, Settings, Swap};
+use crate::machine::{Change, Kind, State, TTL_MAX_S};
+use crate::storage::{Error, Name, Namespaces, Precedence, Settings, Swap};
+use bytes::Bytes;
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeSet;
@@ -43,8 +44,8 @@ pub struct Copied {
     pub revisions_missed: i64,
 }
 
-/// Copies the current keys and the leases, without history. The namespace must not exist, or never have been written. It
-/// gets its settings from `change`.
+/// Copies the current keys and the leases, without history. The namespace must not exist, or be empty. It gets
+/// its settings from `change`.
 ///
 /// # Errors
 /// [`Error::Exists`], [`Error::Source`], [`Error::Store`]. The namespace is then still empty.
@@ -57,22 +58,24 @@ pub async fn copy(
     let failed = |why: String| Error::Source { url: source.url.clone(), why };
     let log = namespaces.log(name);
     let settings = change(match log.head().await {
-        Ok(head) if head.end.slot > 0 => return Err(Error::Exists(name.clone())),
+        Ok(head) if head.used_bytes > 0 => return Err(Error::Exists(name.clone())),
         Err(Error::Missing(_)) => Settings::default(),
         head => head?.settings,
     });
     let remote = Remote::connect(source).await.map_err(failed)?;
-    let (state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
+    let (mut state, mut copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
     namespaces.ensure(name).await?;
     let mut head = log.head().await?;
-    if head.end.slot > 0 {
+    if head.used_bytes > 0 {
         return Err(Error::Exists(name.clone()));
     }
+    copied.revision = copied.revision.max(head.revision + 1);
+    Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
     // Running fronts find no such slot, and load the checkpoint.
     head.end = head.end.after(&[]);
     (head.settings, head.revision, head.used_bytes) = (settings, state.revision, state.bytes());
     head.checkpoint = log.save(head.id, head.end, state).await?;
-    match log.swap(head, Vec::new()).await? {
+    match log.swap(head, Bytes::new(), Precedence::First).await? {
         Swap::Done { .. } => Ok(copied),
         Swap::Lost => Err(Error::Exists(name.clone())),
     }
@@ -164,11 +167,10 @@ impl Remote {
         for id in ids.iter().copied() {
             let answer = leases.lease_time_to_live(self.signed(LeaseTimeToLiveRequest { id, keys: false })).await;
             // A lease that has ended meanwhile ends here within a second, and takes its keys with it.
-            let ttl = answer.map_err(text_of)?.into_inner().granted_ttl.max(1);
+            let ttl = answer.map_err(text_of)?.into_inner().granted_ttl.clamp(1, TTL_MAX_S);
             Change::new(revision, Kind::Lease(LeaseGrantRequest { id, ttl })).apply(&mut state, 0);
         }
         let (revisions_missed, first) = (self.revision().await? - revision, revision + REVISIONS_SKIPPED);
-        Change::new(first, Kind::Begin(first)).apply(&mut state, 0);
         Ok((state, Copied { keys, leases: ids.len(), revision: first, revisions_missed }))
     }
 }

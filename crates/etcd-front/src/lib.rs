@@ -26,4 +26,4 @@ mod storage;
 
 pub use copy::{Copied, Source, copy};
 pub use server::{Config, Front, Port};
-pub use storage::{Error, Name, Namespaces, Settings, Summary};
+pub use storage::{Error, Name, Namespaces, Part, Settings, Summary};

@@ -1,13 +1,14 @@
 //! Encrypted connections with certificates from an operator's PEM files.
 //!
-//! Clients of etcd load their certificates once, and can't follow the cluster's frequent renewals.
+//! Clients of etcd load their certificates once, and can't follow the cluster's frequent renewals. Those of the versions 3.5.0 to
+//! 3.5.7 speak nothing newer than TLS 1.2.
 
 use crate::certificate::common_name;
 use crate::credentials::provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::version::TLS13;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,7 +67,7 @@ impl CertificateFiles {
 
     fn client_config(&self) -> Result<ClientConfig, String> {
         let roots = read_roots(self.authority.as_ref().ok_or("name the file with the server's authority")?)?;
-        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13, &TLS12]);
         let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
         let mut config = match &self.own {
             Some((chain, key)) => builder
@@ -87,12 +88,12 @@ impl CertificateFiles {
             }
             None => WebPkiClientVerifier::no_client_auth(),
         };
-        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13, &TLS12]);
         let builder = builder.map_err(|error| error.to_string())?.with_client_cert_verifier(clients);
         let config = builder.with_single_cert(read_chain(chain)?, read_key(key)?);
         let mut config = config.map_err(|error| unusable(chain, format!("{error}; is {} its key?", key.display())))?;
         // Without resumption, each handshake checks the certificates.
-        config.send_tls13_tickets = 0;
+        (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
@@ -118,14 +119,20 @@ impl FileAcceptor {
     }
 
     /// Also returns the common name in the client's certificate, if it has shown one. That may be empty.
+    /// `prefers_http1` counts for clients that offer both protocols.
     ///
     /// # Errors
     /// If the handshake fails, for example because another authority has signed the client's certificate.
     pub async fn accept<IO: AsyncRead + AsyncWrite + Unpin + Send>(
         &self,
         io: IO,
+        prefers_http1: bool,
     ) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<IO>, Option<String>)> {
-        let stream = TlsAcceptor::from(self.config()).accept(io).await?;
+        let mut config = self.config();
+        if prefers_http1 {
+            Arc::make_mut(&mut config).alpn_protocols.reverse();
+        }
+        let stream = TlsAcceptor::from(config).accept(io).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let name = certificate.map(|certificate| common_name(certificate).unwrap_or_default().to_owned());
         Ok((stream, name))

@@ -36,6 +36,15 @@ mod target;
 #[path = "../../../crates/dhtctl/src/commands/keys/txn/transaction_file.rs"]
 mod transaction_file;
 
+// The state machine of the etcd front.
+use etcd_front::api;
+#[expect(dead_code, unused_imports, reason = "only some of it is used here")]
+#[path = "../../../crates/etcd-front/src/machine/mod.rs"]
+mod machine;
+#[expect(dead_code, reason = "only some of it is used here")]
+#[path = "../../../crates/etcd-front/src/refusal.rs"]
+mod refusal;
+
 // What the storage engine's decoders need of their crate.
 use engine::{Keyspace, NAME_BYTES_MAX};
 struct EngineError;

@@ -30,7 +30,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("faults", &["daemon", "wal"]),
     ("chaos", &["types", "tls", "wal", "client", "daemon", "faults", "check", "viewleader", "storaged", "etcd-front"]),
     ("model", &["types", "viewcore", "replcore"]),
-    ("fuzz", &["types", "wire", "replcore", "viewcore", "wal", "engine", "client", "daemon", "doubles"]),
+    ("fuzz", &["types", "wire", "replcore", "viewcore", "wal", "engine", "client", "daemon", "doubles", "etcd-front"]),
     ("catalogue", &[]),
     ("compare", &[]),
     ("structure", &[]),

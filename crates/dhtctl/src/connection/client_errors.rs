@@ -75,6 +75,17 @@ pub(crate) fn error_kind(error: &Error) -> &'static str {
     }
 }
 
+pub(crate) fn namespace_failure(error: etcd_front::Error) -> Failure {
+    use etcd_front::Error;
+    let exit = match error {
+        Error::Store(error) => return to_failure(error),
+        Error::Missing(_) | Error::Exists(_) => Exit::NotFound,
+        Error::NewerFormat(_) => Exit::Usage,
+        Error::Damaged(..) | Error::Incomplete(_) | Error::Source { .. } => Exit::Unavailable,
+    };
+    Failure::new(exit, error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

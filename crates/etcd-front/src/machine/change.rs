@@ -1,11 +1,21 @@
 //! What a namespace's log and its checkpoints consist of: changes, each after its length.
 //!
 //! This is a stored format. A change names what was decided, not each key that it affects, so it is never much larger than
-//! its request.
+//! its request. A [`Replay`] trusts nothing in it: the store's users can write any bytes there.
 
+use super::leases::TTL_MAX_S;
 use super::state::State;
 use crate::api::{DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest};
-use prost::{DecodeError, Message, Oneof};
+use prost::{Message, Oneof};
+
+/// No stored revision or other counter is larger, so adding to one can't overflow.
+pub(crate) const NUMBER_MAX: i64 = 1 << 62;
+/// No request leads to a longer change.
+const CHANGE_BYTES_MAX: usize = 64 << 20;
+
+/// A log has something that no front writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Implausible;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Change {
@@ -47,7 +57,8 @@ impl Change {
     }
 
     pub(crate) fn apply(&self, state: &mut State, now_ms: i64) {
-        state.revision = self.revision;
+        let is_renewal = matches!(&self.kind, Some(Kind::Lease(lease)) if state.leases.get(lease.id).is_some());
+        (state.revision, state.decisions) = (self.revision, state.decisions + u64::from(!is_renewal));
         match &self.kind {
             Some(Kind::Put(put)) => state.put(put),
             Some(Kind::Delete(delete)) => state.delete_range(delete),
@@ -61,6 +72,21 @@ impl Change {
             }
             None => {}
         }
+    }
+
+    fn can_follow(&self, state: &State) -> bool {
+        let fits = match &self.kind {
+            Some(Kind::Put(_) | Kind::Delete(_)) => self.revision > state.keys.compacted(),
+            Some(Kind::Lease(lease)) => (1..=TTL_MAX_S).contains(&lease.ttl),
+            Some(Kind::Revoke(_)) => true,
+            Some(Kind::Compact(revision) | Kind::Begin(revision)) => *revision <= self.revision,
+            Some(Kind::Version(version)) => {
+                let earliest = state.keys.last_change_of(&version.key).max(state.keys.compacted() + 1).max(1);
+                (earliest..=self.revision).contains(&version.mod_revision) && (0..NUMBER_MAX).contains(&version.version)
+            }
+            None => false,
+        };
+        fits && (state.revision..=NUMBER_MAX).contains(&self.revision)
     }
 
     /// The changes that turn a new state into this one.
@@ -78,27 +104,37 @@ impl Change {
 #[derive(Debug)]
 pub(crate) struct Replay {
     state: State,
+    skips_keys: bool,
     /// The beginning of a change.
     rest: Vec<u8>,
 }
 
 impl Replay {
     pub(crate) fn new(state: State) -> Replay {
-        Replay { state, rest: Vec::new() }
+        Replay { state, skips_keys: false, rest: Vec::new() }
     }
 
-    pub(crate) fn feed(&mut self, piece: &[u8], now_ms: i64) -> Result<(), DecodeError> {
+    /// Follows only the leases and the revision. That is quick, whatever the log does to the keys.
+    pub(crate) fn of_leases(state: &State) -> Replay {
+        Replay { skips_keys: true, ..Replay::new(state.without_keys()) }
+    }
+
+    pub(crate) fn feed(&mut self, piece: &[u8], now_ms: i64) -> Result<(), Implausible> {
         self.rest.extend_from_slice(piece);
         let mut unread = &self.rest[..];
         loop {
             let mut body = unread;
             let length = prost::decode_length_delimiter(&mut body).ok();
             let Some((change, after)) = length.and_then(|length| body.split_at_checked(length)) else { break };
-            Change::decode(change)?.apply(&mut self.state, now_ms);
+            let change = Change::decode(change).ok().filter(|it| it.can_follow(&self.state)).ok_or(Implausible)?;
+            match change.kind {
+                Some(Kind::Put(_) | Kind::Version(_)) if self.skips_keys => self.state.revision = change.revision,
+                _ => change.apply(&mut self.state, now_ms),
+            }
             unread = after;
         }
         self.rest.drain(..self.rest.len() - unread.len());
-        Ok(())
+        if self.rest.len() > CHANGE_BYTES_MAX { Err(Implausible) } else { Ok(()) }
     }
 
     /// `None` if the log ends within a change.

@@ -1,7 +1,12 @@
 //! Answers requests, one after the other, and notes what they change. The answers count only once the changes are committed.
+//!
+//! A [quick](Draft::quick) draft stops before a request that would take long. Other fronts would commit first, so the writer asks
+//! them to wait before it evaluates that one.
 
-use super::change::{Change, Kind};
-use super::range::{self, Effort};
+use super::change::{Change, Kind, Replay};
+use super::effort::{Effort, QUICK_STEPS};
+use super::leases::{Lease, TTL_MAX_S};
+use super::range;
 use super::state::State;
 use crate::api::request_op::Request;
 use crate::api::response_op::Response;
@@ -13,9 +18,10 @@ use crate::api::{
 };
 use crate::refusal::Refusal;
 
-/// The shortest TTL that etcd grants with its default election timeout, and the longest.
+/// The shortest TTL that etcd grants with its default election timeout.
 const TTL_MIN_S: i64 = 2;
-const TTL_MAX_S: i64 = 9_000_000_000;
+/// A draft ends with the request that makes its log this long.
+const LOG_BYTES: usize = 1 << 20;
 /// How far one request may go beyond the quota. It could write much more than it contains, with `ignore_value`.
 const OVERDRAFT_BYTES_MAX: u64 = 4 << 20;
 
@@ -28,7 +34,15 @@ pub(crate) struct Draft {
     now_ms: i64,
     /// The revision that the present request makes if it changes a key.
     next_revision: i64,
+    /// Of the present request.
     effort: Effort,
+    steps_max: u64,
+    /// Of all requests.
+    steps: u64,
+    has_met_long_work: bool,
+    /// What it rests on: the decisions in the state that it began with, and leases that it has ended because their time was over.
+    decisions_before: u64,
+    expired: Vec<(i64, Lease)>,
 }
 
 /// A transaction whose comparisons are decided.
@@ -55,20 +69,60 @@ impl Plan<'_> {
 
 impl Draft {
     pub(crate) fn new(state: State, quota_bytes: u64, now_ms: i64) -> Draft {
-        let (next_revision, effort) = (state.revision + 1, Effort::allowed_in(&state));
-        Draft { state, log: Vec::new(), quota_bytes, now_ms, next_revision, effort }
+        Draft {
+            log: Vec::new(),
+            quota_bytes,
+            now_ms,
+            next_revision: state.revision + 1,
+            effort: Effort::allowed_in(&state, u64::MAX),
+            steps_max: u64::MAX,
+            steps: 0,
+            has_met_long_work: false,
+            decisions_before: state.decisions,
+            expired: Vec::new(),
+            state,
+        }
+    }
+
+    pub(crate) fn quick(self) -> Draft {
+        Draft { steps_max: QUICK_STEPS, ..self }
+    }
+
+    /// The draft is quick, and the last request was not. Its result doesn't count.
+    pub(crate) fn has_met_long_work(&self) -> bool {
+        self.has_met_long_work
+    }
+
+    /// Whether it is time to commit.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.log.len() >= LOG_BYTES || self.steps >= QUICK_STEPS
     }
 
     /// Carries out one request. If it fails, it changes nothing.
     pub(crate) fn run<T>(&mut self, request: impl FnOnce(&mut Draft) -> Result<T, Refusal>) -> Result<T, Refusal> {
         let (before, logged) = (self.state.clone(), self.log.len());
-        (self.next_revision, self.effort) = (before.revision + 1, Effort::allowed_in(&before));
+        (self.next_revision, self.effort) = (before.revision + 1, Effort::allowed_in(&before, self.steps_max));
         let outcome = request(self);
+        self.steps += self.effort.steps;
+        self.has_met_long_work |= self.effort.is_out_of_steps();
         if outcome.is_err() {
             self.state = before;
             self.log.truncate(logged);
         }
         outcome
+    }
+
+    /// Makes the draft follow a later state than the one that it began with. Returns `false` if that could change an answer.
+    #[must_use]
+    pub(crate) fn rebase(&mut self, later: &State, now_ms: i64) -> bool {
+        // P36 (etcd namespaces): a renewal changes no answer, but it saves its lease.
+        let is_still_over = |(id, lease): &(i64, Lease)| later.leases.get(*id) == Some(*lease);
+        if later.decisions != self.decisions_before || !self.expired.iter().all(is_still_over) {
+            return false;
+        }
+        let mut replay = Replay::of_leases(later);
+        let replayed = replay.feed(&self.log, now_ms).ok().and(replay.finish());
+        replayed.map(|replayed| self.state.leases = replayed.leases).is_some()
     }
 
     fn change(&mut self, revision: i64, kind: Kind) {
@@ -116,6 +170,7 @@ impl Draft {
         let (key, range_end) = (request.key.clone(), request.range_end.clone());
         let found = self.range(&RangeRequest { key, range_end, count_only: !request.prev_kv, ..Default::default() })?;
         if found.count > 0 {
+            self.effort.delete(found.count.cast_unsigned())?;
             self.change(self.next_revision, Kind::Delete(request.clone()));
         }
         Ok(DeleteRangeResponse { header: header(self.state.revision), deleted: found.count, prev_kvs: found.kvs })
@@ -174,10 +229,11 @@ impl Draft {
         Ok(CompactionResponse { header: header(self.state.revision) })
     }
 
-    /// Compacts if the history has become a tenth longer than `revisions`.
+    /// Compacts if the history has become a tenth longer than `revisions`, or is longer at all and fills the namespace.
     pub(crate) fn keep_only(&mut self, revisions: u64) {
         let oldest = self.state.revision.saturating_sub_unsigned(revisions);
-        if oldest.saturating_sub_unsigned(revisions / 10) > self.state.keys.compacted().max(0) {
+        let slack = if self.require_room(0).is_ok() { revisions / 10 } else { 0 };
+        if oldest.saturating_sub_unsigned(slack) > self.state.keys.compacted().max(0) {
             self.change(self.state.revision, Kind::Compact(oldest));
         }
     }
@@ -211,23 +267,27 @@ impl Draft {
 
     pub(crate) fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Refusal> {
         self.state.leases.get(id).ok_or(Refusal::LeaseNotFound)?;
-        self.end_lease(id);
+        self.end_lease(id)?;
         Ok(LeaseRevokeResponse { header: header(self.state.revision) })
     }
 
-    /// Revokes up to `count_max` leases whose time is over.
-    pub(crate) fn expire(&mut self, count_max: usize) {
-        for (id, lease) in self.state.leases.clone().iter().take(count_max) {
-            if lease.deadline_ms > self.now_ms {
+    /// Revokes some leases whose time is over.
+    pub(crate) fn expire(&mut self) {
+        let steps_max = self.steps + QUICK_STEPS;
+        for (id, lease) in self.state.leases.clone().iter() {
+            if lease.deadline_ms > self.now_ms || self.steps >= steps_max || self.run(|it| it.end_lease(id)).is_err() {
                 break;
             }
-            self.end_lease(id);
+            self.expired.push((id, lease));
         }
     }
 
-    fn end_lease(&mut self, id: i64) {
+    fn end_lease(&mut self, id: i64) -> Result<(), Refusal> {
+        self.effort.delete(1)?;
+        self.state.keys.attached_to(id).try_for_each(|_| self.effort.delete(1))?;
         let has_keys = self.state.keys.attached_to(id).next().is_some();
         self.change(self.state.revision + i64::from(has_keys), Kind::Revoke(id));
+        Ok(())
     }
 
     /// A lease that has ended has the TTL -1.

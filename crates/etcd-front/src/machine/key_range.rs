@@ -23,6 +23,22 @@ impl KeyRange {
     pub(super) fn is_empty(&self) -> bool {
         !self.contains(&self.start)
     }
+
+    /// Whether it has just one key.
+    pub(super) fn is_single(&self) -> bool {
+        matches!(self.end, Bound::Included(_))
+    }
+
+    /// What all of its keys begin with.
+    pub(super) fn stem(&self) -> Bytes {
+        let Bound::Excluded(end) = &self.end else {
+            return if self.is_single() { self.start.clone() } else { Bytes::new() };
+        };
+        let common = self.start.iter().zip(end).take_while(|(a, b)| a == b).count();
+        // The range of the prefix `a/` ends with `a0`.
+        let is_next = self.start.get(common).is_some_and(|byte| end[common..] == [byte.wrapping_add(1)]);
+        self.start.slice(..common + usize::from(is_next))
+    }
 }
 
 impl RangeBounds<Bytes> for KeyRange {

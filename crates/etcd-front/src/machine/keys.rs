@@ -1,10 +1,13 @@
 //! All versions of all keys since the last compaction, by key for reads and by revision for watchers.
+//!
+//! A compaction only moves a mark, however much it drops. [`Keys::prune`] frees the memory later, in small steps that change no
+//! answer.
 
 use super::key_range::KeyRange;
 use crate::api::KeyValue;
 use bytes::Bytes;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The memory that a version takes besides its key and value.
@@ -15,7 +18,12 @@ pub(super) struct Event {
     pub(super) version: Arc<KeyValue>,
     /// The key at the revision before, unless it was absent.
     pub(super) previous: Option<Arc<KeyValue>>,
+    /// What a compaction up to this event frees, together with all earlier compactions.
+    garbage_bytes: u64,
 }
+
+/// An event's revision and serial number.
+type Place = (i64, u64);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
@@ -23,8 +31,7 @@ pub(crate) struct Keys {
     latest: Map<Bytes, Arc<KeyValue>>,
     /// Older versions, by key, revision and serial number.
     replaced: Map<(Bytes, i64, u64), Arc<KeyValue>>,
-    /// By revision and serial number.
-    events: Map<(i64, u64), Event>,
+    events: Map<Place, Event>,
     /// Lease IDs with their keys.
     attached: Set<(i64, Bytes)>,
     /// Orders the versions within a revision.
@@ -33,7 +40,12 @@ pub(crate) struct Keys {
     compacted: i64,
     /// Events before this revision are gone. They outlive a compaction for a while, so that it doesn't cancel watchers that keep up.
     events_from: i64,
-    bytes: u64,
+    /// Where pruning continues, unless it has reached `events_from`.
+    unpruned: Option<Place>,
+    /// Of all versions ever, of those that are replaced or are deletions, and of those that compactions have dropped.
+    recorded_bytes: u64,
+    garbage_bytes: u64,
+    compacted_bytes: u64,
 }
 
 impl Default for Keys {
@@ -46,7 +58,10 @@ impl Default for Keys {
             serial: 0,
             compacted: -1,
             events_from: -1,
-            bytes: 0,
+            unpruned: None,
+            recorded_bytes: 0,
+            garbage_bytes: 0,
+            compacted_bytes: 0,
         }
     }
 }
@@ -69,11 +84,21 @@ impl Keys {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.recorded_bytes - self.compacted_bytes
+    }
+
+    /// How many versions have been recorded.
+    pub(crate) fn serial(&self) -> u64 {
+        self.serial
     }
 
     pub(super) fn get(&self, key: &Bytes) -> Option<&Arc<KeyValue>> {
         self.latest.get(key).filter(|version| !version.is_deletion())
+    }
+
+    /// 0 if the key has no history.
+    pub(super) fn last_change_of(&self, key: &Bytes) -> i64 {
+        self.latest.get(key).map_or(0, |version| version.mod_revision)
     }
 
     /// One item for each key that has a history: its version at the revision, unless it was absent then.
@@ -93,13 +118,19 @@ impl Keys {
         self.events.range((revision, 0)..).map(|(_, event)| event)
     }
 
+    /// The keys that have changed from this revision on, each with the revision of its change.
+    pub(crate) fn changes_since(&self, revision: i64) -> impl Iterator<Item = (&Bytes, i64)> {
+        self.events_since(revision).map(|event| (&event.version.key, event.version.mod_revision))
+    }
+
     pub(super) fn attached_to(&self, lease: i64) -> impl Iterator<Item = &Bytes> {
         self.attached.range((lease, Bytes::new())..).take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
     }
 
     /// Recording these versions, and compacting again, gives the same keys.
     pub(super) fn history(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
-        let old = self.latest.values().chain(self.replaced.values()).filter(|it| it.mod_revision < self.compacted);
+        let visible = self.latest.values().filter_map(|latest| self.at(latest, self.compacted));
+        let old = visible.filter(|version| version.mod_revision < self.compacted);
         old.chain(self.events_since(self.compacted).map(|event| &event.version))
     }
 
@@ -110,6 +141,7 @@ impl Keys {
         let previous = older.as_ref().and_then(|older| self.at(older, version.mod_revision - 1)).cloned();
         if let Some(older) = older {
             version.key = older.key.clone();
+            self.garbage_bytes += if older.is_deletion() { 0 } else { bytes_of(&older) };
             if older.lease != 0 {
                 self.attached.remove_mut(&(older.lease, older.key.clone()));
             }
@@ -118,49 +150,66 @@ impl Keys {
         if version.lease != 0 {
             self.attached.insert_mut((version.lease, version.key.clone()));
         }
-        self.bytes += bytes_of(&version);
+        self.recorded_bytes += bytes_of(&version);
+        self.garbage_bytes += if version.is_deletion() { bytes_of(&version) } else { 0 };
         let version = Arc::new(version);
         self.latest.insert_mut(version.key.clone(), version.clone());
-        self.events.insert_mut((version.mod_revision, self.serial), Event { version, previous });
+        let place = (version.mod_revision, self.serial);
+        self.events.insert_mut(place, Event { version, previous, garbage_bytes: self.garbage_bytes });
     }
 
     /// Drops the versions that no read at this revision or later can see.
     pub(super) fn compact(&mut self, revision: i64) {
-        if revision <= self.compacted {
-            return;
+        self.compacted = self.compacted.max(revision);
+        if let Some((_, last)) = self.events.range(..=(revision, u64::MAX)).next_back() {
+            self.compacted_bytes = self.compacted_bytes.max(last.garbage_bytes);
         }
-        let newly_compacted = (Bound::Excluded((self.compacted, u64::MAX)), Bound::Included((revision, u64::MAX)));
-        for (_, event) in self.events.clone().range(newly_compacted) {
-            self.compact_key(&event.version.key, revision);
-        }
-        self.compacted = revision;
     }
 
-    fn compact_key(&mut self, key: &Bytes, revision: i64) {
+    /// Ends the watchers that have not reached a compacted revision, so that the history before it can be pruned.
+    pub(crate) fn forget_events(&mut self, revision: i64) {
+        let revision = revision.min(self.compacted);
+        if revision > self.events_from {
+            (self.events_from, self.unpruned) = (revision, Some((i64::MIN, 0)));
+        }
+    }
+
+    pub(crate) fn needs_pruning(&self) -> bool {
+        self.unpruned.is_some()
+    }
+
+    /// Frees the memory of some forgotten events, and of the versions that they have replaced.
+    pub(crate) fn prune(&mut self, events_max: usize) {
+        let Some(first) = self.unpruned else { return };
+        let events = self.events.clone();
+        let mut forgotten = events.range(first..=(self.events_from, u64::MAX));
+        for (place, event) in forgotten.by_ref().take(events_max) {
+            self.prune_key(&event.version.key, place.0);
+            if place.0 < self.events_from {
+                self.events.remove_mut(place);
+            } else {
+                self.events.insert_mut(*place, Event { previous: None, ..event.clone() });
+            }
+        }
+        self.unpruned = forgotten.next().map(|(place, _)| *place);
+    }
+
+    fn prune_key(&mut self, key: &Bytes, revision: i64) {
         let Some(latest) = self.latest.get(key).cloned() else { return };
         let visible = self.at(&latest, revision).cloned();
         let is_hidden = |version: &Arc<KeyValue>| visible.as_ref().is_none_or(|visible| !Arc::ptr_eq(visible, version));
         let hidden = self.replaced.range(until(key, revision)).filter(|(_, version)| is_hidden(version));
-        for (place, bytes) in hidden.map(|(place, version)| (place.clone(), bytes_of(version))).collect::<Vec<_>>() {
+        for place in hidden.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
             self.replaced.remove_mut(&place);
-            self.bytes -= bytes;
         }
         if latest.mod_revision <= revision && is_hidden(&latest) {
             self.latest.remove_mut(key);
-            self.bytes -= bytes_of(&latest);
         }
     }
 
-    /// Frees what only watchers could still see before a compacted revision.
-    pub(crate) fn forget_events(&mut self, revision: i64) {
-        let revision = revision.min(self.compacted);
-        for (place, event) in self.events.clone().range(..=(revision, u64::MAX)) {
-            if place.0 < revision {
-                self.events.remove_mut(place);
-            } else {
-                self.events.insert_mut(*place, Event { version: event.version.clone(), previous: None });
-            }
-        }
-        self.events_from = self.events_from.max(revision);
+    /// What the versions in memory take, whether or not they are compacted.
+    #[cfg(test)]
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.latest.values().chain(self.replaced.values()).map(|version| bytes_of(version)).sum()
     }
 }

@@ -5,10 +5,12 @@
 
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 
+/// The longest TTL that etcd grants.
+pub(crate) const TTL_MAX_S: i64 = 9_000_000_000;
 /// The memory that a lease takes.
 const LEASE_BYTES: u64 = 200;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Lease {
     pub(super) ttl_s: i64,
     pub(super) deadline_ms: i64,

@@ -4,9 +4,11 @@
 //! the same [`State`]. A state is made of persistent trees, so a copy costs nothing: readers keep the committed one while a draft
 //! builds the next, and a draft that can't be committed is dropped.
 
+mod audience;
 mod change;
 pub(crate) mod checks;
 mod draft;
+mod effort;
 mod key_range;
 mod keys;
 mod leases;
@@ -16,7 +18,9 @@ mod state;
 mod tests;
 mod watchers;
 
-pub(crate) use change::{Change, Kind, Replay};
+pub(crate) use audience::{Audience, StreamId};
+pub(crate) use change::{Change, Kind, NUMBER_MAX, Replay};
 pub(crate) use draft::Draft;
+pub(crate) use leases::TTL_MAX_S;
 pub(crate) use state::State;
 pub(crate) use watchers::{Step, Watchers};

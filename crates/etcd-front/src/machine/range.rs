@@ -1,5 +1,6 @@
 //! Reads and compares ranges of keys.
 
+use super::effort::Effort;
 use super::key_range::KeyRange;
 use super::state::State;
 use crate::api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -9,24 +10,7 @@ use crate::refusal::Refusal;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
-/// Bounds the time and memory of one request, in bytes. A transaction could otherwise read all keys thousands of times.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Effort(u64);
-
-impl Effort {
-    const PER_KEY_VISITED: usize = 16;
-    const BYTES_COMPARED_PER_UNIT: usize = 32;
-
-    /// Enough to return all keys twice.
-    pub(super) fn allowed_in(state: &State) -> Effort {
-        Effort(2 * state.bytes() + (64 << 20))
-    }
-
-    fn spend(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.0 = self.0.checked_sub(bytes as u64).ok_or(Refusal::TooMuchWork)?;
-        Ok(())
-    }
-}
+const BYTES_COMPARED_PER_UNIT: usize = 32;
 
 pub(super) fn check_revision(state: &State, revision: i64) -> Result<(), Refusal> {
     if revision > state.revision {
@@ -51,7 +35,7 @@ pub(super) fn read(state: &State, request: &RangeRequest, effort: &mut Effort) -
 
     let (mut found, mut count) = (Vec::new(), 0);
     for version in state.keys.scan(KeyRange::new(&request.key, &request.range_end), revision) {
-        effort.spend(Effort::PER_KEY_VISITED)?;
+        effort.visit()?;
         let Some(version) = version else { continue };
         count += 1;
         if !request.count_only
@@ -64,7 +48,7 @@ pub(super) fn read(state: &State, request: &RangeRequest, effort: &mut Effort) -
     }
     if request.sort_target() == SortTarget::Value {
         let bytes: usize = found.iter().map(|version| version.value.len()).sum();
-        effort.spend(bytes / Effort::BYTES_COMPARED_PER_UNIT * found.len().max(1).ilog2() as usize)?;
+        effort.spend(bytes / BYTES_COMPARED_PER_UNIT * found.len().max(1).ilog2() as usize)?;
     }
     match request.sort_order() {
         SortOrder::Descend => found.sort_by(|a, b| order(request.sort_target(), b, a)),
@@ -93,7 +77,7 @@ fn order(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
 pub(super) fn holds(state: &State, compare: &Compare, effort: &mut Effort) -> Result<bool, Refusal> {
     let mut is_empty = true;
     for version in state.keys.scan(KeyRange::new(&compare.key, &compare.range_end), state.revision) {
-        effort.spend(Effort::PER_KEY_VISITED)?;
+        effort.visit()?;
         if version.is_some_and(|version| !holds_for(compare, version)) {
             return Ok(false);
         }

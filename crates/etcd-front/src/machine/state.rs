@@ -11,11 +11,13 @@ pub(crate) struct State {
     pub(crate) revision: i64,
     pub(crate) keys: Keys,
     pub(super) leases: Leases,
+    /// Counts the changes that were applied, apart from renewals.
+    pub(super) decisions: u64,
 }
 
 impl Default for State {
     fn default() -> State {
-        State { revision: 1, keys: Keys::default(), leases: Leases::default() }
+        State { revision: 1, keys: Keys::default(), leases: Leases::default(), decisions: 0 }
     }
 }
 
@@ -33,6 +35,11 @@ impl State {
     /// When the next lease ends.
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
         self.leases.iter().next().map(|(_, lease)| lease.deadline_ms)
+    }
+
+    /// Enough to renew leases.
+    pub(crate) fn without_keys(&self) -> State {
+        State { keys: Keys::default(), ..self.clone() }
     }
 
     pub(super) fn put(&mut self, put: &PutRequest) {

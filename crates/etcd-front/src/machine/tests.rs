@@ -1,6 +1,6 @@
 //! The state machine by itself. `tests/e2e` compares its answers with those of a real etcd.
 
-use super::{Change, Draft, Replay, State, Step, Watchers};
+use super::{Audience, Change, Draft, Replay, State, Step, Watchers};
 use crate::api::request_op::Request;
 use crate::api::watch_request::RequestUnion;
 use crate::api::*;
@@ -44,14 +44,45 @@ fn all_from(start_revision: i64) -> WatchCreateRequest {
     }
 }
 
-fn watchers(create: WatchCreateRequest, state: &State) -> Watchers {
-    let mut watchers = Watchers::default();
+/// The watchers of a stream, with an audience of their own.
+#[derive(Default)]
+struct Stream {
+    watchers: Watchers,
+    audience: Audience,
+}
+
+impl Stream {
+    fn handle(&mut self, request: WatchRequest, state: &State) {
+        self.watchers.handle(request, state);
+    }
+
+    /// Returns whether the stream is woken.
+    fn announce(&mut self, state: &State) -> bool {
+        let next = self.audience.revision() + 1;
+        if next < state.keys.events_from() {
+            self.audience.announce_anything();
+        }
+        state.keys.changes_since(next).for_each(|(key, revision)| self.audience.announce(key, revision));
+        !self.audience.reach(state.revision).is_empty()
+    }
+
+    fn step(&mut self, state: &State, allows_large: bool) -> Step {
+        self.announce(state);
+        match self.watchers.step(state, allows_large) {
+            Step::Idle if self.watchers.begin_round(&mut self.audience, 1) => self.step(state, allows_large),
+            step => step,
+        }
+    }
+}
+
+fn watchers(create: WatchCreateRequest, state: &State) -> Stream {
+    let mut watchers = Stream::default();
     watchers.handle(request(RequestUnion::CreateRequest(create)), state);
     assert!(matches!(watchers.step(state, true), Step::Send(response) if response.created));
     watchers
 }
 
-fn responses(watchers: &mut Watchers, state: &State) -> Vec<WatchResponse> {
+fn responses(watchers: &mut Stream, state: &State) -> Vec<WatchResponse> {
     let steps = std::iter::repeat_with(|| watchers.step(state, true)).take_while(|step| *step != Step::Idle);
     steps.filter_map(|step| if let Step::Send(response) = step { Some(response) } else { None }).collect()
 }
@@ -92,15 +123,46 @@ proptest! {
                 5 => draft.transact(&transaction([delete, write, Request::RequestPut(PutRequest { ignore_lease: true, ..self::put("d", 1) })])).map(drop),
                 _ => draft.put(&put).map(drop),
             });
+            draft.state.keys.forget_events(draft.state.revision - number);
+            draft.state.keys.prune(number as usize);
         }
         let mut checkpoint = Vec::new();
         Change::checkpoint(&draft.state).for_each(|change| change.append_to(&mut checkpoint));
         prop_assert_eq!(observe(&replayed(&draft.log, piece_bytes)), observe(&draft.state));
         prop_assert_eq!(observe(&replayed(&checkpoint, piece_bytes)), observe(&draft.state));
 
-        draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
-        draft.state.keys.compact(draft.state.revision);
+        for _ in 0..2 {
+            draft.state.keys.forget_events(i64::MAX);
+            draft.state.keys.prune(usize::MAX);
+            prop_assert_eq!(draft.state.keys.bytes(), draft.state.keys.resident_bytes());
+            draft.run(|draft| draft.delete(&delete_from("a"))).unwrap();
+            draft.state.keys.compact(draft.state.revision);
+        }
         prop_assert_eq!(draft.state.keys.bytes(), 0);
+    }
+
+    /// Guards against a watcher that sleeps through a change of its keys, and against waking it for others.
+    #[test]
+    fn a_watcher_is_woken_just_for_its_keys(
+        ranges in proptest::collection::vec(("[ab]{1,3}", "[abc\\x00]{0,3}"), 1..4),
+        keys in proptest::collection::vec("[abc]{1,3}", 1..20),
+    ) {
+        let (mut draft, mut stream) = (draft(), Stream::default());
+        for (key, end) in ranges.clone() {
+            let create = WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() };
+            stream.handle(request(RequestUnion::CreateRequest(create)), &draft.state);
+        }
+        responses(&mut stream, &draft.state);
+        for key in keys {
+            let has_it = |(first, end): &&(String, String)| match &end[..] {
+                "" => key == *first,
+                _ => key >= *first && (end == "\0" || key < *end),
+            };
+            let concerned = ranges.iter().filter(has_it).count();
+            write(&mut draft, &key, 0);
+            prop_assert_eq!(stream.announce(&draft.state), concerned > 0);
+            prop_assert_eq!(responses(&mut stream, &draft.state).len(), concerned);
+        }
     }
 }
 
@@ -146,7 +208,7 @@ fn a_renewal_postpones_the_end_of_a_lease() {
     assert_eq!(draft.renew(1).ttl, 5);
     for (now_ms, revision) in [(8_999, 2), (9_000, 3)] {
         draft = at(draft, now_ms);
-        draft.expire(9);
+        draft.expire();
         assert_eq!(draft.state.revision, revision);
     }
 }
@@ -174,7 +236,7 @@ fn only_quiet_watchers_are_notified() {
     write(&mut draft, "a", 0);
     assert_eq!(responses(&mut watchers, &draft.state).len(), 1);
     for notifications in [0, 1, 1] {
-        watchers.tick();
+        watchers.watchers.tick();
         assert_eq!(responses(&mut watchers, &draft.state).len(), notifications);
     }
 }
@@ -215,4 +277,64 @@ fn a_large_revision_waits_for_permission() {
     assert!(matches!(watchers.step(&draft.state, false), Step::Send(response) if response.events.len() == 1));
     assert_eq!(watchers.step(&draft.state, false), Step::Large);
     assert!(matches!(watchers.step(&draft.state, true), Step::Send(response) if response.events.len() == 300));
+}
+
+/// Guards against cancelling a watcher whose position is old only because nothing has concerned it.
+#[test]
+fn a_quiet_watcher_outlives_compactions() {
+    let mut draft = draft();
+    let mut quiet = watchers(WatchCreateRequest { key: "quiet".into(), ..Default::default() }, &draft.state);
+    for _ in 0..3 {
+        assert_eq!(responses(&mut quiet, &draft.state), []);
+        draft.state.keys.forget_events(draft.state.revision);
+        write(&mut draft, "busy", 0);
+        draft.compact(draft.state.revision).unwrap();
+    }
+    write(&mut draft, "quiet", 0);
+    assert_eq!(responses(&mut quiet, &draft.state)[0].events.len(), 1);
+}
+
+/// 3,000 keys on the lease 1, which ends at 5 s, and the lease 2.
+fn many_keys() -> State {
+    let mut draft = draft();
+    draft.grant(1, 5).unwrap();
+    draft.grant(2, 9).unwrap();
+    for number in 0..3000 {
+        draft.run(|draft| draft.put(&PutRequest { lease: 1, ..put(&format!("k{number}"), 0) })).unwrap();
+    }
+    draft.state
+}
+
+/// Guards against long work that races for the head, and against a compaction that takes long.
+#[test]
+fn a_quick_draft_stops_before_long_work() {
+    let state = many_keys();
+    let is_long = |work: &dyn Fn(&mut Draft)| {
+        let mut draft = Draft::new(state.clone(), u64::MAX, 5_000).quick();
+        work(&mut draft);
+        assert_eq!(draft.log.is_empty(), draft.has_met_long_work());
+        draft.has_met_long_work()
+    };
+    assert!(is_long(&|draft| drop(draft.run(|draft| draft.delete(&delete_from("k"))))));
+    assert!(is_long(&|draft| drop(draft.run(|draft| draft.revoke(1)))));
+    assert!(is_long(&Draft::expire));
+    assert!(!is_long(&|draft| drop(draft.run(|draft| draft.delete(&delete_from("k9"))))));
+    assert!(!is_long(&|draft| drop(draft.run(|draft| draft.compact(3000)))));
+}
+
+/// Guards against a long write that undoes a renewal, ends a renewed lease, or overlooks another write.
+#[test]
+fn only_renewals_may_overtake_a_draft() {
+    let state = many_keys();
+    let deadline_after = |other: &dyn Fn(&mut Draft)| {
+        let (mut long, mut overtaking) =
+            (Draft::new(state.clone(), 0, 5_000), Draft::new(state.clone(), u64::MAX, 6_000));
+        long.expire();
+        other(&mut overtaking);
+        long.rebase(&overtaking.state, 6_000).then(|| long.state.next_deadline_ms())
+    };
+    assert_eq!(deadline_after(&|other| assert!(other.renew(2).ttl > 0)), Some(Some(15_000)));
+    assert_eq!(deadline_after(&|other| assert!(other.renew(1).ttl > 0)), None);
+    assert_eq!(deadline_after(&|other| drop(other.grant(3, 9))), None);
+    assert_eq!(deadline_after(&|other| write(other, "a", 0)), None);
 }

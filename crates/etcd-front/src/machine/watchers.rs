@@ -3,9 +3,10 @@
 //! A watcher is a position in the history. It has no queue: the stream asks for the next response when it can send one, so a slow
 //! client takes no more memory than a fast one.
 //!
-//! The watchers advance in *rounds*, each up to one revision. Progress is reported only between rounds, so it never overtakes an
-//! event.
+//! The watchers advance in *rounds*, each up to one revision. Only those take part that are new, or that the [`Audience`] has
+//! woken. Progress is reported only between rounds, so it never overtakes an event.
 
+use super::audience::{Audience, StreamId};
 use super::checks::REQUEST_BYTES_MAX;
 use super::key_range::KeyRange;
 use super::keys;
@@ -36,15 +37,17 @@ pub(crate) enum Step {
     Busy,
     /// The next revision is large. Its response takes much time and memory.
     Large,
-    /// Nothing happens before a new revision, request or tick.
+    /// The round is over.
     Idle,
 }
 
 #[derive(Debug)]
 struct Watcher {
     range: KeyRange,
-    /// The first revision that has not been delivered.
+    /// The first revision that has not been delivered. It stands still while no change concerns the watcher.
     next: i64,
+    /// It has not been in a round yet.
+    is_new: bool,
     wants_puts: bool,
     wants_deletes: bool,
     /// Events after this revision come with the previous version.
@@ -68,7 +71,8 @@ pub(crate) struct Watchers {
     /// The revision of the present round, and the watchers that have yet to reach it.
     revision: i64,
     behind: VecDeque<i64>,
-    needs_round: bool,
+    /// The next round must look at these, even if no change concerns them: they are new, gone, or due for a notice of progress.
+    summoned: BTreeSet<i64>,
     /// The client has asked for progress at this revision.
     progress_wanted: Option<i64>,
 }
@@ -89,7 +93,6 @@ impl Watchers {
     }
 
     pub(crate) fn handle(&mut self, request: WatchRequest, state: &State) {
-        self.needs_round = true;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create, state),
             Some(RequestUnion::CancelRequest(cancel)) if self.is_used(cancel.watch_id) => {
@@ -103,9 +106,9 @@ impl Watchers {
 
     /// Watchers that have asked for it hear of the progress after a whole tick without events.
     pub(crate) fn tick(&mut self) {
-        for watcher in self.by_id.values_mut().filter(|watcher| watcher.wants_progress) {
+        for (id, watcher) in self.by_id.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
             watcher.quiet_ticks = watcher.quiet_ticks.saturating_add(1);
-            self.needs_round = true;
+            self.summoned.extend((watcher.quiet_ticks > 1).then_some(*id));
         }
     }
 
@@ -128,6 +131,7 @@ impl Watchers {
         let watcher = Watcher {
             range,
             next,
+            is_new: true,
             wants_puts: !request.filters.contains(&FilterType::Noput.into()),
             wants_deletes: !request.filters.contains(&FilterType::Nodelete.into()),
             previous_after: if request.prev_kv { state.keys.compacted() } else { i64::MAX },
@@ -138,6 +142,7 @@ impl Watchers {
         };
         self.bytes += watcher.bytes;
         self.by_id.insert(id, watcher);
+        self.summoned.insert(id);
     }
 
     fn choose_id(&mut self, wanted: i64, range: &KeyRange) -> Result<i64, &'static str> {
@@ -173,9 +178,38 @@ impl Watchers {
     fn remove(&mut self, id: i64) {
         self.ended.remove(&id);
         self.bytes -= self.by_id.remove(&id).map_or(0, |watcher| watcher.bytes);
+        self.summoned.insert(id);
     }
 
-    /// The next response. Each `state` must be at least as new as the last one.
+    /// Call it after [`Step::Idle`]. Returns whether there is something to do. If not, wait for the audience, a request or a tick.
+    pub(crate) fn begin_round(&mut self, audience: &mut Audience, stream: StreamId) -> bool {
+        let Some(woken) = audience.take_woken(stream) else {
+            audience.wake_soon(stream);
+            return false;
+        };
+        self.revision = audience.revision();
+        let mut first_changes: BTreeMap<i64, i64> =
+            std::mem::take(&mut self.summoned).into_iter().map(|id| (id, self.revision + 1)).collect();
+        first_changes.extend(woken);
+        for (id, first_change) in first_changes {
+            let Some(watcher) = self.by_id.get_mut(&id) else {
+                audience.unseat(stream, id);
+                continue;
+            };
+            if !std::mem::take(&mut watcher.is_new) {
+                watcher.next = watcher.next.max(first_change);
+            }
+            audience.seat(stream, id, &watcher.range, watcher.next.max(self.revision + 1));
+            self.behind.push_back(id);
+        }
+        let has_work = !self.behind.is_empty() || self.may_report_progress();
+        if !has_work && self.progress_wanted.is_some() {
+            audience.wake_soon(stream);
+        }
+        has_work
+    }
+
+    /// The next response. Each `state` must be at least as new as the last one, and as the round.
     pub(crate) fn step(&mut self, state: &State, allows_large: bool) -> Step {
         let mut looked_at = 0;
         loop {
@@ -192,9 +226,6 @@ impl Watchers {
             } else if self.may_report_progress() {
                 self.progress_wanted = None;
                 return Step::Send(response(NO_ID, self.revision));
-            } else if std::mem::take(&mut self.needs_round) || state.revision > self.revision {
-                self.revision = state.revision;
-                self.behind.extend(self.by_id.keys());
             } else {
                 return Step::Idle;
             }
@@ -204,13 +235,13 @@ impl Watchers {
     /// Clients resume after the reported revision. So no watcher may be behind it, or begin later.
     fn may_report_progress(&self) -> bool {
         self.progress_wanted.is_some_and(|wanted| wanted <= self.revision)
-            && self.by_id.values().all(|watcher| watcher.next == self.revision + 1)
+            && self.by_id.values().all(|watcher| !watcher.is_new && watcher.next <= self.revision + 1)
     }
 
     /// Returns `false` if the watcher stands before a large revision.
     fn advance(&mut self, id: i64, state: &State, allows_large: bool, looked_at: &mut usize) -> bool {
-        let Some(watcher) = self.by_id.get_mut(&id) else { return true };
-        if watcher.next < state.keys.events_from() {
+        let Some(watcher) = self.by_id.get_mut(&id).filter(|watcher| !watcher.is_new) else { return true };
+        if watcher.next <= self.revision && watcher.next < state.keys.events_from() {
             self.end(id, state);
             return true;
         }
@@ -261,7 +292,7 @@ impl Watcher {
         Some(events)
     }
 
-    fn select(&self, keys::Event { version, previous }: &keys::Event) -> Option<Event> {
+    fn select(&self, keys::Event { version, previous, .. }: &keys::Event) -> Option<Event> {
         let (kind, is_wanted) = match version.is_deletion() {
             true => (EventType::Delete, self.wants_deletes),
             false => (EventType::Put, self.wants_puts),

@@ -1,20 +1,23 @@
 //! How calls reach a namespace.
 
+use super::announcer::{Announcer, Listener};
 use super::job::{self, Finished, Job};
 use super::reader;
-use super::shared::{Published, Shared};
+use super::renewer::{self, Renewal, Renewed};
+use super::shared::{CALL_TIMEOUT, Published, Shared};
 use super::writer::Writer;
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
 use crate::storage::{Log, Name};
+use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// How long a request may wait. It is the same in etcd.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+/// A renewal that the writer hasn't answered by then goes to the renewer, too.
+const RENEWAL_PATIENCE: Duration = Duration::from_millis(200);
 /// The most writes that wait. Those that have timed out count until the writer gets to them.
 const JOBS_MAX: usize = 8192;
 
@@ -24,38 +27,60 @@ pub(crate) struct Namespace {
     shared: Arc<Shared>,
     jobs: mpsc::Sender<Box<dyn Job>>,
     reads: mpsc::UnboundedSender<oneshot::Sender<Published>>,
+    renewals: mpsc::UnboundedSender<Renewal>,
+    announcer: Arc<Announcer>,
     _tasks: JoinSet<()>,
-}
-
-async fn in_time<T>(answer: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
-    tokio::time::timeout(CALL_TIMEOUT, answer).await.ok().and_then(Result::ok).unwrap_or(Err(Refusal::Timeout))
 }
 
 impl Namespace {
     pub(crate) fn start(log: Log) -> Namespace {
-        let shared = Arc::new(Shared::new(log));
+        let (shared, announcer) = (Arc::new(Shared::new(log)), Arc::<Announcer>::default());
         let ((jobs, arriving_jobs), (reads, arriving_reads)) = (mpsc::channel(JOBS_MAX), mpsc::unbounded_channel());
+        let (renewals, arriving_renewals) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
+        tasks.spawn(announcer.clone().run(shared.published.subscribe()));
         tasks.spawn(Writer::new(shared.clone(), arriving_jobs).run());
+        tasks.spawn(renewer::run(shared.clone(), arriving_renewals));
         tasks.spawn(reader::serve_reads(shared.clone(), arriving_reads));
         tasks.spawn(reader::follow_head(shared.clone()));
-        Namespace { shared, jobs, reads, _tasks: tasks }
+        Namespace { shared, jobs, reads, renewals, announcer, _tasks: tasks }
     }
 
     pub(crate) fn name(&self) -> &Name {
         self.shared.log.name()
     }
 
-    /// Every committed state, sooner or later.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Published> {
-        self.shared.published.subscribe()
+    /// Returns when the front has read the namespace, or knows why it can't.
+    pub(crate) async fn loaded(&self) {
+        let is_loaded = |published: &Published| published.as_ref().err() != Some(&Refusal::NoLeader);
+        drop(self.shared.published.subscribe().wait_for(is_loaded).await);
+    }
+
+    /// Whether the front is cut off from the store, or far behind it.
+    pub(crate) fn has_outage(&self) -> bool {
+        self.shared.has_outage()
+    }
+
+    /// Returns as soon as [`Namespace::has_outage`].
+    pub(crate) fn outage(&self) -> impl Future<Output = ()> + use<> {
+        let shared = self.shared.clone();
+        async move { shared.outage().await }
+    }
+
+    /// The newest committed state that this front has.
+    pub(crate) fn published(&self) -> Published {
+        self.shared.published.borrow().clone()
+    }
+
+    pub(crate) fn listen(&self) -> Listener {
+        self.announcer.listen()
     }
 
     /// A snapshot with every write that was acknowledged before, through any front.
     pub(crate) async fn current(&self) -> Published {
         let (sender, answer) = oneshot::channel();
         self.reads.send(sender).map_err(|_| Refusal::Timeout)?;
-        in_time(answer).await
+        self.shared.in_time(answer.map(Result::ok)).await
     }
 
     /// Carries out a request that changes nothing. One that `scans` runs on another thread.
@@ -76,6 +101,26 @@ impl Namespace {
     ) -> Finished<T> {
         let (job, answer) = job::new(request);
         self.jobs.try_send(job).map_err(|_| Refusal::TooManyRequests)?;
-        in_time(answer).await
+        self.shared.in_time(answer.map(Result::ok)).await
+    }
+
+    /// Renewing twice does no harm, so the first answer counts.
+    pub(crate) async fn renew(&self, ids: Arc<[i64]>) -> Renewed {
+        let (for_writer, (caller, out_of_turn)) = (ids.clone(), oneshot::channel());
+        let by_writer = async {
+            match self.write(move |draft| Ok(renewer::renew(draft, &for_writer))).await {
+                Err(Refusal::TooManyRequests) => tokio::time::sleep(CALL_TIMEOUT).map(|()| Err(Refusal::Timeout)).await,
+                written => written.map(|(answers, snapshot)| (answers, snapshot.head.id)),
+            }
+        };
+        let by_renewer = async {
+            tokio::time::sleep(RENEWAL_PATIENCE).await;
+            self.renewals.send((ids, caller)).ok()?;
+            out_of_turn.await.ok()
+        };
+        tokio::select! {
+            renewed = by_writer => renewed,
+            Some(renewed) = by_renewer => renewed,
+        }
     }
 }

@@ -1,19 +1,25 @@
 //! One namespace in a front: its state, kept in step with the log.
 //!
 //! ```text
-//! writes ──► writer ──► evaluates all that wait, and commits them if the head is unchanged ──► publishes a snapshot
-//! reads ───► reader ──► reads the head once for all that wait, and waits for a snapshot that has it
+//! writes ────► writer ──► evaluates all that wait ──► replica ──► commits if the head is unchanged, and publishes a snapshot
+//! renewals ──► writer, and if that is busy, the renewer
+//! reads ─────► reader ──► reads the head once for all that wait, and waits for a snapshot that has it
+//! watches ◄─── announcer ◄── each snapshot
 //! ```
 //!
 //! Only committed states are published, and each is at least as new as the one before. An idle namespace writes nothing.
 
+mod announcer;
 mod handle;
 mod job;
 mod lease_clock;
 mod reader;
+mod renewer;
+mod replica;
 mod shared;
 mod upkeep;
 mod writer;
 
-pub(crate) use handle::{CALL_TIMEOUT, Namespace};
-pub(crate) use shared::{Published, Snapshot};
+pub(crate) use announcer::Listener;
+pub(crate) use handle::Namespace;
+pub(crate) use shared::{CALL_TIMEOUT, Snapshot};

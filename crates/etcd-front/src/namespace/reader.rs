@@ -1,16 +1,18 @@
-//! Finds out whether other fronts have written.
+//! Finds out whether other fronts have written, and whether the store still answers.
 
-use super::shared::{Published, Shared};
+use super::shared::{Outage, Published, Shared};
 use crate::refusal::Refusal;
-use crate::storage::Error;
+use crate::storage::{Error, Head};
 use client::WatchEvent;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-/// How often the head is read if its watch is silent. A front that is cut off notices it this way.
-const POLL_EVERY: Duration = Duration::from_secs(5);
+/// How often the head is read if its watch is silent, and if a client wants to hear of an outage.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// Otherwise, only one in this many polls is made.
+const IDLE_POLLS: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Answers each request with a snapshot that has every write that was acknowledged before.
@@ -32,16 +34,16 @@ async fn current(shared: &Shared) -> Published {
     let mut published = shared.published.subscribe();
     let known_before = published.borrow().as_ref().map_or(0, |snapshot| snapshot.head.version());
     let head = shared.log.head().await.map_err(|error| Refusal::from(&error))?;
+    shared.set_outage(Outage::CutOff, false);
     let has_head = |published: &Published| match published {
         Ok(snapshot) => snapshot.head == head || snapshot.head.version() > head.version().max(known_before),
-        Err(refusal) => *refusal != Refusal::Timeout,
+        Err(refusal) => *refusal != Refusal::NoLeader,
     };
-    if !has_head(&published.borrow()) {
+    if published.borrow().is_err() || !has_head(&published.borrow()) {
         // Versions go back only if the store has lost writes.
         shared.note_version(if head.version() > known_before { head.version() } else { Shared::UNKNOWN });
     }
-    let found = timeout(POLL_EVERY, published.wait_for(has_head)).await;
-    found.ok().and_then(Result::ok).map_or(Err(Refusal::Timeout), |published| published.clone())
+    shared.in_time(async { published.wait_for(has_head).await.ok().map(|published| published.clone()) }).await
 }
 
 /// Tells the writer about changes of the head, so that watchers hear of them without a read.
@@ -50,17 +52,41 @@ pub(super) async fn follow_head(shared: Arc<Shared>) {
         if let Err(error) = follow_once(&shared).await {
             tracing::debug!(namespace = %shared.log.name(), %error, "watching the head again");
         }
-        shared.note_version(Shared::UNKNOWN);
-        tokio::time::sleep(RETRY_PAUSE).await;
+        poll(&shared).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
 async fn follow_once(shared: &Shared) -> Result<(), Error> {
-    let mut watch = shared.log.watch_head()?;
+    let (mut watch, mut silent_polls) = (shared.log.watch_head()?, 0);
     loop {
         match timeout(POLL_EVERY, watch.next()).await.ok().transpose()? {
             Some(WatchEvent::Changed { version, .. }) => shared.note_version(version.0),
-            _ => shared.note_version(Shared::UNKNOWN),
+            None if silent_polls + 1 < IDLE_POLLS && !shared.is_outage_awaited() => {
+                silent_polls += 1;
+                continue;
+            }
+            _ => poll(shared).await,
+        }
+        silent_polls = 0;
+    }
+}
+
+/// Reads the head, however long that takes.
+async fn poll(shared: &Shared) {
+    let head = shared.or_outage(Outage::CutOff, answer_of_store(shared)).await;
+    shared.set_outage(Outage::CutOff, false);
+    if shared.published.borrow().as_ref().ok().zip(head).is_none_or(|(known, head)| known.head != head) {
+        shared.note_version(Shared::UNKNOWN);
+    }
+}
+
+/// `None` if the store says why the head can't be read.
+async fn answer_of_store(shared: &Shared) -> Option<Head> {
+    loop {
+        match shared.log.head().await {
+            Err(error) if Refusal::from(&error) == Refusal::Timeout => sleep(RETRY_PAUSE).await,
+            head => return head.ok(),
         }
     }
 }

@@ -2,14 +2,20 @@
 
 use crate::machine::State;
 use crate::storage::{Checkpoint, Head, Log};
+use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
+
+/// Time for the other fronts to read the last slots before a checkpoint. Otherwise they would have to load all of it.
+const GARBAGE_LASTS: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Upkeep {
     saving: JoinSet<Option<Checkpoint>>,
     /// It is complete, and waits for a head that names it.
     saved: Option<Checkpoint>,
-    collecting: JoinSet<()>,
+    /// The newest head whose garbage is to be deleted, and the task that does it.
+    collecting: Option<(watch::Sender<Head>, JoinSet<()>)>,
 }
 
 impl Upkeep {
@@ -30,19 +36,18 @@ impl Upkeep {
     /// Call it with each new head.
     pub(super) fn follow(&mut self, log: &Log, head: &Head) {
         if self.offer(head).is_none() && self.saved.take().is_some() {
-            let (log, head) = (log.clone(), head.clone());
-            self.collecting = JoinSet::new();
-            self.collecting.spawn(async move {
-                if let Err(error) = log.collect_garbage(&head).await {
-                    tracing::warn!(namespace = %log.name(), %error, "old slots stay until the next checkpoint");
-                }
+            let (heads, _) = self.collecting.get_or_insert_with(|| {
+                let ((heads, arriving), mut task) = (watch::channel(head.clone()), JoinSet::new());
+                task.spawn(collect_garbage(log.clone(), arriving));
+                (heads, task)
             });
+            heads.send_replace(head.clone());
         }
     }
 
     /// Call it after an own commit. Only the front whose commit has made the log too long writes a checkpoint. If it fails, the
     /// next attempt comes when the log has grown by as much again.
-    pub(super) fn committed(&mut self, log: &Log, before: &Head, head: &Head, state: &State) {
+    pub(super) fn committed(&mut self, log: &Log, head: &Head, state: &State, before: &Head) {
         let excess_before = if before.checkpoint == head.checkpoint { before.excess() } else { 0 };
         if head.excess() > excess_before && self.saving.is_empty() && self.saved.is_none() {
             let (log, id, at, state) = (log.clone(), head.id, head.end, state.clone());
@@ -52,6 +57,16 @@ impl Upkeep {
                     .inspect_err(|error| tracing::warn!(namespace = %log.name(), %error, "a checkpoint has failed"))
                     .ok()
             });
+        }
+    }
+}
+
+async fn collect_garbage(log: Log, mut heads: watch::Receiver<Head>) {
+    while heads.changed().await.is_ok() {
+        let head = heads.borrow_and_update().clone();
+        tokio::time::sleep(GARBAGE_LASTS).await;
+        if let Err(error) = log.collect_garbage(&head).await {
+            tracing::warn!(namespace = %log.name(), %error, "old slots stay until the next checkpoint");
         }
     }
 }

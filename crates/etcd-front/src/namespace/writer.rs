@@ -1,274 +1,196 @@
-//! The only task that changes a namespace's state in this front. It has one commit under way at a time.
+//! Evaluates this front's writes in batches, and commits one batch at a time.
+//!
+//! Fronts race for the head, and alternate when they meet. That is quick, but a write that takes long to evaluate would never win.
+//! For such a write, and for a batch that keeps losing, the writer waits in line, and the other fronts wait for it.
 
 use super::job::Job;
+use super::replica::{Committed, Replica};
 use super::shared::{Published, Shared, Snapshot};
-use super::upkeep::Upkeep;
 use crate::blocking;
-use crate::machine::{Draft, State};
+use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Error, Gap, Head, Swap};
+use crate::storage::{Error, Precedence};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use types::limits::numbers_unused_at;
+use tokio::time::{Instant, sleep, timeout};
 
-/// A commit ends with the request that makes it this large.
-const COMMIT_BYTES: usize = 1 << 20;
-const COMMIT_JOBS_MAX: usize = 1024;
+const BATCH_JOBS_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Each attempt at a damaged namespace reads all of it.
 const RELOAD_PAUSE: Duration = Duration::from_secs(5);
-/// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
-const OUTAGE: Duration = Duration::from_secs(1);
-const RENEWAL_TIME: Duration = Duration::from_secs(2);
-/// How long watchers can still get the events before a compaction.
-const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
-/// The longest wait for another front's turn.
-const TURN_MAX: Duration = Duration::from_millis(100);
-/// More revisions than a namespace makes between two backups.
-const JUMP_MIN: i64 = 1 << 32;
+/// The longest wait for another front that has lost a race.
+const COURTESY_MAX: Duration = Duration::from_millis(100);
+/// After this many races lost in a row, a writer waits in line.
+pub(super) const LOSSES_MAX: u32 = 4;
+/// Time for a quick writer in the line to finish. Without it, each writer would join the line before the other has left.
+const LINE_PAUSE: Duration = Duration::from_millis(25);
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
+    replica: Replica,
     arriving: mpsc::Receiver<Box<dyn Job>>,
     jobs: Vec<Box<dyn Job>>,
-    known: Option<Arc<Snapshot>>,
-    /// The log lacks revisions that this front has published.
-    has_diverged: bool,
     /// Another front wants to write, too.
     is_contended: bool,
-    expires_after: Instant,
-    /// When to forget the events before which revision.
-    forgets: Option<(Instant, i64)>,
-    upkeep: Upkeep,
+    losses: u32,
+    has_long_work: bool,
+}
+
+/// What is to be committed together.
+struct Batch {
+    draft: Draft,
+    /// How many of the jobs are in it.
+    count: usize,
 }
 
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>) -> Writer {
-        Writer {
-            shared,
-            arriving,
-            jobs: Vec::new(),
-            known: None,
-            has_diverged: false,
-            is_contended: false,
-            expires_after: Instant::now(),
-            forgets: None,
-            upkeep: Upkeep::default(),
-        }
+        let replica = Replica::new(shared.clone());
+        Writer { shared, replica, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
     }
 
     pub(super) async fn run(mut self) {
         loop {
-            self.wait_for_work().await;
-            while self.jobs.len() < COMMIT_JOBS_MAX
-                && let Ok(job) = self.arriving.try_recv()
-            {
-                self.jobs.push(job);
+            let is_busy = !self.jobs.is_empty() || self.has_long_work || self.losses > 0;
+            tokio::select! {
+                biased;
+                () = self.replica.news() => {}
+                () = std::future::ready(()), if is_busy => {}
+                Some(job) = self.arriving.recv() => self.jobs.push(job),
             }
-            if let Err(error) = self.work().await {
+            self.replica.tidy().await;
+            let needs_turn = self.has_long_work || self.losses >= LOSSES_MAX;
+            if let Err(error) = if needs_turn { Box::pin(self.take_turn()).await } else { self.race().await } {
                 tracing::debug!(namespace = %self.shared.log.name(), %error, "a call to the store has failed");
-                finish(std::mem::take(&mut self.jobs), &Err(Refusal::from(&error)));
-                self.shared.note_version(Shared::UNKNOWN);
-                self.expires_after = Instant::now() + RENEWAL_TIME;
+                self.finish(self.jobs.len(), &Err(Refusal::from(&error)));
+                self.has_long_work = false;
+                self.replica.note_failure();
                 sleep(if matches!(error, Error::Damaged(..)) { RELOAD_PAUSE } else { RETRY_PAUSE }).await;
             }
         }
     }
 
-    async fn wait_for_work(&mut self) {
-        let known = self.known.as_ref();
-        let version = known.map_or(0, |known| known.head.version());
-        let lease_left_ms =
-            known.and_then(|known| known.state.next_deadline_ms()).map(|ms| ms - self.shared.clock.now_ms());
-        let lease_left = Duration::from_millis(lease_left_ms.unwrap_or(i64::MAX).clamp(0, 3_600_000).unsigned_abs());
-        let expires_at = (Instant::now() + lease_left).max(self.expires_after);
-        let has_offer = known.is_some_and(|known| self.upkeep.offer(&known.head).is_some());
-        let (mut seen, is_busy) = (self.shared.seen.subscribe(), has_offer || !self.jobs.is_empty());
-        tokio::select! {
-            biased;
-            () = self.upkeep.saved() => {}
-            () = std::future::ready(()), if is_busy => {}
-            Some(job) = self.arriving.recv() => self.jobs.push(job),
-            _ = seen.wait_for(|seen| *seen > version) => {}
-            // Reading the head first tells of renewals at other fronts, and of an outage.
-            () = sleep_until(expires_at) => self.shared.note_version(Shared::UNKNOWN),
-            () = sleep_until(self.forgets.map_or(expires_at, |(at, _)| at)), if self.forgets.is_some() => {}
+    fn take_arrivals(&mut self) {
+        while self.jobs.len() < BATCH_JOBS_MAX
+            && let Ok(job) = self.arriving.try_recv()
+        {
+            self.jobs.push(job);
         }
     }
 
-    async fn work(&mut self) -> Result<(), Error> {
-        self.forget_events().await;
-        let (known, is_current) = match self.known.clone() {
-            Some(known) if *self.shared.seen.borrow() <= known.head.version() => (known, false),
-            _ => (self.catch_up().await.inspect_err(|error| self.publish_failure(error))?, true),
+    async fn race(&mut self) -> Result<(), Error> {
+        self.take_arrivals();
+        let (known, is_current) = match self.replica.newest() {
+            Some(known) => (known, false),
+            None => (self.replica.catch_up().await?, true),
         };
-        let (draft, count) = self.evaluate(&known).await;
-        let (began, commits) = (Instant::now(), !draft.log.is_empty() || self.upkeep.offer(&known.head).is_some());
-        let outcome = if commits {
-            self.commit(&known.head, draft).await?
-        } else {
+        let evaluation = self.evaluate(&known, self.shared.draft(&known).quick());
+        let (Batch { draft, count }, jobs) = evaluation.await;
+        (self.jobs, self.has_long_work) = (jobs, draft.has_met_long_work());
+        if draft.log.is_empty() && !self.replica.has_offer() {
             // P36 (etcd namespaces): answers without a change are reads, so the head must have been read after they arrived.
-            (is_current || count == 0).then_some(known)
-        };
-        let Some(snapshot) = outcome else {
-            self.shared.note_version(Shared::UNKNOWN);
+            match is_current || count == 0 {
+                true => self.finish(count, &Ok(known)),
+                false => self.shared.note_version(Shared::UNKNOWN),
+            }
             return Ok(());
-        };
-        let version = snapshot.head.version();
-        finish(self.jobs.drain(..count), &Ok(snapshot));
-        if commits {
-            self.give_turn(version, began.elapsed()).await;
+        }
+        let began = Instant::now();
+        match self.replica.commit(&known.head, &draft, Precedence::Ordinary).await? {
+            Some(Committed { snapshot, is_contended }) => {
+                self.finish(count, &Ok(snapshot));
+                self.is_contended |= is_contended;
+                self.let_others_commit(began.elapsed()).await;
+            }
+            None => {
+                (self.is_contended, self.losses) = (true, self.losses + 1);
+                self.catch_up_after_loss(&known).await?;
+            }
         }
         Ok(())
     }
 
-    /// Returns how many of the jobs are in the draft.
-    async fn evaluate(&mut self, known: &Snapshot) -> (Draft, usize) {
+    /// A front that commits without a pause would always be first. So after a conflict, fronts alternate.
+    async fn let_others_commit(&mut self, commit_time: Duration) {
+        let patience = (4 * commit_time).min(COURTESY_MAX);
+        self.is_contended = self.is_contended && timeout(patience, self.replica.newer_head()).await.is_ok();
+    }
+
+    async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
+        let has_met_line = self.replica.catch_up().await?.head == before.head;
+        if has_met_line {
+            self.replica.follow_during(sleep(LINE_PAUSE)).await;
+        }
+        Ok(())
+    }
+
+    /// Commits one batch while the other fronts wait.
+    async fn take_turn(&mut self) -> Result<(), Error> {
+        let mut turn = self.shared.log.wait_in_line();
+        self.replica.follow_during(turn.come()).await;
+        let mut known = self.replica.catch_up().await?;
+        while let Some(newer) = self.attempt_in_turn(known).await? {
+            known = newer;
+        }
+        (self.has_long_work, self.is_contended) = (false, true);
+        turn.leave().await;
+        Ok(())
+    }
+
+    /// Returns the new state if a writer that doesn't wait in line has made the evaluation void.
+    async fn attempt_in_turn(&mut self, mut known: Arc<Snapshot>) -> Result<Option<Arc<Snapshot>>, Error> {
+        let rests_on = (self.replica.loads(), known.head.settings);
+        let evaluation = self.evaluate(&known, self.shared.draft(&known));
+        let (Batch { mut draft, count }, jobs) = self.replica.follow_during(evaluation).await;
+        self.jobs = jobs;
+        if draft.log.is_empty() {
+            self.finish(count, &Ok(known));
+            return Ok(None);
+        }
+        loop {
+            known = match self.replica.newest() {
+                Some(known) => known,
+                None => self.replica.catch_up().await?,
+            };
+            let is_unchanged = (self.replica.loads(), known.head.settings) == rests_on;
+            if !is_unchanged || !draft.rebase(&known.state, self.shared.clock.now_ms()) {
+                return Ok(Some(known));
+            }
+            if let Some(committed) = self.replica.commit(&known.head, &draft, Precedence::First).await? {
+                self.finish(count, &Ok(committed.snapshot));
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Takes the jobs to another thread, and gives them back with the batch.
+    fn evaluate(
+        &mut self,
+        known: &Snapshot,
+        mut draft: Draft,
+    ) -> impl Future<Output = (Batch, Vec<Box<dyn Job>>)> + use<> {
         self.jobs.retain(|job| !job.is_abandoned());
-        let (mut draft, mut jobs) = (self.shared.draft(known), std::mem::take(&mut self.jobs));
-        let is_due = known.state.next_deadline_ms().is_some_and(|deadline| deadline <= self.shared.clock.now_ms());
-        let (expires, kept) = (is_due && Instant::now() >= self.expires_after, known.head.settings.keep_revisions);
-        let evaluated = blocking::run_if(expires || !jobs.is_empty(), move || {
+        let (mut jobs, kept) = (std::mem::take(&mut self.jobs), known.head.settings.keep_revisions);
+        let expires = self.replica.expires_at() <= Instant::now();
+        blocking::run_if(expires || !jobs.is_empty(), move || {
             let mut count = 0;
-            while count < jobs.len() && draft.log.len() < COMMIT_BYTES {
+            while count < jobs.len() && !draft.is_complete() {
                 jobs[count].evaluate(&mut draft);
-                count += 1;
+                count += usize::from(!draft.has_met_long_work());
             }
             if expires {
-                draft.expire(COMMIT_JOBS_MAX);
+                draft.expire();
             }
-            if kept > 0 && !draft.log.is_empty() {
+            if kept > 0 {
                 draft.keep_only(kept);
             }
-            (draft, count, jobs)
-        });
-        let (draft, count, jobs) = evaluated.await;
-        self.jobs = jobs;
-        (draft, count)
+            (Batch { draft, count }, jobs)
+        })
     }
 
-    /// `None` if another writer was first.
-    async fn commit(&mut self, before: &Head, draft: Draft) -> Result<Option<Arc<Snapshot>>, Error> {
-        let Draft { state, log: changes, .. } = draft;
-        let (shared, mut head) = (self.shared.clone(), before.clone());
-        (head.revision, head.used_bytes, head.cluster) = (state.revision, state.bytes(), shared.log.cluster());
-        head.checkpoint = self.upkeep.offer(before).unwrap_or(before.checkpoint);
-        let Swap::Done { head, is_contended } = self.call(shared.log.swap(head, changes)).await? else {
-            self.is_contended = true;
-            return Ok(None);
-        };
-        self.is_contended |= is_contended;
-        let snapshot = self.publish(*head, state);
-        self.upkeep.committed(&shared.log, before, &snapshot.head, &snapshot.state);
-        Ok(Some(snapshot))
+    fn finish(&mut self, count: usize, outcome: &Published) {
+        self.losses = 0;
+        self.jobs.drain(..count).for_each(|job| job.finish(outcome.clone()));
     }
-
-    /// A front that commits without a pause would always be first. So after a conflict, fronts take turns.
-    async fn give_turn(&mut self, version: u64, commit_time: Duration) {
-        let (mut seen, patience) = (self.shared.seen.subscribe(), (4 * commit_time).min(TURN_MAX));
-        self.is_contended = self.is_contended && timeout(patience, seen.wait_for(|seen| *seen > version)).await.is_ok();
-    }
-
-    async fn call<T>(&mut self, call: impl Future<Output = T>) -> T {
-        let began = Instant::now();
-        let outcome = self.shared.clock.skip(call).await;
-        if began.elapsed() > OUTAGE {
-            self.expires_after = Instant::now() + RENEWAL_TIME;
-        }
-        outcome
-    }
-
-    async fn catch_up(&mut self) -> Result<Arc<Snapshot>, Error> {
-        let (shared, mut incomplete) = (self.shared.clone(), None);
-        loop {
-            shared.seen.send_replace(0);
-            let head = self.call(shared.log.head()).await?;
-            let state = match self.read_state(&head).await? {
-                Ok(state) => state,
-                // A newer checkpoint may have replaced this one meanwhile.
-                Err(Gap::Missing) if incomplete.replace(head.checkpoint) != Some(head.checkpoint) => continue,
-                Err(Gap::Missing) => return Err(Error::Damaged(shared.log.name().clone(), "a part is missing")),
-                Err(Gap::Mismatch) => return Err(Error::Damaged(shared.log.name().clone(), "a checksum is wrong")),
-            };
-            if head.cluster == shared.log.cluster() && !self.has_diverged {
-                return Ok(self.publish(head, state));
-            }
-            if let Some(snapshot) = self.jump(head, state).await? {
-                return Ok(snapshot);
-            }
-        }
-    }
-
-    async fn read_state(&mut self, head: &Head) -> Result<Result<State, Gap>, Error> {
-        let shared = self.shared.clone();
-        match self.known.clone().filter(|known| known.head.id == head.id) {
-            Some(known) if !self.has_diverged => {
-                let replay = shared.log.replay(known.state.clone(), known.head.end, head, shared.clock.now_ms());
-                match self.call(replay).await? {
-                    Ok(state) => return Ok(Ok(state)),
-                    Err(Gap::Missing) => {}
-                    Err(Gap::Mismatch) => (self.has_diverged, self.upkeep) = (true, Upkeep::default()),
-                }
-            }
-            Some(_) => {}
-            None => (self.has_diverged, self.upkeep) = (false, Upkeep::default()),
-        }
-        self.call(shared.log.load(head, shared.clock.now_ms())).await
-    }
-
-    /// P36 (etcd namespaces): after a restore or a loss of data, clients know revisions that the log lacks. None may be used again.
-    async fn jump(&mut self, head: Head, state: State) -> Result<Option<Arc<Snapshot>>, Error> {
-        let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let published = self.known.as_ref().map_or(0, |known| known.state.revision);
-        let revision = (state.revision.max(published) + JUMP_MIN).max(numbers_unused_at(now_ms).cast_signed());
-        let mut draft = Draft::new(state, head.settings.quota_bytes, 0);
-        draft.jump_to(revision);
-        let jumped = self.commit(&head, draft).await?;
-        if jumped.is_some() {
-            self.has_diverged = false;
-            tracing::warn!(namespace = %self.shared.log.name(), revision, "the namespace was restored; its history begins anew");
-        }
-        Ok(jumped)
-    }
-
-    fn publish(&mut self, head: Head, state: State) -> Arc<Snapshot> {
-        if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
-            self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
-        }
-        self.upkeep.follow(&self.shared.log, &head);
-        let snapshot = Arc::new(Snapshot { head, state });
-        self.known = Some(snapshot.clone());
-        if self.shared.published.send_replace(Ok(snapshot.clone())).is_err() {
-            tracing::info!(namespace = %self.shared.log.name(), revision = snapshot.state.revision, "serving");
-        }
-        snapshot
-    }
-
-    fn publish_failure(&self, error: &Error) {
-        let refusal = Refusal::from(error);
-        if self.shared.published.send_replace(Err(refusal.clone())).err() != Some(refusal) {
-            tracing::warn!(namespace = %self.shared.log.name(), %error, "can't serve the namespace");
-        }
-    }
-
-    async fn forget_events(&mut self) {
-        let due = self.forgets.take_if(|(at, _)| *at <= Instant::now());
-        if let (Some((_, revision)), Some(known)) = (due, &self.known)
-            && self.shared.published.borrow().is_ok()
-        {
-            let (head, mut state) = (known.head.clone(), known.state.clone());
-            let forget = move || {
-                state.keys.forget_events(revision);
-                state
-            };
-            let state = blocking::run(forget).await;
-            self.publish(head, state);
-        }
-    }
-}
-
-fn finish(jobs: impl IntoIterator<Item = Box<dyn Job>>, outcome: &Published) {
-    jobs.into_iter().for_each(|job| job.finish(outcome.clone()));
 }

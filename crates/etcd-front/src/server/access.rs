@@ -1,18 +1,23 @@
 //! Who may use a namespace: the cluster's users, with their permissions for the namespace's keys.
 //!
-//! The front keeps a copy of the users, as storage nodes do. So clients get in while no viewleader runs.
+//! The front keeps a copy of the users, as storage nodes do. So clients get in while no viewleader runs. It has no disk, so it
+//! sends its denials to the audit log of a viewleader.
 
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
-use client::{Leaders, Token};
+use client::{Denial, Leaders, Token};
+use futures::FutureExt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use types::ErrorCode;
 use types::access::{ANYONE, Permission, TokenHash, User, Users};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
+/// More denials between two reports are left out.
+const DENIALS_MAX: usize = 128;
 
 /// What a call says about its sender.
 #[derive(Clone, Debug)]
@@ -36,13 +41,36 @@ type KnownUsers = Result<Arc<Users>, Refusal>;
 #[derive(Clone, Debug)]
 pub(super) struct Access {
     users: watch::Receiver<KnownUsers>,
+    denials: mpsc::Sender<Denial>,
 }
 
 impl Access {
-    /// The future keeps the users up to date.
+    /// The future keeps the users up to date, and reports denials.
     pub(super) fn new(leaders: Leaders) -> (Access, impl Future<Output = ()>) {
         let (sender, users) = watch::channel(Err(Refusal::Timeout));
-        (Access { users }, follow_users(leaders, sender))
+        let (denials, unreported) = mpsc::channel(DENIALS_MAX);
+        let both = futures::future::join(follow_users(leaders.clone(), sender), report_denials(leaders, unreported));
+        (Access { users, denials }, both.map(drop))
+    }
+
+    /// Returns when the front has read the users, or knows why it can't.
+    pub(super) async fn knows_users(&self) {
+        drop(self.users.clone().wait_for(|users| users.as_ref().err() != Some(&Refusal::Timeout)).await);
+    }
+
+    /// Does nothing unless the refusal is a denial.
+    pub(super) fn audit(&self, caller: &Caller, from: IpAddr, what: &str, refusal: &Refusal) {
+        use Refusal::{AuthenticationFailed, InvalidToken, PermissionDenied, UserEmpty};
+        if !matches!(refusal, AuthenticationFailed | InvalidToken | PermissionDenied | UserEmpty) {
+            return;
+        }
+        let who = match (caller, &*self.users.borrow()) {
+            (Caller::Token(Some(hash)), Ok(users)) => users.with_token(*hash).map(|user| user.name.clone()),
+            (Caller::Certified(name), _) => Some(format!("{name:.100}")),
+            _ => None,
+        };
+        let who = who.unwrap_or_else(|| "unknown".to_owned());
+        let _too_many = self.denials.try_send(Denial { who, from, what: format!("{what}: {refusal}") });
     }
 
     pub(super) fn check(&self, caller: &Caller, needs: &[Permission], prefix: &str) -> Result<(), Refusal> {
@@ -113,6 +141,17 @@ async fn follow_users(leaders: Leaders, known: watch::Sender<KnownUsers>) {
             Ok(Err(client::Error::NotDone { code: ErrorCode::Refused, message })) => refuse(&message),
             Ok(Err(_)) | Err(_) => tracing::debug!("no viewleader answers; the users stay as they are"),
         }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+async fn report_denials(leaders: Leaders, mut unreported: mpsc::Receiver<Denial>) {
+    let mut denials = Vec::new();
+    while unreported.recv_many(&mut denials, DENIALS_MAX).await > 0 {
+        if let Err(error) = leaders.audit_denials(&denials).await {
+            tracing::warn!(%error, count = denials.len(), "denials are missing in the audit log");
+        }
+        denials.clear();
         tokio::time::sleep(POLL_EVERY).await;
     }
 }

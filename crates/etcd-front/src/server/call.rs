@@ -4,18 +4,19 @@ use super::access::Caller;
 use super::authority;
 use super::connection::Connection;
 use super::limits::{Limits, Permit};
-use crate::api::{self, Answer, ResponseHeader};
+use super::pieces::{Divisible, Encoding, PIECE_BYTES, Pieces};
+use crate::api::{self, Answer, KeyValue, ResponseHeader};
 use crate::blocking;
 use crate::machine::checks::REQUEST_BYTES_MAX;
 use crate::refusal::Refusal;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 use types::access::Permission;
@@ -26,6 +27,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 const LOGIN_BYTES_MAX: usize = 4096;
 /// Larger messages are converted on another thread.
 pub(super) const LONG_MESSAGE_BYTES: usize = 128 << 10;
+/// Some clients of the JSON gateway take each HTTP chunk of a stream for a message, so only longer ones are divided.
+const STREAMED_JSON_BYTES_MAX: usize = 4 << 20;
 /// No front has terms. Clients only check that theirs never falls.
 pub(super) const TERM: u64 = 1;
 
@@ -113,13 +116,22 @@ impl Incoming {
 pub(super) type Input = BoxStream<'static, Result<Incoming, Refusal>>;
 pub(super) type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
-/// Encoded answers. An error ends them.
-pub(super) type Output = BoxStream<'static, Result<Bytes, Refusal>>;
+/// An error ends the answers.
+pub(super) type Output = BoxStream<'static, Result<Encoded, Refusal>>;
 
-#[derive(Clone, Debug)]
-pub(super) enum Encoding {
-    Grpc,
-    Json { answer: MessageDescriptor, is_stream: bool },
+/// One answer.
+pub(super) enum Encoded {
+    Whole(Bytes),
+    Divided(BoxStream<'static, Bytes>),
+}
+
+impl Encoded {
+    pub(super) fn pieces(self) -> impl Stream<Item = Bytes> {
+        match self {
+            Encoded::Whole(bytes) => stream::iter([bytes]).left_stream(),
+            Encoded::Divided(pieces) => pieces.right_stream(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -127,7 +139,7 @@ pub(super) struct Call {
     pub(super) method: Method,
     pub(super) caller: Caller,
     authority: Option<Authority>,
-    /// The client wants its stream to end if the front is cut off from the store.
+    /// The client wants to be refused, and its stream to end, if the front is cut off from the store.
     pub(super) requires_leader: bool,
     pub(super) connection: Arc<Connection>,
     encoding: Encoding,
@@ -151,37 +163,31 @@ impl Call {
     }
 
     /// `ids` are those of the cluster and of the member.
-    pub(super) async fn encode(&self, mut answer: impl Answer, ids: (u64, u64), limits: &Limits) -> Bytes {
+    pub(super) async fn encode(
+        &self,
+        mut answer: impl Answer + Divisible,
+        ids: (u64, u64),
+        limits: &Limits,
+    ) -> Encoded {
         let header = answer.header_mut();
         *header = ResponseHeader { cluster_id: ids.0, member_id: ids.1, revision: header.revision, raft_term: TERM };
         let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
-        let room = limits.answer(if matches!(encoding, Encoding::Grpc) { length } else { 2 * length }).await;
-        let encoded = blocking::run_if(length > LONG_MESSAGE_BYTES, move || match encoding {
-            Encoding::Grpc => (as_grpc(&answer, length), room),
-            Encoding::Json { answer: descriptor, is_stream } => (as_json(&answer, descriptor, is_stream), room),
-        });
-        let (bytes, room) = encoded.await;
-        self.connection.track(bytes, room)
+        let (bytes, whole_bytes_max) = match encoding {
+            Encoding::Grpc => (length, PIECE_BYTES),
+            Encoding::Json { is_stream: false, .. } => (2 * length, 2 * PIECE_BYTES),
+            Encoding::Json { is_stream: true, .. } => (2 * length, STREAMED_JSON_BYTES_MAX),
+        };
+        if bytes <= whole_bytes_max {
+            let unsent = self.connection.track(bytes, limits.answer(bytes).await);
+            let encode = move || unsent.whole(Pieces::whole(answer, length, &encoding));
+            return Encoded::Whole(blocking::run_if(length > LONG_MESSAGE_BYTES, encode).await);
+        }
+        let room = limits.answer(answer.count() * size_of::<KeyValue>() + 2 * PIECE_BYTES).await;
+        let unsent = self.connection.track(bytes, room);
+        let pieces = Pieces::new(answer, length, &encoding).map(move |piece| unsent.piece(piece));
+        // A client that reads quickly must not keep the thread.
+        Encoded::Divided(stream::iter(pieces).then(|piece| async { (tokio::task::yield_now().await, piece).1 }).boxed())
     }
-}
-
-/// A byte that says "not compressed", the length, and the message.
-fn as_grpc(answer: &impl Message, length: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(5 + length);
-    bytes.push(0);
-    bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
-    answer.encode(&mut bytes).expect("a vector grows");
-    bytes
-}
-
-fn as_json(answer: &impl Message, descriptor: MessageDescriptor, is_stream: bool) -> Vec<u8> {
-    let mut message = DynamicMessage::new(descriptor);
-    message.transcode_from(answer).expect("the descriptor is that of the answer");
-    let mut bytes = if is_stream { br#"{"result":"#.to_vec() } else { Vec::new() };
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    message.serialize_with_options(&mut serde_json::Serializer::new(&mut bytes), &options).expect("a vector grows");
-    bytes.extend(if is_stream { &b"}\n"[..] } else { &[] });
-    bytes
 }
 
 #[cfg(test)]

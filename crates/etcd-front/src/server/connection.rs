@@ -2,41 +2,58 @@
 
 use super::limits::Permit;
 use bytes::Bytes;
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
-/// How long an answer may wait for its client, plus a second for each megabyte.
+/// How long a client may read nothing of an answer. All of it may take a second more for each megabyte.
 const SEND_MAX: Duration = Duration::from_secs(30);
+/// The same while another client waits for the answer's room.
+const PRESSED_SEND_MAX: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Connection {
     /// The front's end of it.
     pub(super) address: SocketAddr,
+    pub(super) client: IpAddr,
     /// The common name in the client's certificate.
     pub(super) certified: Option<Arc<str>>,
     pub(super) is_encrypted: bool,
-    /// The deadlines of the answers that have not been sent, each with a serial number.
-    unsent: Mutex<BTreeSet<(Instant, u64)>>,
+    /// The answers that have not been sent, by a serial number.
+    unsent: Mutex<BTreeMap<u64, Progress>>,
     serial: AtomicU64,
 }
 
-/// The HTTP library drops it when it has written the last byte.
-struct Unsent {
-    bytes: Vec<u8>,
+#[derive(Debug)]
+struct Progress {
+    deadline: Instant,
+    moved_at: Instant,
+    has_room: bool,
+}
+
+/// An answer that keeps its room until the last of its pieces is sent.
+pub(super) struct Unsent {
     connection: Arc<Connection>,
-    entry: (Instant, u64),
+    serial: u64,
     _room: Option<Permit>,
 }
 
+/// The HTTP library drops it when it has written the last byte.
+struct Piece {
+    bytes: Vec<u8>,
+    _answer: Arc<Unsent>,
+}
+
 impl Connection {
-    pub(super) fn plain(address: SocketAddr) -> Connection {
+    pub(super) fn plain(address: SocketAddr, client: IpAddr) -> Connection {
         Connection {
             address,
+            client,
             certified: None,
             is_encrypted: false,
             unsent: Mutex::default(),
@@ -44,31 +61,49 @@ impl Connection {
         }
     }
 
-    pub(super) fn encrypted(address: SocketAddr, certified: Option<String>) -> Connection {
-        Connection { certified: certified.map(Arc::from), is_encrypted: true, ..Connection::plain(address) }
+    pub(super) fn encrypted(self, certified: Option<String>) -> Connection {
+        Connection { certified: certified.map(Arc::from), is_encrypted: true, ..self }
     }
 
-    fn unsent(&self) -> MutexGuard<'_, BTreeSet<(Instant, u64)>> {
+    fn unsent(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An answer that keeps its `room` until it is sent.
-    pub(super) fn track(self: &Arc<Self>, bytes: Vec<u8>, room: Option<Permit>) -> Bytes {
-        let deadline = Instant::now() + SEND_MAX + Duration::from_micros(bytes.len() as u64);
-        let entry = (deadline, self.serial.fetch_add(1, Ordering::Relaxed));
-        self.unsent().insert(entry);
-        Bytes::from_owner(Unsent { bytes, connection: self.clone(), entry, _room: room })
+    pub(super) fn track(self: &Arc<Self>, bytes: usize, room: Option<Permit>) -> Arc<Unsent> {
+        let (moved_at, serial) = (Instant::now(), self.serial.fetch_add(1, Ordering::Relaxed));
+        let deadline = moved_at + SEND_MAX + Duration::from_micros(bytes as u64);
+        self.unsent().insert(serial, Progress { deadline, moved_at, has_room: room.is_some() });
+        Arc::new(Unsent { connection: self.clone(), serial, _room: room })
     }
 
     /// Returns when an answer has waited too long.
-    pub(super) async fn stalled(&self) {
-        while self.unsent().first().is_none_or(|(deadline, _)| *deadline > Instant::now()) {
-            tokio::time::sleep(CHECK_EVERY).await;
+    pub(super) async fn stalled(&self, pressure: &Notify) {
+        loop {
+            let (is_pressed, now) = (timeout(CHECK_EVERY, pressure.notified()).await.is_ok(), Instant::now());
+            let has_stalled = |answer: &Progress| {
+                let patience = if is_pressed && answer.has_room { PRESSED_SEND_MAX } else { SEND_MAX };
+                now >= answer.deadline.min(answer.moved_at + patience)
+            };
+            if self.unsent().values().any(has_stalled) {
+                return;
+            }
         }
     }
 }
 
-impl AsRef<[u8]> for Unsent {
+impl Unsent {
+    pub(super) fn whole(self: Arc<Self>, bytes: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Piece { bytes, _answer: self })
+    }
+
+    /// The HTTP library asks for a piece only when the client has read earlier ones.
+    pub(super) fn piece(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
+        self.connection.unsent().entry(self.serial).and_modify(|answer| answer.moved_at = Instant::now());
+        self.clone().whole(bytes)
+    }
+}
+
+impl AsRef<[u8]> for Piece {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -76,7 +111,7 @@ impl AsRef<[u8]> for Unsent {
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        self.connection.unsent().remove(&self.entry);
+        self.connection.unsent().remove(&self.serial);
     }
 }
 
@@ -84,13 +119,43 @@ impl Drop for Unsent {
 mod tests {
     use super::*;
 
+    fn connection() -> Arc<Connection> {
+        Arc::new(Connection::plain(([127, 0, 0, 1], 2379).into(), [127, 0, 0, 1].into()))
+    }
+
     /// Guards against closing an idle connection, and against keeping one whose client reads nothing.
     #[tokio::test(start_paused = true)]
     async fn only_an_unsent_answer_stalls_a_connection() {
-        let connection = Arc::new(Connection::plain(([127, 0, 0, 1], 2379).into()));
-        drop(connection.track(vec![1], None));
-        assert!(tokio::time::timeout(10 * SEND_MAX, connection.stalled()).await.is_err());
-        let _unsent = connection.track(vec![1], None);
-        assert!(tokio::time::timeout(SEND_MAX + 2 * CHECK_EVERY, connection.stalled()).await.is_ok());
+        let connection = connection();
+        let pressure = Notify::new();
+        drop(connection.track(1, None).whole(vec![1]));
+        assert!(timeout(10 * SEND_MAX, connection.stalled(&pressure)).await.is_err());
+        let _unsent = connection.track(1, None).whole(vec![1]);
+        assert!(timeout(SEND_MAX + 2 * CHECK_EVERY, connection.stalled(&pressure)).await.is_ok());
+    }
+
+    /// Guards against stalled clients that keep all room, and against closing the connection of one that reads.
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_that_waits_for_room_ends_only_stalled_ones() {
+        let limits = crate::server::limits::Limits::new(&"a".parse().unwrap());
+        let [slow, stalled] = [(); 2].map(|()| connection());
+        let mut answers = Vec::new();
+        for connection in [&slow, &stalled, &stalled, &stalled] {
+            answers.push(connection.track(1 << 30, limits.answer(1 << 30).await));
+        }
+        assert!(timeout(Duration::ZERO, limits.answer(1 << 20)).await.is_ok(), "a medium answer waits");
+        let reading = async {
+            for _ in 0..5 {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                answers[0].piece(Vec::new());
+            }
+        };
+        tokio::select! {
+            biased;
+            () = slow.stalled(&limits.pressure) => panic!("it reads"),
+            () = stalled.stalled(&limits.pressure) => {}
+            () = reading => panic!("the stalled connection stays"),
+            _ = limits.answer(1 << 30) => panic!("there is no room"),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! A whole front: its ports, and a namespace behind each.
 
 use super::access::Access;
+use super::files::Files;
 use super::members::Members;
 use super::port;
 use super::service::Service;
@@ -8,18 +9,20 @@ use crate::namespace::Namespace;
 use crate::storage::{Error, Name, Namespaces};
 use client::{Client, Leaders, Options};
 use daemon::{Exit, Failure};
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tls::{CertificateFiles, FileAcceptor};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::ErrorCode;
 
 /// Shorter than a call's timeout, so that a stuck commit doesn't use up the time of the writes behind it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-const CONNECTIONS_MAX: usize = 10_000;
 
 /// Where a namespace is served.
 #[derive(Clone, Debug)]
@@ -83,37 +86,48 @@ impl Front {
     /// # Errors
     /// If the cluster refuses the front when it starts.
     pub async fn serve(self, leaders: Leaders) -> Result<(), Failure> {
-        let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
-        let namespaces = Namespaces::new(insist(connect).await?);
-        let (access, follow_users) = Access::new(leaders);
-        // One more share is left for the connections to the cluster.
-        let connections_max = (daemon::connections::files_max() / (self.listeners.len() + 1)).clamp(1, CONNECTIONS_MAX);
-        let mut ports = JoinSet::new();
-        for (name, listener, address) in self.listeners {
-            let (namespaces, access, tls) = (namespaces.clone(), access.clone(), self.tls.clone());
-            let members = Members::new(&self.advertise, address);
-            ports.spawn(async move {
-                let create = || async {
-                    match namespaces.ensure(&name).await {
-                        Err(Error::Store(error)) => Err(error),
-                        // A namespace that can't be read tells its clients why.
-                        created => Ok(created.unwrap_or(false)),
-                    }
-                };
-                if insist(create).await? {
-                    tracing::info!(namespace = %name, "created the namespace");
-                }
-                tracing::info!(namespace = %name, %address, "listening");
-                let service = Service::new(Namespace::start(namespaces.log(&name)), access, members);
-                port::serve(listener, Arc::new(service), tls, connections_max).await;
-                Ok(())
-            });
+        let files = Files::new(daemon::connections::files_max(), self.listeners.len());
+        let (mut ports, mut waiting) = (JoinSet::new(), Vec::new());
+        for (namespace, listener, address) in self.listeners {
+            tracing::info!(%namespace, %address, "listening");
+            let (open, service) = watch::channel(None);
+            waiting.push((namespace.clone(), Members::new(&self.advertise, address), open));
+            ports.spawn(port::Port { namespace, service, tls: self.tls.clone() }.serve(listener, files.clone()));
         }
+        let (access, follow_users) = Access::new(leaders.clone());
+        let start_all = async {
+            let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
+            let namespaces = Namespaces::new(insist(connect).await?);
+            let starts = waiting.into_iter().map(async |(name, members, open)| {
+                let namespace = load(&namespaces, &name).await?;
+                access.knows_users().await;
+                open.send_replace(Some(Arc::new(Service::new(namespace, access.clone(), members))));
+                Ok::<_, Failure>(())
+            });
+            starts.collect::<FuturesUnordered<_>>().try_collect::<()>().await
+        };
         tokio::select! {
             () = follow_users => Ok(()),
-            Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string()))?,
+            Err(failure) = start_all => Err(failure),
+            Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string())),
         }
     }
+}
+
+async fn load(namespaces: &Namespaces, name: &Name) -> Result<Namespace, Failure> {
+    let create = || async {
+        match namespaces.ensure(name).await {
+            Err(Error::Store(error)) => Err(error),
+            // A namespace that can't be read tells its clients why.
+            created => Ok(created.unwrap_or(false)),
+        }
+    };
+    if insist(create).await? {
+        tracing::info!(namespace = %name, "created the namespace");
+    }
+    let namespace = Namespace::start(namespaces.log(name));
+    namespace.loaded().await;
+    Ok(namespace)
 }
 
 /// Repeats a call until the cluster answers.

@@ -2,13 +2,14 @@
 //!
 //! A gRPC library would read a message before the namespace's limits can count it, and would hide when an answer has been sent.
 
-use super::call::{Body, Call, Encoding, Incoming, METHODS, Method, Output};
+use super::call::{Body, Call, Incoming, METHODS, Method, Output};
 use super::connection::Connection;
+use super::pieces::{Encoding, GRPC_PREFIX_BYTES};
 use super::service::Service;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{self, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -17,7 +18,6 @@ use std::sync::Arc;
 use tonic::Status;
 
 const CONTENT: &str = "application/grpc";
-const PREFIX_BYTES: usize = 5;
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|content| content.as_bytes().starts_with(CONTENT.as_bytes()))
@@ -30,6 +30,7 @@ pub(super) async fn serve(
 ) -> Response<Body> {
     let answers =
         begin(service, connection, request).await.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed());
+    let answers = answers.map_ok(|answer| answer.pieces().map(Ok::<_, Refusal>)).try_flatten();
     let frames = stream::unfold(Some(answers), |answers| async {
         let mut answers = answers?;
         let status = match answers.next().await {
@@ -76,7 +77,7 @@ impl Messages {
             return Ok(None);
         }
         let message = async {
-            let mut prefix = self.take(PREFIX_BYTES).await?;
+            let mut prefix = self.take(GRPC_PREFIX_BYTES).await?;
             let (is_compressed, bytes, bytes_max) =
                 (prefix.get_u8() != 0, prefix.get_u32() as usize, self.method.message_bytes_max());
             if is_compressed {

@@ -1,7 +1,9 @@
 //! etcd's HTTP routes: the JSON gateway, `/version` and the health checks.
 
-use super::call::{Body, Call, Encoding, Incoming, LONG_MESSAGE_BYTES, METHODS, Method};
+use super::call::{Body, Call, Encoded, Incoming, LONG_MESSAGE_BYTES, METHODS, Method};
 use super::connection::Connection;
+use super::json_requests;
+use super::pieces::Encoding;
 use super::service::{Service, VERSION};
 use crate::blocking;
 use crate::namespace::CALL_TIMEOUT;
@@ -12,14 +14,9 @@ use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::{self, Body as _, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN};
 use hyper::{Request, Response, StatusCode};
-use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tonic::Code;
-
-/// A parsed value takes a hundred times as much memory as a comma. No valid request has this many.
-const VALUES_MAX: usize = 50_000;
 
 pub(super) async fn serve(
     service: Arc<Service>,
@@ -27,15 +24,38 @@ pub(super) async fn serve(
     request: Request<body::Incoming>,
 ) -> Response<Body> {
     match request.uri().path() {
-        "/version" => whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" })),
-        "/livez" => health(None),
+        "/version" | "/livez" => without_namespace(request).await,
         "/readyz" => health(trouble(&service, "exclude=NOSPACE").await),
         "/health" => health(trouble(&service, request.uri().query().unwrap_or_default()).await),
-        _ => gateway(service, connection, request).await.unwrap_or_else(|refusal| {
-            let (text, code) = (refusal.to_string(), refusal.code());
-            whole(status_of(code), &json!({ "error": text, "message": text, "code": code as i32 }))
-        }),
+        _ => gateway(service, connection, request).await.unwrap_or_else(|refusal| failure(&refusal)),
     }
+}
+
+/// The answer of a front that has yet to load the namespace.
+pub(super) async fn without_namespace(request: Request<body::Incoming>) -> Response<Body> {
+    // Closing a connection with unread bytes would reset it, and the client could miss the answer.
+    let (parts, mut body) = request.into_parts();
+    while let Some(Ok(_)) = body.frame().await {}
+    match parts.uri.path() {
+        "/version" => whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" })),
+        "/livez" => health(None),
+        "/readyz" | "/health" => {
+            health(Some("the front is waiting for the cluster, or loading the namespace".to_owned()))
+        }
+        _ => failure(&Refusal::NoLeader),
+    }
+}
+
+fn failure(refusal: &Refusal) -> Response<Body> {
+    let (text, code) = (refusal.to_string(), refusal.code());
+    whole(status_of(code), &json!({ "error": text, "message": text, "code": code as i32 }))
+}
+
+/// The line that ends a stream.
+fn last_line(refusal: &Refusal) -> Bytes {
+    let (code, status) = (refusal.code() as i32, status_of(refusal.code()));
+    let error = json!({ "grpc_code": code, "http_code": status.as_u16(), "message": refusal.to_string(), "http_status": status.canonical_reason() });
+    format!("{}\n", json!({ "error": error })).into()
 }
 
 async fn trouble(service: &Service, query: &str) -> Option<String> {
@@ -43,7 +63,12 @@ async fn trouble(service: &Service, query: &str) -> Option<String> {
     if asks("serializable=true") {
         return None;
     }
-    match service.namespace.current().await {
+    let current = tokio::select! {
+        biased;
+        () = service.namespace.outage() => Err(Refusal::NoLeader),
+        current = service.namespace.current() => current,
+    };
+    match current {
         Ok(snapshot) => (snapshot.head.is_full() && !asks("exclude=NOSPACE")).then(|| "ALARM NOSPACE".to_owned()),
         Err(refusal) => Some(refusal.to_string()),
     }
@@ -81,18 +106,21 @@ async fn gateway(
     let encoding = Encoding::Json { answer: descriptor.output(), is_stream: descriptor.is_server_streaming() };
     let call = Call::new(method, encoding, &parts, connection);
     let input = stream::once(read(service.clone(), method, body)).map_ok(stream::iter).try_flatten();
-    let mut answers = service.serve(call, input.boxed()).await?;
-    if !descriptor.is_server_streaming() {
-        return Ok(sized(StatusCode::OK, answers.try_next().await?.unwrap_or_default()));
+    let mut later = match service.serve(call, input.boxed()).await {
+        Err(Refusal::NoLeader) => stream::iter([Err(Refusal::NoLeader)]).boxed(),
+        admitted => admitted?,
+    };
+    match (later.try_next().await, descriptor.is_server_streaming()) {
+        (Err(refusal), false) => Err(refusal),
+        // As in etcd, a stream that fails before its first message has the status of its error.
+        (Err(refusal), true) => Ok(sized(status_of(refusal.code()), last_line(&refusal))),
+        (Ok(Some(Encoded::Whole(answer))), false) => Ok(sized(StatusCode::OK, answer)),
+        (Ok(first), _) => {
+            let answers = stream::iter(first.map(Ok)).chain(later);
+            let lines = answers.map(|answer| answer.unwrap_or_else(|refusal| Encoded::Whole(last_line(&refusal))));
+            Ok(respond(StatusCode::OK, lines.flat_map(Encoded::pieces)))
+        }
     }
-    let lines = answers.map(|answer| {
-        answer.unwrap_or_else(|refusal| {
-            let (code, status) = (refusal.code() as i32, status_of(refusal.code()));
-            let error = json!({ "grpc_code": code, "http_code": status.as_u16(), "message": refusal.to_string(), "http_status": status.canonical_reason() });
-            format!("{}\n", json!({ "error": error })).into()
-        })
-    });
-    Ok(respond(StatusCode::OK, lines))
 }
 
 /// The requests in a body. A stream may have several, one after the other.
@@ -112,27 +140,10 @@ async fn read(
         if error.is::<LengthLimitError>() { Refusal::RequestTooLarge } else { Refusal::malformed(error) }
     })?;
     let text = text.to_bytes();
-    let messages = blocking::run_if(text.len() > LONG_MESSAGE_BYTES, move || parse(method, &text)).await?;
+    let messages =
+        blocking::run_if(text.len() > LONG_MESSAGE_BYTES, move || json_requests::parse(&method.descriptor(), &text))
+            .await?;
     Ok(messages.into_iter().map(|bytes| Ok(Incoming { _room: service.limits.request(bytes.len())?, bytes })).collect())
-}
-
-fn parse(method: Method, text: &[u8]) -> Result<Vec<Bytes>, Refusal> {
-    if text.iter().filter(|byte| matches!(byte, b',' | b'{')).count() > VALUES_MAX {
-        return Err(Refusal::TooManyOperations);
-    }
-    let (descriptor, options) = (method.descriptor(), DeserializeOptions::new().deny_unknown_fields(false));
-    let (mut parser, mut messages) = (serde_json::Deserializer::from_slice(text), Vec::new());
-    while parser.end().is_err() {
-        let message = DynamicMessage::deserialize_with_options(descriptor.input(), &mut parser, &options);
-        messages.push(message.map_err(Refusal::malformed)?.encode_to_vec().into());
-    }
-    if !descriptor.is_client_streaming() {
-        if messages.len() > 1 {
-            return Err(Refusal::malformed("the body has more than one request"));
-        }
-        messages.resize(1, Bytes::new());
-    }
-    Ok(messages)
 }
 
 /// As etcd's gateway answers.

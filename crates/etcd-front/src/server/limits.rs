@@ -2,86 +2,151 @@
 
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::storage::Name;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
 /// Calls and streams at a time.
 const CALLS_MAX: usize = 16_384;
 /// Calls whose sender is not known to be a user.
 const STRANGERS_MAX: usize = 1024;
-/// Requests that look at a range of keys, and watchers at a large revision. Each takes a thread, and its answer is not counted before it is encoded.
+/// Reads of a range of keys, and watchers at a large revision. Each takes a thread, and its answer is not counted before it is complete.
 const SCANS_MAX: usize = 8;
+/// Writes that look at a range of keys. They wait for the writer, and must not hold up reads meanwhile.
+const SCANNING_WRITES_MAX: usize = 64;
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 const WATCHER_BYTES_MAX: usize = 64 << 20;
-const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// Smaller answers never wait, so clients that don't read can't hold them up.
-const SMALL_ANSWER_BYTES: usize = 8 << 10;
 /// What a request takes besides its bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
+/// Small answers never wait. Medium and large ones have this much room each, so that neither can hold up the other.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+const SMALL_ANSWER_BYTES: usize = 8 << 10;
+const MEDIUM_ANSWER_BYTES: usize = 1 << 20;
+/// No answer counts for more, so one client can't take all the room.
+const COUNTED_ANSWER_BYTES: usize = ANSWER_BYTES_MAX / 4;
+/// How often an answer that waits for room looks for clients that have stopped reading.
+const PRESS_EVERY: Duration = Duration::from_millis(500);
+const LOG_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) type Permit = OwnedSemaphorePermit;
 
+/// Logs that a limit is reached, but not for each client that meets it.
 #[derive(Debug)]
-pub(super) struct Limits {
-    calls: Arc<Semaphore>,
-    strangers: Arc<Semaphore>,
-    scans: Arc<Semaphore>,
-    request_bytes: Arc<Semaphore>,
-    watcher_bytes: Arc<Semaphore>,
-    answer_bytes: Arc<Semaphore>,
+pub(super) struct Alarm {
+    namespace: Name,
+    what: &'static str,
+    logged_at: Mutex<Option<Instant>>,
 }
 
-fn take(limit: &Arc<Semaphore>, count: usize) -> Result<Permit, Refusal> {
-    let count = u32::try_from(count).map_err(|_| Refusal::TooManyRequests)?;
-    limit.clone().try_acquire_many_owned(count).map_err(|_| Refusal::TooManyRequests)
+impl Alarm {
+    pub(super) fn new(namespace: &Name, what: &'static str) -> Alarm {
+        Alarm { namespace: namespace.clone(), what, logged_at: Mutex::new(None) }
+    }
+
+    pub(super) fn raise(&self) {
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(namespace = %self.namespace, "has reached its limit of {}", self.what);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Limit {
+    free: Arc<Semaphore>,
+    alarm: Alarm,
+}
+
+impl Limit {
+    fn take(&self, count: usize) -> Result<Permit, Refusal> {
+        let permit = u32::try_from(count).ok().and_then(|count| self.free.clone().try_acquire_many_owned(count).ok());
+        permit.ok_or(Refusal::TooManyRequests).inspect_err(|_| self.alarm.raise())
+    }
+
+    async fn wait_for(&self, count: u32) -> Option<Permit> {
+        self.free.clone().acquire_many_owned(count).await.ok()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Limits {
+    calls: Limit,
+    strangers: Limit,
+    scans: Limit,
+    scanning_writes: Limit,
+    request_bytes: Limit,
+    watcher_bytes: Limit,
+    medium_answer_bytes: Limit,
+    large_answer_bytes: Limit,
+    pub(super) waiting_writes: Alarm,
+    /// Rings while an answer waits for room.
+    pub(super) pressure: Notify,
 }
 
 impl Limits {
-    pub(super) fn new() -> Limits {
-        let limit = |count| Arc::new(Semaphore::new(count));
+    pub(super) fn new(namespace: &Name) -> Limits {
+        let limit = |count, what| Limit { free: Arc::new(Semaphore::new(count)), alarm: Alarm::new(namespace, what) };
         Limits {
-            calls: limit(CALLS_MAX),
-            strangers: limit(STRANGERS_MAX),
-            scans: limit(SCANS_MAX),
-            request_bytes: limit(REQUEST_BYTES_MAX),
-            watcher_bytes: limit(WATCHER_BYTES_MAX),
-            answer_bytes: limit(ANSWER_BYTES_MAX),
+            calls: limit(CALLS_MAX, "calls and streams"),
+            strangers: limit(STRANGERS_MAX, "calls without a known user"),
+            scans: limit(SCANS_MAX, "reads of ranges"),
+            scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
+            request_bytes: limit(REQUEST_BYTES_MAX, "memory for requests"),
+            watcher_bytes: limit(WATCHER_BYTES_MAX, "memory for watchers"),
+            medium_answer_bytes: limit(ANSWER_BYTES_MAX, "memory for unsent answers"),
+            large_answer_bytes: limit(ANSWER_BYTES_MAX, "memory for large unsent answers"),
+            waiting_writes: Alarm::new(namespace, "writes that wait"),
+            pressure: Notify::new(),
         }
     }
 
     pub(super) fn call(&self) -> Result<Permit, Refusal> {
-        take(&self.calls, 1)
+        self.calls.take(1)
     }
 
     pub(super) fn stranger(&self) -> Result<Permit, Refusal> {
-        take(&self.strangers, 1)
+        self.strangers.take(1)
     }
 
     /// A watcher would lose its stream by an error, so it waits as long as it takes.
     pub(super) async fn scan_patiently(&self) -> Option<Permit> {
-        self.scans.clone().acquire_owned().await.ok()
+        self.scans.wait_for(1).await
     }
 
-    pub(super) async fn scan(&self, scans: bool) -> Result<Option<Permit>, Refusal> {
+    pub(super) async fn scan(&self, scans: bool, writes: bool) -> Result<Option<Permit>, Refusal> {
         if !scans {
             return Ok(None);
         }
-        tokio::time::timeout(CALL_TIMEOUT, self.scan_patiently()).await.map_err(|_| Refusal::TooManyRequests)
+        let limit = if writes { &self.scanning_writes } else { &self.scans };
+        timeout(CALL_TIMEOUT, limit.wait_for(1)).await.or_else(|_| limit.take(1).map(Some))
     }
 
     pub(super) fn request(&self, bytes: usize) -> Result<Permit, Refusal> {
-        take(&self.request_bytes, bytes + REQUEST_OVERHEAD_BYTES)
+        self.request_bytes.take(bytes + REQUEST_OVERHEAD_BYTES)
     }
 
     pub(super) fn watchers(&self, bytes: usize) -> Result<Permit, Refusal> {
-        take(&self.watcher_bytes, bytes)
+        self.watcher_bytes.take(bytes)
     }
 
-    /// Waits until other answers have been sent, or their connections closed. A larger one than the limit takes all of it.
+    /// Waits until other answers have been sent, or their connections closed.
     pub(super) async fn answer(&self, bytes: usize) -> Option<Permit> {
-        if bytes <= SMALL_ANSWER_BYTES {
-            return None;
+        let limit = match bytes {
+            ..=SMALL_ANSWER_BYTES => return None,
+            _ if bytes <= MEDIUM_ANSWER_BYTES => &self.medium_answer_bytes,
+            _ => &self.large_answer_bytes,
+        };
+        let mut room = pin!(limit.wait_for(bytes.min(COUNTED_ANSWER_BYTES) as u32));
+        loop {
+            if let Ok(room) = timeout(PRESS_EVERY, &mut room).await {
+                return room;
+            }
+            limit.alarm.raise();
+            self.pressure.notify_waiters();
         }
-        self.answer_bytes.clone().acquire_many_owned(bytes.min(ANSWER_BYTES_MAX) as u32).await.ok()
     }
 }

@@ -2,18 +2,21 @@
 //!
 //! ```text
 //! front ──► port ──► grpc ──┬──► service ──► namespace
-//!               └──► json ──┘       └── access, limits, encoding, watch_stream
+//!               └──► json ──┘       └── access, limits, pieces, watch_stream
 //! ```
 
 mod access;
 mod authority;
 mod call;
 mod connection;
+mod files;
 mod front;
 mod grpc;
 mod json;
+mod json_requests;
 mod limits;
 mod members;
+mod pieces;
 mod port;
 mod service;
 mod watch_stream;

@@ -1,9 +1,16 @@
 //! Accepts the connections of one namespace. HTTP/1 and HTTP/2 share the port.
+//!
+//! Until the namespace is loaded, the port speaks only HTTP/1: health checks get their answers, and gRPC clients take the front for
+//! one that is down, so they send their calls to another.
 
 use super::authority::Renaming;
 use super::connection::Connection;
+use super::files::{File, Files};
+use super::limits::Alarm;
 use super::service::Service;
 use super::{grpc, json};
+use crate::storage::Name;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -14,6 +21,7 @@ use std::time::Duration;
 use tls::FileAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -26,55 +34,81 @@ const STREAMS_MAX: u32 = 8192;
 /// What HTTP/2 may buffer for one stream.
 const SEND_BUFFER_BYTES: usize = 32 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Most namespaces are loaded in less time, so their first clients wait for them.
+const FIRST_WAIT: Duration = Duration::from_millis(500);
 
-/// Clients beyond `connections_max` wait until a connection ends.
-pub(super) async fn serve(
-    listener: TcpListener,
-    service: Arc<Service>,
-    tls: Option<Arc<FileAcceptor>>,
-    connections_max: usize,
-) {
-    let mut open = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if open.len() < connections_max => match accepted {
-                Ok((socket, _)) => drop(open.spawn(greet(socket, service.clone(), tls.clone()))),
-                Err(error) => {
-                    tracing::warn!(namespace = %service.namespace.name(), %error, "can't accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+#[derive(Clone)]
+pub(super) struct Port {
+    pub(super) namespace: Name,
+    /// `None` until the namespace is loaded.
+    pub(super) service: watch::Receiver<Option<Arc<Service>>>,
+    pub(super) tls: Option<Arc<FileAcceptor>>,
+}
+
+impl Port {
+    /// Closes connections beyond the namespace's share at once, so that their clients try another front.
+    pub(super) async fn serve(mut self, listener: TcpListener, files: Files) {
+        let (mut open, full) =
+            (JoinSet::new(), Alarm::new(&self.namespace, "connections; raise the limit of open files"));
+        drop(timeout(FIRST_WAIT, self.service.wait_for(Option::is_some)).await);
+        loop {
+            tokio::select! {
+                biased;
+                Some(_) = open.join_next() => {}
+                accepted = listener.accept() => match accepted.map(|(socket, _)| (socket, files.take(open.len()))) {
+                    Ok((socket, Some(file))) => drop(open.spawn(self.clone().greet(socket, file))),
+                    Ok((_, None)) => full.raise(),
+                    Err(error) => {
+                        tracing::warn!(namespace = %self.namespace, %error, "can't accept a connection");
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn greet(self, socket: TcpStream, _file: File) {
+        // Fails only if the connection has ended.
+        let (Ok(()), Ok(client), Ok(own)) = (socket.set_nodelay(true), socket.peer_addr(), socket.local_addr()) else {
+            return;
+        };
+        let (service, connection) = (self.service.borrow().clone(), Connection::plain(own, client.ip()));
+        let has_stalled = match &self.tls {
+            None => talk(socket, service, connection).await,
+            Some(tls) => {
+                let handshake = timeout(HANDSHAKE_MAX, tls.accept(socket, service.is_none()));
+                match handshake.await.unwrap_or_else(|late| Err(late.into())) {
+                    Ok((socket, name)) => talk(socket, service, connection.encrypted(name)).await,
+                    Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                        return tracing::warn!(namespace = %self.namespace, %client, %error, "refused a TLS handshake");
+                    }
+                    Err(_) => false,
                 }
-            },
-            Some(_) = open.join_next() => {}
+            }
+        };
+        if has_stalled {
+            tracing::warn!(namespace = %self.namespace, %client, "closed a connection whose client reads nothing");
         }
     }
 }
 
-async fn greet(socket: TcpStream, service: Arc<Service>, tls: Option<Arc<FileAcceptor>>) {
-    // Fails only if the connection has ended.
-    let (Ok(()), Ok(client), Ok(own)) = (socket.set_nodelay(true), socket.peer_addr(), socket.local_addr()) else {
-        return;
-    };
-    let has_stalled = match tls {
-        None => talk(socket, &service, Connection::plain(own)).await,
-        Some(tls) => match timeout(HANDSHAKE_MAX, tls.accept(socket)).await.unwrap_or_else(|late| Err(late.into())) {
-            Ok((socket, name)) => talk(socket, &service, Connection::encrypted(own, name)).await,
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                return tracing::warn!(namespace = %service.namespace.name(), %client, %error, "refused a TLS handshake");
-            }
-            Err(_) => false,
-        },
-    };
-    if has_stalled {
-        tracing::warn!(namespace = %service.namespace.name(), %client, "closed a connection whose client reads nothing");
-    }
+/// Answers one request of HTTP/1. HTTP/2 gets no answer.
+async fn excuse(socket: impl AsyncRead + AsyncWrite + Unpin) {
+    let answer = service_fn(async |request| Ok::<_, Infallible>(json::without_namespace(request).await));
+    let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
+    let _ended = timeout(HANDSHAKE_MAX, serving).await;
 }
 
 /// Returns whether the client has stopped reading.
 async fn talk(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    service: &Arc<Service>,
+    service: Option<Arc<Service>>,
     connection: Connection,
 ) -> bool {
+    let Some(service) = service else {
+        Box::pin(excuse(socket)).await;
+        return false;
+    };
     let (connection, has_asked) = (Arc::new(connection), AtomicBool::new(false));
     let answer = service_fn(|request| {
         has_asked.store(true, Ordering::Relaxed);
@@ -104,6 +138,6 @@ async fn talk(
     tokio::select! {
         _ended = builder.serve_connection(TokioIo::new(socket), answer) => false,
         true = is_silent => false,
-        () = connection.stalled() => true,
+        () = connection.stalled(&service.limits.pressure) => true,
     }
 }

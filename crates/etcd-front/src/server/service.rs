@@ -1,9 +1,10 @@
 //! Carries out the calls of one namespace.
 
 use super::access::Access;
-use super::call::{Call, Incoming, Input, Method, Output, TERM, WATCH, WRITE};
+use super::call::{Call, Encoded, Incoming, Input, Method, Output, TERM, WATCH, WRITE};
 use super::limits::{Limits, Permit};
 use super::members::Members;
+use super::pieces::Divisible;
 use super::watch_stream::WatchStream;
 use crate::api::alarm_request::AlarmAction;
 use crate::api::*;
@@ -12,12 +13,13 @@ use crate::machine::checks::{self, Shape};
 use crate::namespace::{CALL_TIMEOUT, Namespace, Snapshot};
 use crate::refusal::Refusal;
 use crate::storage::random;
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
-/// The version of etcd whose behaviour clients may expect. Kubernetes asks for the progress of watches only from 3.5.13 on.
-pub(super) const VERSION: &str = "3.5.21";
+/// The version of etcd whose behaviour clients may expect. kubeadm refuses older ones.
+pub(super) const VERSION: &str = "3.5.24";
+/// What an empty etcd reports as its size. `etcdctl` divides by it.
+const SIZE_BYTES_MIN: u64 = 20_480;
 /// The most renewals of one stream that are written together.
 const RENEWALS_MAX: usize = 256;
 
@@ -33,15 +35,19 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn new(namespace: Namespace, access: Access, members: Members) -> Service {
-        Service { prefix: namespace.name().prefix(), namespace, limits: Limits::new(), access, members }
+        let (prefix, limits) = (namespace.name().prefix(), Limits::new(namespace.name()));
+        Service { namespace, limits, access, members, prefix }
     }
 
     /// Checks the permissions before it reads a message.
     pub(super) async fn serve(self: Arc<Self>, call: Call, mut input: Input) -> Result<Output, Refusal> {
+        if call.requires_leader && self.namespace.has_outage() {
+            return Err(Refusal::NoLeader);
+        }
         let permit = self.admit(&call).await?;
         let answers = match call.method {
-            Method::Watch => self.watch(call, input),
-            Method::LeaseKeepAlive => self.keep_alive(call, input),
+            Method::Watch => self.until_outage(call.requires_leader, self.clone().watch(call, input)),
+            Method::LeaseKeepAlive => self.until_outage(call.requires_leader, self.clone().keep_alive(call, input)),
             _ => {
                 let request =
                     tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
@@ -53,6 +59,22 @@ impl Service {
         Ok(answers.map(move |answer| (answer, &permit).0).boxed())
     }
 
+    /// Ends a stream whose client would rather go on at another front than wait.
+    fn until_outage(&self, requires_leader: bool, answers: Output) -> Output {
+        if !requires_leader {
+            return answers;
+        }
+        let next = |open: Option<(Output, _)>| async {
+            let (mut answers, mut outage) = open?;
+            tokio::select! {
+                biased;
+                answer = answers.next() => Some((answer?, Some((answers, outage)))),
+                () = &mut outage => Some((Err(Refusal::NoLeader), None)),
+            }
+        };
+        stream::unfold(Some((answers, Box::pin(self.namespace.outage()))), next).boxed()
+    }
+
     /// Strangers have a limit of their own, so they can't keep users out.
     async fn admit(&self, call: &Call) -> Result<Permit, Refusal> {
         let needs = call.method.needs();
@@ -61,12 +83,17 @@ impl Service {
         }
         if self.access.check(&call.caller, needs, &self.prefix).is_err() {
             let _waiting = self.limits.stranger()?;
-            self.access.admit(&call.caller, needs, &self.prefix).await?;
+            self.access.admit(&call.caller, needs, &self.prefix).await.inspect_err(|why| self.audit(call, why))?;
         }
         self.limits.call()
     }
 
-    async fn unary(&self, call: &Call, request: &Incoming) -> Result<Bytes, Refusal> {
+    fn audit(&self, call: &Call, refusal: &Refusal) {
+        let what = format!("{:?} in the etcd namespace {}", call.method, self.namespace.name());
+        self.access.audit(&call.caller, call.connection.client, &what, refusal);
+    }
+
+    async fn unary(&self, call: &Call, request: &Incoming) -> Result<Encoded, Refusal> {
         match call.method {
             Method::Range => {
                 let request: RangeRequest = request.decode()?;
@@ -113,7 +140,7 @@ impl Service {
             Method::Status => self.status(call).await,
             Method::Authenticate => {
                 let AuthenticateRequest { name, password: token } = request.decode()?;
-                self.access.authenticate(&name, &token).await?;
+                self.access.authenticate(&name, &token).await.inspect_err(|why| self.audit(call, why))?;
                 self.read(call, false, |draft| Ok(AuthenticateResponse { header: header(draft.state.revision), token }))
                     .await
             }
@@ -121,19 +148,19 @@ impl Service {
         }
     }
 
-    async fn transact(&self, call: &Call, request: TxnRequest) -> Result<Bytes, Refusal> {
+    async fn transact(&self, call: &Call, request: TxnRequest) -> Result<Encoded, Refusal> {
         checks::transaction(&request)?;
         let Shape { writes, scans } = Shape::of(&request);
         if !writes {
             return self.read(call, scans, move |draft| draft.transact(&request)).await;
         }
-        self.access.admit(&call.caller, WRITE, &self.prefix).await?;
+        self.access.admit(&call.caller, WRITE, &self.prefix).await.inspect_err(|why| self.audit(call, why))?;
         checks::write_size(&request)?;
         self.write(call, scans, move |draft| draft.transact(&request)).await
     }
 
     /// The only alarm says that the namespace is full. It ends by itself, so there is nothing to disarm.
-    async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<Bytes, Refusal> {
+    async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<Encoded, Refusal> {
         if request.action() == AlarmAction::Activate {
             return Err(Refusal::Unimplemented("raising alarms".to_owned()));
         }
@@ -149,14 +176,15 @@ impl Service {
     }
 
     /// Each front calls itself the leader, because it needs no other.
-    async fn status(&self, call: &Call) -> Result<Bytes, Refusal> {
+    async fn status(&self, call: &Call) -> Result<Encoded, Refusal> {
         let snapshot = self.namespace.current().await?;
         let (head, leader) = (&snapshot.head, self.members.own_id());
+        let size = head.used_bytes.max(SIZE_BYTES_MIN).cast_signed();
         let response = StatusResponse {
             header: header(snapshot.state.revision),
             version: VERSION.to_owned(),
-            db_size: head.used_bytes.cast_signed(),
-            db_size_in_use: head.used_bytes.cast_signed(),
+            db_size: size,
+            db_size_in_use: size,
             leader,
             raft_index: head.end.slot,
             raft_applied_index: head.end.slot,
@@ -166,40 +194,44 @@ impl Service {
         Ok(self.encode(call, response, &snapshot).await)
     }
 
-    async fn read<T: Answer>(
+    async fn read<T: Answer + Divisible>(
         &self,
         call: &Call,
         scans: bool,
         request: impl FnOnce(&mut Draft) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<Bytes, Refusal> {
-        let turn = Arc::new(self.limits.scan(scans).await?);
+    ) -> Result<Encoded, Refusal> {
+        let turn = Arc::new(self.limits.scan(scans, false).await?);
         // The work goes on if the client leaves, so it keeps the turn, too.
         let kept = turn.clone();
         let (answer, snapshot) = self.namespace.read(scans, move |draft| (request(draft), kept).0).await?;
         Ok(self.encode(call, answer, &snapshot).await)
     }
 
-    async fn write<T: Answer>(
+    async fn write<T: Answer + Divisible>(
         &self,
         call: &Call,
         scans: bool,
         request: impl Fn(&mut Draft) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Encoded, Refusal> {
         // The writer evaluates one request at a time, so only the answer needs the turn.
-        let _turn = self.limits.scan(scans).await?;
-        let (answer, snapshot) = self.namespace.write(request).await?;
+        let _turn = self.limits.scan(scans, true).await?;
+        let written = self.namespace.write(request).await;
+        if matches!(written, Err(Refusal::TooManyRequests)) {
+            self.limits.waiting_writes.raise();
+        }
+        let (answer, snapshot) = written?;
         Ok(self.encode(call, answer, &snapshot).await)
     }
 
-    async fn encode(&self, call: &Call, answer: impl Answer, snapshot: &Snapshot) -> Bytes {
+    async fn encode(&self, call: &Call, answer: impl Answer + Divisible, snapshot: &Snapshot) -> Encoded {
         call.encode(answer, (snapshot.head.id, self.members.own_id()), &self.limits).await
     }
 
     fn watch(self: Arc<Self>, call: Call, input: Input) -> Output {
-        let watch = WatchStream::new(&self.namespace, input, call.requires_leader);
+        let watch = WatchStream::new(&self.namespace, input);
         let answers = stream::try_unfold((self, call, watch), |(service, call, mut watch)| async {
             let (response, id, _turn) = watch.next(&service.namespace, &service.limits).await?;
-            service.access.check(&call.caller, WATCH, &service.prefix)?;
+            service.access.check(&call.caller, WATCH, &service.prefix).inspect_err(|why| service.audit(&call, why))?;
             let answer = call.encode(response, (id, service.members.own_id()), &service.limits).await;
             Ok(Some((answer, (service, call, watch))))
         });
@@ -216,12 +248,11 @@ impl Service {
         self: Arc<Self>,
         call: Arc<Call>,
         requests: Vec<Result<Incoming, Refusal>>,
-    ) -> Result<Vec<Result<Bytes, Refusal>>, Refusal> {
-        self.access.check(&call.caller, WRITE, &self.prefix)?;
+    ) -> Result<Vec<Result<Encoded, Refusal>>, Refusal> {
+        self.access.check(&call.caller, WRITE, &self.prefix).inspect_err(|why| self.audit(&call, why))?;
         let ids = requests.into_iter().map(|request| Ok(request?.decode::<LeaseKeepAliveRequest>()?.id));
-        let ids = ids.collect::<Result<Vec<i64>, Refusal>>()?;
-        let renew = move |draft: &mut Draft| Ok(ids.iter().map(|id| draft.renew(*id)).collect::<Vec<_>>());
-        let (responses, snapshot) = self.namespace.write(renew).await?;
-        Ok(stream::iter(responses).then(|response| self.encode(&call, response, &snapshot)).map(Ok).collect().await)
+        let (responses, id) = self.namespace.renew(ids.collect::<Result<_, Refusal>>()?).await?;
+        let encode = |response| call.encode(response, (id, self.members.own_id()), &self.limits);
+        Ok(stream::iter(responses).then(encode).map(Ok).collect().await)
     }
 }

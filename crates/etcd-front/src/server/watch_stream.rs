@@ -5,13 +5,12 @@ use super::limits::{Limits, Permit};
 use crate::api::WatchResponse;
 use crate::blocking;
 use crate::machine::{Step, Watchers};
-use crate::namespace::{Namespace, Published, Snapshot};
+use crate::namespace::{Listener, Namespace, Snapshot};
 use crate::refusal::Refusal;
 use futures::StreamExt;
 use futures::stream::{Fuse, ReadyChunks};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// How often quiet watchers hear of the progress, if they want to. Kubernetes's installers choose the same for etcd.
@@ -23,19 +22,18 @@ pub(super) struct WatchStream {
     watchers: Watchers,
     room: Option<Permit>,
     requests: Fuse<ReadyChunks<Input>>,
-    published: watch::Receiver<Published>,
+    listener: Listener,
     ticks: Interval,
     /// The namespace's ID, from the first request on.
     id: Option<u64>,
-    requires_leader: bool,
 }
 
 impl WatchStream {
-    pub(super) fn new(namespace: &Namespace, input: Input, requires_leader: bool) -> WatchStream {
+    pub(super) fn new(namespace: &Namespace, input: Input) -> WatchStream {
         let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (requests, published) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.subscribe());
-        WatchStream { watchers: Watchers::default(), room: None, requests, published, ticks, id: None, requires_leader }
+        let (requests, listener) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.listen());
+        WatchStream { watchers: Watchers::default(), room: None, requests, listener, ticks, id: None }
     }
 
     /// The next response, the namespace's ID, and a turn to keep until the response is encoded. The stream goes on when the client
@@ -54,43 +52,41 @@ impl WatchStream {
                 }
                 _ = self.ticks.tick() => self.watchers.tick(),
                 () = std::future::ready(()), if !is_idle => {}
-                changed = self.published.changed() => changed.map_err(|_| Refusal::Timeout)?,
+                () = self.listener.woken() => {}
             }
-            let (step, turn) = self.step(limits).await?;
-            match (step, self.id) {
-                (Step::Send(response), Some(id)) => return Ok((response, id, turn)),
-                (step, _) => is_idle = step != Step::Busy,
-            }
-            if !is_idle {
-                tokio::task::yield_now().await;
+            let Some(id) = self.id else {
+                is_idle = true;
+                continue;
+            };
+            match self.step(namespace, limits).await? {
+                (Step::Send(response), turn) => return Ok((response, id, turn)),
+                (Step::Idle, _) => is_idle = !self.listener.begin_round(&mut self.watchers, id),
+                _ => {
+                    is_idle = false;
+                    tokio::task::yield_now().await;
+                }
             }
         }
     }
 
-    async fn step(&mut self, limits: &Limits) -> Result<(Step, Option<Permit>), Refusal> {
-        let step = self.snapshot()?.map_or(Step::Idle, |snapshot| self.watchers.step(&snapshot.state, false));
+    async fn step(&mut self, namespace: &Namespace, limits: &Limits) -> Result<(Step, Option<Permit>), Refusal> {
+        let snapshot = self.snapshot(namespace)?;
+        let step = self.watchers.step(&snapshot.state, false);
         if step != Step::Large {
             return Ok((step, None));
         }
+        drop(snapshot);
         let turn = limits.scan_patiently().await;
-        let Some(snapshot) = self.snapshot()? else { return Ok((Step::Idle, None)) };
-        let mut watchers = std::mem::take(&mut self.watchers);
+        let (snapshot, mut watchers) = (self.snapshot(namespace)?, std::mem::take(&mut self.watchers));
         let (step, watchers, turn) =
             blocking::run(move || (watchers.step(&snapshot.state, true), watchers, turn)).await;
         self.watchers = watchers;
         Ok((step, turn))
     }
 
-    /// `None` while there is nothing to do but wait.
-    fn snapshot(&mut self) -> Result<Option<Arc<Snapshot>>, Refusal> {
-        let published = self.published.borrow_and_update().clone();
-        match published {
-            _ if self.id.is_none() => Ok(None),
-            Ok(snapshot) => self.check_id(&snapshot).map(|()| Some(snapshot)),
-            Err(Refusal::Timeout) if self.requires_leader => Err(Refusal::NoLeader),
-            Err(Refusal::Timeout) => Ok(None),
-            Err(refusal) => Err(refusal),
-        }
+    fn snapshot(&mut self, namespace: &Namespace) -> Result<Arc<Snapshot>, Refusal> {
+        let snapshot = namespace.published()?;
+        self.check_id(&snapshot).map(|()| snapshot)
     }
 
     fn check_id(&mut self, snapshot: &Snapshot) -> Result<(), Refusal> {

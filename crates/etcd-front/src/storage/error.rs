@@ -13,8 +13,12 @@ pub enum Error {
     Exists(Name),
     #[error("the namespace {0} was written by a later version of Ringleader; upgrade this program")]
     NewerFormat(Name),
-    #[error("the namespace {0} is damaged: {1}; its keys were changed from outside, so restore a backup")]
+    #[error("the namespace {0} is damaged: {1}; its keys were changed from outside, so remove it, or restore a backup")]
     Damaged(Name, &'static str),
+    #[error(
+        "the keys of the namespace {0} are incomplete, so it was not created; only a backup or export --from-dir has all of them"
+    )]
+    Incomplete(Name),
     #[error("can't copy from {url}: {why}")]
     Source { url: String, why: String },
 }

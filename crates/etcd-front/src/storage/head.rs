@@ -2,10 +2,13 @@
 
 use super::error::Error;
 use super::name::Name;
+use crate::machine::NUMBER_MAX;
+use bytes::Bytes;
 use client::Found;
 use serde::{Deserialize, Serialize};
 
-/// Raise it with any change of the head or of `machine::Change` that earlier versions would misread.
+/// Earlier versions drop the fields that they don't know when they rewrite a head, and skip changes that they don't know. So a
+/// namespace gets a higher format when it first uses one of those, and not before: fronts of both versions serve it until then.
 const FORMAT: u64 = 1;
 /// Reading a slot takes as long as this many bytes of a checkpoint.
 const SLOT_COST_BYTES: u64 = 4096;
@@ -58,15 +61,15 @@ pub(crate) struct Head {
     format: u64,
     /// Random. A namespace that is removed and created again has another one. Clients see it as the cluster ID.
     pub(crate) id: u64,
-    /// The cluster that has issued its revisions. After a restore, that is another one.
+    /// The cluster that has issued its revisions. A restore empties it.
     pub(crate) cluster: String,
     pub(crate) settings: Settings,
     pub(crate) end: Position,
     pub(crate) checkpoint: Checkpoint,
-    /// Of the state at `end`.
+    /// Of the state at `end`. After a restore, the highest revision that the name is known to have had.
     pub(crate) revision: i64,
     pub(crate) used_bytes: u64,
-    /// Its removal has begun.
+    /// The head outlives its namespace, to tell that the name has been used.
     pub(super) is_removed: bool,
     /// The key as it was read or written.
     #[serde(skip)]
@@ -98,8 +101,24 @@ impl Head {
         if serde_json::from_slice::<AnyFormat>(&stored.value).map_err(damaged)?.format > FORMAT {
             return Err(Error::NewerFormat(name.clone()));
         }
-        let head = serde_json::from_slice(&stored.value).map_err(damaged)?;
+        let head: Head = serde_json::from_slice(&stored.value).map_err(damaged)?;
+        if !head.is_plausible() {
+            return Err(Error::Damaged(name.clone(), "its head has impossible numbers"));
+        }
         Ok(Head { stored: Some(stored), ..head })
+    }
+
+    fn is_plausible(&self) -> bool {
+        let Checkpoint { at, end: chunks, .. } = self.checkpoint;
+        let counters = [self.end.slot, self.end.bytes, chunks.slot, chunks.bytes, self.used_bytes];
+        counters.iter().all(|counter| *counter <= NUMBER_MAX.cast_unsigned())
+            && (1..=NUMBER_MAX).contains(&self.revision)
+            && at.slot <= self.end.slot
+            && at.bytes <= self.end.bytes
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("a head has only numbers and text").into()
     }
 
     /// The store's version of the key. It grows with every change.
@@ -114,8 +133,8 @@ impl Head {
     /// How many times the checkpoint and the log after it have outgrown the state. Above 0, a new checkpoint pays.
     pub(crate) fn excess(&self) -> u64 {
         let Checkpoint { at, end: chunks, .. } = self.checkpoint;
-        let slots = self.end.slot.saturating_sub(at.slot);
-        let cost = chunks.bytes + self.end.bytes.saturating_sub(at.bytes) + slots * SLOT_COST_BYTES;
+        let slots = self.end.slot - at.slot;
+        let cost = (chunks.bytes + (self.end.bytes - at.bytes)).saturating_add(slots.saturating_mul(SLOT_COST_BYTES));
         if slots == 0 { 0 } else { cost / (2 * self.used_bytes + SMALL_LOG_BYTES) }
     }
 }

@@ -2,7 +2,8 @@
 
 use super::error::{Error, random};
 use super::head::{Checkpoint, Head, Position};
-use super::name::Name;
+use super::name::{CONTENDED, HEAD, Name, TURNS};
+use super::turns::Turn;
 use crate::machine::{Change, Replay, State};
 use bytes::Bytes;
 use client::{Client, Found, ScanOptions, TransactionBuilder, Watch, WatchFrom, WatchTarget};
@@ -30,8 +31,16 @@ pub(crate) enum Swap {
         /// Another writer has lost since the last swap.
         is_contended: bool,
     },
-    /// The head had changed.
+    /// The head had changed, or other writers were waiting for their turn.
     Lost,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Precedence {
+    /// The swap fails while any writer waits for its [`Turn`].
+    Ordinary,
+    /// It is the writer's turn, or the change can't wait.
+    First,
 }
 
 /// Why a state could not be read.
@@ -68,9 +77,13 @@ impl Log {
         self.key(&format!("{id:016x}/checkpoint/{:016x}-{:016x}/", checkpoint.at.slot, checkpoint.nonce))
     }
 
-    /// Also one whose removal has begun.
+    pub(super) async fn stored_head(&self) -> Result<Option<Found>, Error> {
+        Ok(self.client.get(self.key(HEAD)).await?)
+    }
+
+    /// Also that of a removed namespace.
     pub(super) async fn any_head(&self) -> Result<Option<Head>, Error> {
-        self.client.get(self.key("head")).await?.map(|found| Head::decode(&self.name, found)).transpose()
+        self.stored_head().await?.map(|found| Head::decode(&self.name, found)).transpose()
     }
 
     /// Linearizable.
@@ -79,25 +92,41 @@ impl Log {
     }
 
     pub(crate) fn watch_head(&self) -> Result<Watch, Error> {
-        Ok(self.client.watch(WatchTarget::Key(self.key("head").into()), WatchFrom::Now)?)
+        Ok(self.client.watch(WatchTarget::Key(self.key(HEAD).into()), WatchFrom::Now)?)
+    }
+
+    pub(crate) fn wait_in_line(&self) -> Turn {
+        Turn::join(self.client.clone(), self.key(TURNS))
+    }
+
+    /// A transaction that counts only while the head is as it was read.
+    fn if_head(&self, stored: Option<&Found>) -> TransactionBuilder<'_> {
+        // P36 (etcd namespaces): the condition is on the head. Slots can't tell, because old ones are deleted.
+        match stored {
+            Some(stored) => self.client.transaction().if_value(self.key(HEAD), stored.value.clone()),
+            None => self.client.transaction().if_absent(self.key(HEAD)),
+        }
+    }
+
+    /// Stores a head that this version can't read. Returns `false` if the present one is not `stored` any more.
+    pub(super) async fn put_head(&self, stored: Option<&Found>, value: Bytes) -> Result<bool, Error> {
+        Ok(self.if_head(stored).put(self.key(HEAD), value).commit().await?.succeeded)
     }
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
-    pub(crate) async fn swap(&self, mut head: Head, changes: Vec<u8>) -> Result<Swap, Error> {
-        // P36 (etcd namespaces): the condition is on the head. Slots can't tell, because old ones are deleted.
-        let mut swap = match &head.stored {
-            Some(stored) => self.client.transaction().if_value(self.key("head"), stored.value.clone()),
-            None => self.client.transaction().if_absent(self.key("head")),
-        };
-        let (changes, mut slots) = (Bytes::from(changes), Vec::new());
+    pub(crate) async fn swap(&self, mut head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
+        let (mut swap, mut slots) = (self.if_head(head.stored.as_ref()), Vec::new());
+        if precedence == Precedence::Ordinary {
+            swap = swap.if_absent(self.key(TURNS));
+        }
         for piece in changes.chunks(VALUE_BYTES_MAX) {
             head.end = head.end.after(piece);
             slots.push((self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
         }
-        let value = Bytes::from(serde_json::to_vec(&head).expect("a head has only numbers and text"));
-        swap = swap.put(self.key("head"), value.clone()).delete(self.key("contended"));
+        let value = head.encode();
+        swap = swap.put(self.key(HEAD), value.clone()).delete(self.key(CONTENDED));
         swap = slots.into_iter().fold(swap, |swap, (key, piece)| swap.put(key, piece));
-        let outcome = swap.otherwise().put(self.key("contended"), "").commit().await?;
+        let outcome = swap.otherwise().put(self.key(CONTENDED), "").commit().await?;
         match outcome.results[..] {
             _ if !outcome.succeeded => Ok(Swap::Lost),
             [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
@@ -112,8 +141,11 @@ impl Log {
     pub(crate) async fn load(&self, head: &Head, now_ms: i64) -> Result<Result<State, Gap>, Error> {
         let prefix = self.checkpoint_prefix(head.id, &head.checkpoint);
         let chunks = |chunk| format!("{prefix}{chunk:08x}");
-        match self.apply(State::default(), Position::default(), head.checkpoint.end, chunks, now_ms).await? {
-            Ok(state) => self.replay(state, head.checkpoint.at, head, now_ms).await,
+        match self
+            .apply(Replay::new(State::default()), Position::default(), head.checkpoint.end, chunks, now_ms)
+            .await?
+        {
+            Ok(state) => self.replay(Replay::new(state), head.checkpoint.at, head, now_ms).await,
             gap => Ok(gap),
         }
     }
@@ -121,17 +153,17 @@ impl Log {
     /// The state at the head, from the state at an earlier place.
     pub(crate) async fn replay(
         &self,
-        state: State,
+        replay: Replay,
         from: Position,
         head: &Head,
         now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
-        self.apply(state, from, head.end, |slot| self.slot_key(head.id, slot), now_ms).await
+        self.apply(replay, from, head.end, |slot| self.slot_key(head.id, slot), now_ms).await
     }
 
     async fn apply(
         &self,
-        state: State,
+        mut replay: Replay,
         mut position: Position,
         end: Position,
         key_of: impl Fn(u64) -> String,
@@ -139,7 +171,6 @@ impl Log {
     ) -> Result<Result<State, Gap>, Error> {
         let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.client.get(key_of(slot)));
         let mut batches = pin!(reads.buffered(READS_MAX).ready_chunks(READS_MAX));
-        let mut replay = Replay::new(state);
         while let Some(batch) = batches.next().await {
             let Some(pieces) = batch.into_iter().collect::<Result<Option<Vec<Found>>, _>>()? else {
                 return Ok(Err(Gap::Missing));
@@ -175,7 +206,7 @@ impl Log {
             }
             // A removal may have passed these chunks already.
             if self.any_head().await?.is_none_or(|head| head.is_removed || head.id != id) {
-                self.delete_before(&prefix, &format!("{prefix}~"), None).await?;
+                self.delete_all(self.client.transaction(), &prefix, |_| Some(true)).await?;
                 return Err(Error::Missing(self.name.clone()));
             }
         }
@@ -189,32 +220,39 @@ impl Log {
         let (checkpoints, log) = (format!("{:016x}/checkpoint/", head.id), format!("{:016x}/log/", head.id));
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
-        self.delete_before(&self.key(&checkpoints), &later, Some(current.as_str())).await?;
-        self.delete_before(&self.key(&log), &self.slot_key(head.id, at.slot + 1), None).await
+        let is_replaced = |key: &Bytes| (key < later.as_bytes()).then(|| !key.starts_with(current.as_bytes()));
+        self.delete_all(self.client.transaction(), &self.key(&checkpoints), is_replaced).await?;
+        let needed = self.slot_key(head.id, at.slot + 1);
+        let is_covered = |key: &Bytes| (key < needed.as_bytes()).then_some(true);
+        self.delete_all(self.client.transaction(), &self.key(&log), is_covered).await.map(drop)
     }
 
-    /// Deletes the keys with a prefix that come before `end`, apart from those with the prefix `kept`.
-    async fn delete_before(&self, prefix: &str, end: &str, kept: Option<&str>) -> Result<(), Error> {
+    /// Deletes all keys but the head, for as long as that is `stored`. Returns how many there were.
+    pub(super) async fn erase(&self, stored: Option<&Found>) -> Result<usize, Error> {
+        let head = self.key(HEAD);
+        self.delete_all(self.if_head(stored), &self.key(""), |key| Some(*key != head)).await
+    }
+
+    /// Deletes the keys with a prefix that are `chosen`, until that gives `None` or the conditions of `guarded` fail.
+    async fn delete_all(
+        &self,
+        guarded: TransactionBuilder<'_>,
+        prefix: &str,
+        chosen: impl Fn(&Bytes) -> Option<bool>,
+    ) -> Result<usize, Error> {
         let options = ScanOptions { prefix: prefix.to_owned().into(), keys_only: true, ..ScanOptions::default() };
-        let (mut scan, mut keys, mut has_ended) = (self.client.scan(options), Vec::new(), false);
+        let (mut scan, mut keys, mut count, mut has_ended) = (self.client.scan(options), Vec::new(), 0, false);
         while !has_ended {
-            let key = scan.next().await?.map(|item| item.key).filter(|key| *key < end.as_bytes());
-            has_ended = key.is_none();
-            keys.extend(key.filter(|key| kept.is_none_or(|kept| !key.starts_with(kept.as_bytes()))));
+            match scan.next().await?.and_then(|item| Some((chosen(&item.key)?, item.key))) {
+                Some((is_chosen, key)) => keys.extend(is_chosen.then_some(key)),
+                None => has_ended = true,
+            }
             if keys.len() == DELETES_MAX || (has_ended && !keys.is_empty()) {
-                keys.drain(..).fold(self.client.transaction(), TransactionBuilder::delete).commit().await?;
+                count += keys.len();
+                let deletion = keys.drain(..).fold(guarded.clone(), TransactionBuilder::delete);
+                has_ended |= !deletion.commit().await?.succeeded;
             }
         }
-        Ok(())
-    }
-
-    /// Deletes all keys of a namespace whose removal has begun. The head goes last, so this can be repeated.
-    pub(super) async fn erase(&self, head: &Head) -> Result<(), Error> {
-        let prefix = self.key(&format!("{:016x}/", head.id));
-        self.delete_before(&prefix, &format!("{prefix}~"), None).await?;
-        let stored = head.stored.as_ref().map(|stored| stored.value.clone()).unwrap_or_default();
-        let last = self.client.transaction().if_value(self.key("head"), stored);
-        last.delete(self.key("head")).delete(self.key("contended")).commit().await?;
-        Ok(())
+        Ok(count)
     }
 }

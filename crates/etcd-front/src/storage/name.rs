@@ -2,10 +2,23 @@
 
 use std::fmt;
 use std::str::FromStr;
+use types::namespaces::ROOT;
 
-/// All keys of all namespaces begin with this.
-pub(super) const ROOT: &str = "_etcd/{";
 const LENGTH_MAX: usize = 64;
+
+pub(super) const HEAD: &str = "head";
+pub(super) const CONTENDED: &str = "contended";
+pub(super) const TURNS: &str = "turns";
+
+/// A kind of key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Part {
+    Head,
+    /// A piece of the log or of a checkpoint.
+    Body,
+    /// It only makes running fronts take turns, so it is not worth copying.
+    Hint,
+}
 
 /// 1 to 64 letters, digits, dots, dashes and underscores.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,8 +30,15 @@ impl Name {
         format!("{ROOT}{self}}}/")
     }
 
-    pub(super) fn of_key(key: &[u8]) -> Option<Name> {
-        str::from_utf8(key).ok()?.strip_prefix(ROOT)?.split_once("}/")?.0.parse().ok()
+    /// The namespace that a key of the store belongs to, and what it is there.
+    pub fn of_key(key: &[u8]) -> Option<(Name, Part)> {
+        let (name, path) = str::from_utf8(key).ok()?.strip_prefix(ROOT)?.split_once("}/")?;
+        let part = match path {
+            HEAD => Part::Head,
+            CONTENDED | TURNS => Part::Hint,
+            _ => Part::Body,
+        };
+        Some((name.parse().ok()?, part))
     }
 }
 

@@ -1,11 +1,16 @@
-//! Creates, lists, changes and removes namespaces. No front has to run for that.
+//! Creates, lists, changes, removes and brings back namespaces. No front has to run for that.
 
 use super::error::{Error, random};
 use super::head::{Head, Settings};
-use super::log::{Log, Swap};
-use super::name::{Name, ROOT};
+use super::log::{Log, Precedence, Swap};
+use super::name::{Name, Part};
+use super::revisions;
+use crate::machine::{Change, Kind};
 use bytes::Bytes;
-use client::{Client, ScanOptions};
+use client::{Client, Found, ScanOptions};
+use std::collections::BTreeMap;
+use types::namespaces::ROOT;
+use types::{PartitionId, Seq};
 
 /// The namespaces of a cluster.
 #[derive(Clone, Debug)]
@@ -42,14 +47,36 @@ impl Namespaces {
     /// [`Error::Exists`], [`Error::Store`].
     pub async fn create(&self, name: &Name, settings: Settings) -> Result<Summary, Error> {
         let log = self.log(name);
-        match log.any_head().await? {
-            Some(head) if head.is_removed => log.erase(&head).await?,
-            Some(_) => return Err(Error::Exists(name.clone())),
-            None => {}
+        let (mut head, mut changes) = (Head::new(random(), log.cluster(), settings), Vec::new());
+        if let Some(removed) = self.vacancy(name).await? {
+            log.erase(removed.stored.as_ref()).await?;
+            // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
+            (head.revision, head.stored) = (revisions::unused_after(removed.revision), removed.stored);
+            Change::new(head.revision, Kind::Begin(head.revision)).append_to(&mut changes);
         }
-        match log.swap(Head::new(random(), log.cluster(), settings), Vec::new()).await? {
+        match log.swap(head, changes.into(), Precedence::First).await? {
             Swap::Done { head, .. } => Ok(Summary::of(name, &head)),
             Swap::Lost => Err(Error::Exists(name.clone())),
+        }
+    }
+
+    /// Fails unless the name is free. Returns the head that an earlier namespace has left.
+    async fn vacancy(&self, name: &Name) -> Result<Option<Head>, Error> {
+        match self.log(name).any_head().await {
+            Ok(head) if head.as_ref().is_none_or(|head| head.is_removed) => Ok(head),
+            Err(Error::Store(error)) => Err(Error::Store(error)),
+            _ => Err(Error::Exists(name.clone())),
+        }
+    }
+
+    /// A damaged namespace exists, too.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn exists(&self, name: &Name) -> Result<bool, Error> {
+        match self.vacancy(name).await {
+            Err(Error::Exists(_)) => Ok(true),
+            vacancy => vacancy.map(|_| false),
         }
     }
 
@@ -64,49 +91,129 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Missing`], [`Error::Store`].
     pub async fn configure(&self, name: &Name, change: impl Fn(Settings) -> Settings) -> Result<Summary, Error> {
+        self.change(name, |head| head.settings = change(head.settings)).await
+    }
+
+    async fn change(&self, name: &Name, change: impl Fn(&mut Head)) -> Result<Summary, Error> {
         let log = self.log(name);
         loop {
             let mut head = log.head().await?;
-            head.settings = change(head.settings);
-            if let Swap::Done { head, .. } = log.swap(head, Vec::new()).await? {
+            change(&mut head);
+            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
                 return Ok(Summary::of(name, &head));
             }
         }
     }
 
-    /// Deletes a namespace with all its keys. If that is interrupted, a second call finishes it.
+    /// Deletes a namespace with all its keys, even a damaged one. If that is interrupted, a second call finishes it.
     ///
     /// # Errors
     /// [`Error::Missing`], [`Error::Store`].
     pub async fn remove(&self, name: &Name) -> Result<(), Error> {
         let log = self.log(name);
         loop {
-            let mut head = log.any_head().await?.ok_or_else(|| Error::Missing(name.clone()))?;
-            head.is_removed = true;
-            if let Swap::Done { head, .. } = log.swap(head, Vec::new()).await? {
-                return log.erase(&head).await;
+            let stored = log.stored_head().await?.ok_or_else(|| Error::Missing(name.clone()))?;
+            let mut head = match Head::decode(name, stored.clone()) {
+                Err(Error::Damaged(..)) => Head::new(random(), log.cluster(), Settings::default()),
+                head => head?,
+            };
+            if head.is_removed {
+                let had_rest = log.erase(Some(&stored)).await? > 0;
+                return if had_rest { Ok(()) } else { Err(Error::Missing(name.clone())) };
+            }
+            (head.is_removed, head.stored) = (true, Some(stored));
+            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
+                return log.erase(head.stored.as_ref()).await.map(drop);
             }
         }
     }
 
+    /// Brings back a namespace from a backup. Its other keys must have been written before. The first front that serves it skips
+    /// the revisions that clients may have seen since the backup.
+    ///
     /// # Errors
-    /// [`Error::Store`]; [`Error::Damaged`] or [`Error::NewerFormat`] if a head can't be read.
-    pub async fn list(&self) -> Result<Vec<Summary>, Error> {
-        let (mut all, mut after) = (Vec::new(), Bytes::new());
+    /// [`Error::Exists`], [`Error::Store`].
+    pub async fn restore(&self, name: &Name, head: Bytes) -> Result<(), Error> {
+        let removed = self.vacancy(name).await?;
+        let head = match decode(name, head.clone()) {
+            Ok(mut head) => {
+                head.revision = head.revision.max(removed.as_ref().map_or(0, |removed| removed.revision));
+                // P36 (etcd namespaces): this tells fronts of the restore, even within one cluster.
+                head.cluster.clear();
+                head.encode()
+            }
+            Err(_) => head,
+        };
+        let is_stored = self.log(name).put_head(removed.and_then(|removed| removed.stored).as_ref(), head).await?;
+        if is_stored { Ok(()) } else { Err(Error::Exists(name.clone())) }
+    }
+
+    /// As [`Namespaces::restore`], from an export, which may not show one instant. Returns `false` for a removed namespace.
+    ///
+    /// # Errors
+    /// [`Error::Incomplete`], and then its keys are deleted; [`Error::Damaged`], [`Error::NewerFormat`], and those of a restore.
+    pub async fn import(&self, name: &Name, head: Bytes) -> Result<bool, Error> {
+        let (log, decoded) = (self.log(name), decode(name, head.clone())?);
+        if !decoded.is_removed && log.load(&decoded, 0).await?.is_err() {
+            log.erase(self.vacancy(name).await?.and_then(|removed| removed.stored).as_ref()).await?;
+            return Err(Error::Incomplete(name.clone()));
+        }
+        self.restore(name, head).await.map(|()| !decoded.is_removed)
+    }
+
+    /// Makes fronts skip revisions as after a restore, in the namespaces of partitions that may have lost their last writes.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn skip_revisions(&self, partitions: &[PartitionId]) -> Result<(), Error> {
+        for Summary { name, .. } in self.list().await?.into_iter().flatten() {
+            if partitions.contains(&self.client.view().partition_of(name.prefix().as_bytes())) {
+                self.change(&name, |head| head.cluster.clear()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A key of a namespace that a restore could collide with.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn any_key(&self) -> Result<Option<Bytes>, Error> {
+        let mut keys = self.client.scan(ScanOptions { prefix: ROOT.into(), keys_only: true, ..Default::default() });
+        while let Some(item) = keys.next().await? {
+            match Name::of_key(&item.key) {
+                Some((_, Part::Hint)) => {}
+                Some((name, Part::Head)) if !self.exists(&name).await? => {}
+                _ => return Ok(Some(item.key)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// All namespaces by name, each with [`Error::Damaged`] or [`Error::NewerFormat`] if its head can't be read.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn list(&self) -> Result<Vec<Result<Summary, Error>>, Error> {
+        let (mut all, mut after) = (BTreeMap::new(), Bytes::new());
         loop {
             // A namespace has thousands of keys, so each scan fetches one and skips the rest.
             let first =
                 ScanOptions { prefix: ROOT.into(), after, limit: Some(1), keys_only: true, ..Default::default() };
             let Some(item) = self.client.scan(first).next().await? else { break };
             after = item.key;
-            if let Some(name) = Name::of_key(&after) {
-                after = after.max(format!("{}~", name.prefix()).into());
-                let head = self.log(&name).any_head().await?.filter(|head| !head.is_removed);
-                all.extend(head.map(|head| Summary::of(&name, &head)));
+            let Some((name, _)) = Name::of_key(&after) else { continue };
+            after = after.max(format!("{}~", name.prefix()).into());
+            match self.log(&name).head().await.map(|head| Summary::of(&name, &head)) {
+                Err(Error::Missing(_)) => {}
+                Err(Error::Store(error)) => return Err(Error::Store(error)),
+                summary => drop(all.insert(name, summary)),
             }
         }
-        all.sort_by(|a, b| a.name.cmp(&b.name));
-        all.dedup_by(|a, b| a.name == b.name);
-        Ok(all)
+        Ok(all.into_values().collect())
     }
+}
+
+fn decode(name: &Name, head: Bytes) -> Result<Head, Error> {
+    Head::decode(name, Found { value: head, version: Seq(0) })
 }

@@ -40,7 +40,7 @@ impl Authority {
 /// The client's name; `None` if the handshake fails.
 async fn connect(server: &FileAcceptor, client: &CertificateFiles) -> Option<Option<String>> {
     let (near, far) = tokio::io::duplex(64 << 10);
-    let (accepted, connected) = tokio::join!(server.accept(near), client.connect("localhost", far));
+    let (accepted, connected) = tokio::join!(server.accept(near, false), client.connect("localhost", far));
     connected.and(accepted).ok().map(|(_, name)| name)
 }
 
@@ -69,4 +69,20 @@ fn an_error_names_the_file() {
         let error = FileAcceptor::new(CertificateFiles { own: Some(own), authority: None }).unwrap_err();
         assert!(error.contains(named), "{error}");
     }
+}
+
+/// Guards against refusing etcd's clients 3.5.0 to 3.5.7.
+#[tokio::test]
+async fn a_client_may_speak_tls_1_2() {
+    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let server = FileAcceptor::new(authority.issue(directory.path(), "server", &authority)).unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(authority.0.der().clone()).unwrap();
+    let old = crate::old_client();
+    let old =
+        tokio_rustls::TlsConnector::from(std::sync::Arc::new(old.with_root_certificates(roots).with_no_client_auth()));
+    let (near, far) = tokio::io::duplex(64 << 10);
+    let (accepted, connected) =
+        tokio::join!(server.accept(near, false), old.connect("localhost".try_into().unwrap(), far));
+    connected.and(accepted).map(drop).unwrap();
 }

@@ -261,3 +261,16 @@ fn the_hosts_certificate_replaces_only_an_expired_one() {
         assert_eq!((server.identity(), server.generation()), (Some(shown), 5), "after {later:?}");
     }
 }
+
+/// Guards against the cluster's own connections falling back to the version that etcd's old clients need.
+#[tokio::test]
+async fn a_server_of_the_cluster_refuses_tls_1_2() {
+    let server = credentials(&authority(), &node(1), LONG);
+    let old = crate::old_client();
+    let old = old.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let connecting =
+        tokio_rustls::TlsConnector::from(std::sync::Arc::new(old)).connect("localhost".try_into().unwrap(), near);
+    let refusal = tokio::join!(server.accept(far, Protocol::Http2), connecting).1.unwrap_err().to_string();
+    assert!(refusal.contains("ProtocolVersion"), "{refusal}");
+}

@@ -1,6 +1,9 @@
 //! One file for each target. The name of a target is the name of its file.
 
 mod client_requests;
+mod etcd_heads;
+mod etcd_json;
+mod etcd_logs;
 mod hidden_records;
 mod http_requests;
 mod local_files;
@@ -25,6 +28,9 @@ use crate::Target;
 /// All targets, ordered by name.
 pub const TARGETS: &[Target] = &[
     client_requests::TARGET,
+    etcd_heads::TARGET,
+    etcd_json::TARGET,
+    etcd_logs::TARGET,
     hidden_records::TARGET,
     http_requests::TARGET,
     local_files::TARGET,

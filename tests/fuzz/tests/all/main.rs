@@ -60,6 +60,9 @@ macro_rules! targets {
 
 targets! {
     client_requests,
+    etcd_heads,
+    etcd_json,
+    etcd_logs,
     hidden_records,
     http_requests,
     local_files,

@@ -1,11 +1,11 @@
 //! `namespace …`: the etcds that a cluster hosts.
 
-use crate::connection::client_errors::to_failure;
+use crate::connection::client_errors::namespace_failure as failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted, print};
 use clap::{Args, Subcommand};
 use daemon::{Exit, Failure, input};
-use etcd_front::{Error, Name, Namespaces, Settings, Source, Summary};
+use etcd_front::{Name, Namespaces, Settings, Source, Summary};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use tls::CertificateFiles;
@@ -93,17 +93,38 @@ impl SettingsFlags {
     }
 }
 
-fn failure(error: Error) -> Failure {
-    let exit = match error {
-        Error::Store(error) => return to_failure(error),
-        Error::Missing(_) | Error::Exists(_) => Exit::NotFound,
-        Error::NewerFormat(_) => Exit::Usage,
-        Error::Damaged(..) | Error::Source { .. } => Exit::Unavailable,
-    };
-    Failure::new(exit, error.to_string())
+impl NamespaceAction {
+    /// The change for the audit log, and where that is.
+    fn change(&self) -> Option<(String, &ClusterFlags)> {
+        let (verb, SettingsFlags { name, quota, keep_revisions, cluster }) = match self {
+            NamespaceAction::Create(flags) => ("create", flags),
+            NamespaceAction::Set(flags) => ("set", flags),
+            NamespaceAction::Copy(flags) => ("copy", &flags.settings),
+            NamespaceAction::Remove(flags) => {
+                return Some((format!("remove namespace {}", flags.name), &flags.cluster));
+            }
+            NamespaceAction::List(_) => return None,
+        };
+        let quota = quota.map(|bytes| format!(", quota {bytes} bytes")).unwrap_or_default();
+        let kept = keep_revisions.map(|count| format!(", keep-revisions {count}")).unwrap_or_default();
+        Some((format!("{verb} namespace {name}{quota}{kept}"), cluster))
+    }
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exit, Failure> {
+    let outcome = carry_out(globals, action.clone()).await;
+    let failure = outcome.as_ref().err();
+    // The storage nodes log denials themselves, and the other failures come before any change.
+    let is_worth_a_line = failure.is_none_or(|it| matches!(it.exit, Exit::NotFound | Exit::Unknown));
+    if let Some((change, cluster)) = action.change().filter(|_| is_worth_a_line)
+        && let Err(error) = globals.leaders(cluster)?.audit_command(&change, failure.map(|it| &it.message[..])).await
+    {
+        output::note(&format!("warning: this is missing in the audit log: {error}"));
+    }
+    outcome
+}
+
+async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exit, Failure> {
     let connect = async |cluster: &ClusterFlags| globals.connect(cluster).await.map(Namespaces::new);
     match action {
         NamespaceAction::Create(flags) => {
@@ -120,13 +141,20 @@ pub(crate) async fn run(globals: &GlobalFlags, action: NamespaceAction) -> Resul
             show(globals.output, &changed, table(std::slice::from_ref(&changed)))
         }
         NamespaceAction::List(cluster) => {
-            let all = connect(&cluster).await?.list().await.map_err(failure)?;
-            print(
+            let (mut all, mut unreadable) = (Vec::new(), Vec::new());
+            for listed in connect(&cluster).await?.list().await.map_err(failure)? {
+                unreadable.extend(listed.map(|summary| all.push(summary)).err().map(failure));
+            }
+            let is_empty = all.is_empty() && unreadable.is_empty();
+            let printed = print(
                 globals.output,
-                || if all.is_empty() { "there are no namespaces".to_owned() } else { table(&all) },
+                || if is_empty { "there are no namespaces".to_owned() } else { table(&all) },
                 || json!({ "namespaces": all.iter().map(as_json).collect::<Vec<_>>() }),
                 || all.iter().map(|summary| summary.name.to_string()).collect(),
-            )
+            );
+            let last = unreadable.pop();
+            unreadable.iter().for_each(|other| output::note(&other.message));
+            last.map_or(printed, Err)
         }
         NamespaceAction::Copy(flags) => copy(globals.output, &connect(&flags.settings.cluster).await?, *flags).await,
         NamespaceAction::Remove(RemoveFlags { name, yes: false, .. }) => {

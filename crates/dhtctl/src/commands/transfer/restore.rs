@@ -15,7 +15,7 @@ use super::backup::manifest::{Manifest, Partition};
 use crate::commands::transfer::key_lines::KeyLine;
 use crate::commands::transfer::key_writer::KeyWriter;
 use crate::connection::admin::Admin;
-use crate::connection::client_errors::to_failure;
+use crate::connection::client_errors::{namespace_failure, to_failure};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted};
 use crate::terminal::progress::Progress;
@@ -23,6 +23,7 @@ use bytes::Bytes;
 use clap::Args;
 use client::{Client, Leaders, ScanOptions};
 use daemon::{Exit, Failure};
+use etcd_front::{Name, Namespaces, Part};
 use futures::stream::{StreamExt, TryStreamExt};
 use serde_json::json;
 use std::collections::HashMap;
@@ -78,12 +79,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         );
     }
     let client = globals.connect(&cluster).await?;
-    let mut first = client.scan(ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::default() });
-    if let Some(item) = first.next().await.map_err(to_failure)? {
-        let key = output::text_bytes(&item.key);
-        let why = format!("the cluster has keys already, for example {key}; restore into a new cluster");
-        return Err(Failure::new(Exit::Denied, why));
-    }
+    refuse_used_cluster(&client).await?;
     let retired = retired_tokens(manifest.tokens_issued, SystemTime::now());
     globals.coordination(&cluster)?.retire_tokens(retired).await.map_err(to_failure)?;
     let highest = manifest.partitions.iter().map(|partition| partition.through).max().unwrap_or_default();
@@ -95,9 +91,19 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         .map(|partition| restore(&client, partition, partition.path(&directory), &progress))
         .buffer_unordered(PARTITIONS_AT_ONCE)
         .try_fold(Restored::default(), async |sum, one| {
-            Ok(Restored { keys: sum.keys + one.keys, of_leases: sum.of_leases + one.of_leases })
+            let heads = [sum.heads, one.heads].concat();
+            Ok(Restored { keys: sum.keys + one.keys, of_leases: sum.of_leases + one.of_leases, heads })
         });
-    let Restored { keys, of_leases } = restored.await.map_err(|Failure { exit, message }| {
+    let with_namespaces = async {
+        let mut restored = restored.await?;
+        // A front that finds a head expects all other keys of its namespace.
+        for (name, head) in restored.heads.drain(..) {
+            Namespaces::new(client.clone()).restore(&name, head).await.map_err(namespace_failure)?;
+            restored.keys += 1;
+        }
+        Ok(restored)
+    };
+    let Restored { keys, of_leases, .. } = with_namespaces.await.map_err(|Failure { exit, message }| {
         Failure::new(exit, format!("{message}; the backup is only partly restored: begin again with a new cluster"))
     })?;
     drop(progress);
@@ -118,6 +124,24 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         || json!({ "restored": keys, "left_out": of_leases, "users": users }),
         || vec![keys.to_string()],
     )
+}
+
+async fn refuse_used_cluster(client: &Client) -> Result<(), Failure> {
+    let first = ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::default() };
+    let key = match client.clone().hiding_namespaces().scan(first).next().await.map_err(to_failure)? {
+        Some(item) => Some(item.key),
+        None => Namespaces::new(client.clone()).any_key().await.map_err(namespace_failure)?,
+    };
+    let why = match key.as_ref().map(|key| (key, Name::of_key(key))) {
+        None => return Ok(()),
+        Some((_, Some((name, _)))) => format!(
+            "the cluster has keys already, those of the etcd namespace {name}; restore into a new cluster, before fronts start"
+        ),
+        Some((key, None)) => {
+            format!("the cluster has keys already, for example {}; restore into a new cluster", output::text_bytes(key))
+        }
+    };
+    Err(Failure::new(Exit::Denied, why))
 }
 
 /// The last token that the new cluster does not issue.
@@ -205,6 +229,8 @@ fn damaged(path: &Path, why: &str) -> Failure {
 struct Restored {
     keys: u64,
     of_leases: u64,
+    /// Of etcd namespaces. They are not written yet.
+    heads: Vec<(Name, Bytes)>,
 }
 
 async fn restore(
@@ -218,16 +244,18 @@ async fn restore(
     let reading = tokio::task::spawn_blocking(move || read_final_lines(&path, through, &shown, &sender));
     // Nobody else may write to a cluster that is being restored.
     let mut writer = KeyWriter::new(client.clone(), Condition::Absent);
-    let mut of_leases = 0;
+    let (mut of_leases, mut heads) = (0, Vec::new());
     while let Some((number, line)) = lines.recv().await {
-        match line.lease() {
-            Some(_) => of_leases += 1,
-            None => writer.write(number, line).await?,
+        match Name::of_key(&line.key) {
+            _ if line.lease().is_some() => of_leases += 1,
+            Some((name, Part::Head)) => heads.extend(line.value.map(|head| (name, head))),
+            Some((_, Part::Hint)) => {}
+            Some((_, Part::Body)) | None => writer.write(number, line).await?,
         }
     }
     reading.await.map_err(|error| Failure::bug(error.to_string()))??;
     writer.finish().await?;
-    Ok(Restored { keys: writer.written(), of_leases })
+    Ok(Restored { keys: writer.written(), of_leases, heads })
 }
 
 /// Sends the last line of each key that counts, with its number, unless the key was deleted.

@@ -4,7 +4,8 @@ use super::support::*;
 use anyhow::{Result, ensure};
 use e2e::Role;
 use e2e::dhtctl_commands::{exit_code, run_refused};
-use e2e::http_client::ask;
+use e2e::http_client::{ask, open};
+use e2e::playground::await_condition;
 use etcd_front::api::request_op::Request;
 use etcd_front::api::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -47,6 +48,7 @@ async fn requests_past_the_limits_are_refused() -> Result<()> {
         ensure!(answer.status == 400 && answer.json()?["code"] == 3, "{body:.50}: {answer:?}");
     }
     ensure!(ask(&front.address, "POST", "/v3/kv/txn", &[("origin", "http://example.org")], "{}").await?.status == 403);
+    ensure!(ask(&front.address, "POST", "/v3/watch", &[], "{").await?.status == 400);
     ensure!(ask(&front.address, "POST", "/v3/cluster/member/add", &[], "{}").await?.status == 501);
 
     ensure!(front.put("a", "").await? == 3, "a refused request has made a revision");
@@ -95,8 +97,7 @@ async fn watchers_that_never_read_are_dropped() -> Result<()> {
 async fn a_flood_gets_errors_and_stops_no_neighbour() -> Result<()> {
     let playground = small_playground(&[])?;
     let (flooded, quiet) = (e2e::free_address()?, e2e::free_address()?);
-    let _front =
-        Front::start(&playground, &flooded, &format!("a,b={}", quiet.rsplit(':').next().unwrap_or_default()), "")?;
+    let _front = Front::start(&playground, &flooded, &format!("a,b={}", port_of(&quiet)), "")?;
     Etcd::at(&flooded)?.put("a", "").await?;
     // Each announces a large request, and sends none of it.
     let mut sockets = Vec::new();
@@ -115,4 +116,50 @@ async fn a_flood_gets_errors_and_stops_no_neighbour() -> Result<()> {
     ensure!(&futures::future::select_all(statuses).await.0? == b"HTTP/1.1 429");
     ensure!(Etcd::at(&quiet)?.put("a", vec![0; 1_000_000]).await? == 2);
     Ok(())
+}
+
+/// Guards against a list that takes a copy of the namespace, or the room for all other answers, until its client reads it.
+#[tokio::test]
+async fn stalled_lists_delay_no_other_client() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let ([front, _], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[0].pid.cast_unsigned());
+    for number in 0..6 {
+        front.put(&format!("key-{number}"), vec![7; 1_000_000]).await?;
+    }
+    let (before_mib, all, mut stalled) =
+        (memory_mib(pid, "RssAnon")?, r#"{"key": "AA==", "range_end": "AA=="}"#, Vec::new());
+    let lists = async {
+        for _ in 0..20 {
+            stalled.push(open(&front.address, "POST", "/v3/kv/range", &[], all).await?);
+        }
+        anyhow::Ok(front.range(all_keys()).await?.kvs)
+    };
+    // A stalled connection is closed only after 30 s.
+    let listed = tokio::time::timeout(PATIENCE / 3, lists).await??;
+    ensure!(listed.len() == 6 && listed.iter().all(|version| version.value == vec![7; 1_000_000]));
+    let more_mib = memory_mib(pid, "RssAnon")?.saturating_sub(before_mib);
+    ensure!(more_mib < 60, "the front has taken {more_mib} MiB more");
+    Ok(())
+}
+
+/// Guards against connections that hang, while most of the open files are kept for idle namespaces.
+#[tokio::test]
+async fn a_busy_namespace_gets_the_files_of_idle_ones() -> Result<()> {
+    let (playground, log) = (small_playground(&[])?, tempfile::NamedTempFile::new()?);
+    let addresses = (0..8).map(|_| e2e::free_address()).collect::<Result<Vec<_>>>()?;
+    let names: Vec<_> = addresses.iter().map(|address| format!("n{0}={0}", port_of(address))).collect();
+    let mut start = std::process::Command::new("sh");
+    start.args(["-c", r#"ulimit -n 256 && exec "$0" "$@""#]).arg(e2e::playground::dhtctl());
+    start.args(["etcd", "--leaders", &playground.leaders()?[0], "--namespace", &names.join(",")]);
+    let _front = Front(start.stderr(log.reopen()?).spawn()?);
+    addresses.iter().try_for_each(|address| await_loaded(address))?;
+    let mut clients = Vec::new();
+    while let client = Etcd::at(&addresses[0])?
+        && tokio::time::timeout(PATIENCE, client.get("a")).await?.is_ok()
+    {
+        clients.push(client);
+    }
+    ensure!((150..230).contains(&clients.len()), "{} connections", clients.len());
+    Etcd::at(&addresses[1])?.put("a", "").await?;
+    await_condition("it is logged", || Ok(std::fs::read_to_string(log.path())?.contains("limit of connections")))
 }

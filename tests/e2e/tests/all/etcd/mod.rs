@@ -3,7 +3,10 @@
 mod bad_input;
 mod etcdctl;
 mod namespaces;
+mod outages;
 mod random_requests;
 mod same_answers;
+mod stored_keys;
 mod support;
+mod turns;
 mod two_fronts;

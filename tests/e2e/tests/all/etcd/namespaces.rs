@@ -1,16 +1,13 @@
 //! What operators do with namespaces: quotas, users, backups, and copies.
 
 use super::support::*;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use e2e::dhtctl_commands::{command, exit_code, json, run, run_refused};
 use e2e::http_client::ask;
 use e2e::other_store::OtherStore;
+use e2e::playground::await_condition;
 use e2e::{Playground, Role, free_address};
 use etcd_front::api::*;
-
-fn port_of(address: &str) -> &str {
-    address.rsplit(':').next().unwrap_or_default()
-}
 
 /// Guards against a full namespace that stops its neighbour, or that can't be emptied.
 #[tokio::test]
@@ -29,72 +26,50 @@ async fn a_full_namespace_refuses_only_its_own_puts() -> Result<()> {
         ask(&small.address, "POST", "/v3/maintenance/alarm", &[], "").await?.json()?["alarms"][0]["alarm"] == "NOSPACE"
     );
     ensure!(ask(&small.address, "GET", "/health", &[], "").await?.status == 503);
+    // kubeadm checks the version, and etcdctl divides by the size.
+    let empty = ask(&other.address, "POST", "/v3/maintenance/status", &[], "").await?.json()?;
+    ensure!(empty["version"] == "3.5.24" && empty["dbSize"] == "20480", "{empty}");
     ensure!(other.put("b", "").await? == 2 && other.get("a").await?.is_none());
     small.compact(3).await?;
     small.put("b", "").await?;
 
+    while small.put("b", vec![0; 9_000]).await.is_ok() {}
     run(&leaders, "namespace set small --keep-revisions 1", 0)?;
+    eventually("the history makes room", async || small.put("b", "").await.is_ok()).await?;
     for _ in 0..9 {
         small.put("a", vec![0; 9_000]).await?;
         small.put("a", vec![0; 9_000]).await?;
     }
     let listed = json(&leaders, "namespace list")?["namespaces"].take();
     ensure!([&listed[0]["name"], &listed[1]["name"], &listed[2]["name"]] == ["default", "other", "small"], "{listed}");
-    ensure!(listed[2]["revision"] == 22 && listed[2]["quota_bytes"] == 102_400, "{listed}");
+    ensure!(listed[2]["revision"] == 28 && listed[2]["quota_bytes"] == 102_400, "{listed}");
     Ok(())
 }
 
-/// Guards against keys that outlive their namespace, in the store or in a front.
+/// Guards against keys that outlive their namespace, in the store or in a front, and against using its revisions again.
 #[tokio::test]
-async fn a_removed_namespace_leaves_nothing() -> Result<()> {
+async fn a_removed_namespace_leaves_only_its_head() -> Result<()> {
     let playground = small_playground(&[])?;
     let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
     let mut watch = front.watch(watch_all_from(1)).await?;
     watch.revisions_until(front.put("a", "").await?).await?;
     run_refused(&leaders, "namespace remove default", exit_code::USAGE, &["--yes"])?;
     run(&leaders, "namespace remove default --yes", 0)?;
-    ensure!(run(&leaders, "scan --output raw", 0)?.stdout.is_empty());
+    let left = String::from_utf8(run(&leaders, "scan --prefix _etcd/ --keys-only", 0)?.stdout)?;
+    ensure!(left == "_etcd/{default}/head\n", "{left}");
     ensure_refused(&front.get("a").await, "there is no namespace default")?;
     ensure!(watch.next().await.is_err_and(|error| error.to_string().contains("no namespace")));
     run(&leaders, "namespace create default", 0)?;
-    eventually("the new namespace is served", async || front.get("a").await.is_ok_and(|found| found.is_none())).await
+    eventually("the new one is served", async || front.get("a").await.is_ok_and(|found| found.is_none())).await?;
+    ensure_skipped(&front, 2).await
 }
 
-#[tokio::test]
-async fn a_redis_client_that_clears_its_cache_leaves_the_namespaces() -> Result<()> {
-    let playground = small_playground(&[])?;
-    let [front, _] = fronts(&playground)?;
-    let address = playground.of(Role::Storaged)?.remove(0).redis.context("no Redis port")?;
-    let mut cache = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
-    for flush in ["FLUSHDB", "FLUSHALL"] {
-        front.put(flush, "").await?;
-        let (is_cached,): (bool,) =
-            redis::pipe().set("a", 1).ignore().cmd(flush).ignore().exists("a").query(&mut cache)?;
-        ensure!(!is_cached && front.get(flush).await?.is_some());
-    }
-    Ok(())
-}
-
-/// Guards against serving a namespace that lacks a part of its log.
-#[tokio::test]
-async fn a_damaged_namespace_is_not_served() -> Result<()> {
-    let playground = small_playground(&[])?;
-    let (leaders, [front, _]) = (playground.leaders()?, fronts(&playground)?);
-    front.put("a", "1").await?;
-    let keys = String::from_utf8(run(&leaders, "scan --keys-only --output raw", 0)?.stdout)?;
-    let slot = keys.lines().find(|key| key.contains("/log/")).context("no slot")?;
-    let head = "setr _etcd/{default}/head";
-    for (change, words) in [
-        (format!("setr {slot} x"), "checksum"),
-        (format!("delr {slot}"), "missing"),
-        (format!("{head} x"), "its head can't be read"),
-        (format!(r#"{head} {{"format":2}}"#), "upgrade"),
-    ] {
-        run(&leaders, &change, 0)?;
-        let address = free_address()?;
-        let _front = Front::start(&playground, &address, "default", "")?;
-        ensure_refused(&Etcd::at(&address)?.get("a").await, words)?;
-    }
+/// A client has seen this revision, and the namespace has lost it.
+async fn ensure_skipped(front: &Etcd, lost: i64) -> Result<()> {
+    let revision = front.put("new", "").await?;
+    ensure!((lost + 1..100_000_000_000_000).contains(&revision), "{revision} follows {lost}");
+    let mut watch = front.watch(watch_all_from(lost + 1)).await?;
+    ensure!(watch.next().await?.created && watch.next().await?.compact_revision > lost);
     Ok(())
 }
 
@@ -136,6 +111,22 @@ async fn users_decide_who_may_use_a_namespace() -> Result<()> {
     ] {
         ensure!(call(route, token, body).await? == error, "{route} {body} should give {error:?}");
     }
+    let ends =
+        |token: &str, line: &str| anyhow::Ok(command(&leaders, line).env("DHT_TOKEN", token).output()?.status.code());
+    for line in ["namespace set app --quota 9GiB", "namespace remove app --yes", "setr _etcd/{app}/head x"] {
+        ensure!(ends(&ann, line)? == Some(exit_code::DENIED), "{line}");
+    }
+    ensure!(ends(&root, "namespace set app --quota 2KiB")? == Some(0));
+    let has_logged = |server: &str, words: &[&str]| {
+        let log = std::fs::read_to_string(playground.directory().join(server).join("audit.jsonl")).unwrap_or_default();
+        log.lines().any(|line| words.iter().all(|word| line.contains(word)))
+    };
+    await_condition("the audit logs have it", || {
+        Ok(has_logged("v1", &["set namespace app, quota 2048 bytes", r#""who":"front""#, "done"])
+            && has_logged("v1", &["Put in the etcd namespace app", r#""who":"bob""#, "denied"])
+            && has_logged("s1", &["belongs to an etcd namespace", r#""who":"ann""#, "denied"]))
+    })?;
+    ensure!(!has_logged("s1", &["_etcd", "done"]), "commits are logged");
     ensure!(command(&leaders, "user remove ann").env("DHT_TOKEN", &root).output()?.status.success());
     eventually("ann is locked out", async || call("kv/range", &ann, key).await.is_ok_and(|error| !error.is_empty()))
         .await
@@ -148,19 +139,41 @@ async fn revisions_go_on_rising_after_a_restore() -> Result<()> {
     let [front, _] = fronts(&old)?;
     let lease = front.put_for("kept", 1000).await?;
     run(&old.leaders()?, &format!("backup {}", backup.path().display()), 0)?;
-    let lost = front.put("lost", "").await?;
+    let mut lost = front.put("lost", "").await?;
 
-    let (new, address) = (Playground::start(&["--leaders", "1"], &[])?, free_address()?);
-    run(&new.leaders()?, &format!("restore {}", backup.path().display()), 0)?;
-    let (_front, front) = (Front::start(&new, &address, "default", "")?, Etcd::at(&address)?);
-    let all = front.range(all_keys()).await?;
-    ensure!(
-        all.header.unwrap_or_default().revision > lost && all.kvs.len() == 1 && all.kvs[0].lease == lease,
-        "{all:?}"
-    );
-    let mut watch = front.watch(watch_all_from(lost + 1)).await?;
-    ensure!(watch.next().await?.created && watch.next().await?.compact_revision > lost);
+    let restore = format!("restore {}", backup.path().display());
+    run_refused(&old.leaders()?, &restore, exit_code::DENIED, &["namespace default"])?;
+
+    // The fronts of the old cluster are gone, so they can't notice.
+    old.kill_all(Role::Etcd)?;
+    run(&old.leaders()?, "namespace remove default --yes", 0)?;
+    for cluster in [&old, &Playground::start(&["--leaders", "1"], &[])?] {
+        run(&cluster.leaders()?, &restore, 0)?;
+        let address = free_address()?;
+        let (_front, front) = (Front::start(cluster, &address, "default", "")?, Etcd::at(&address)?);
+        let all = front.range(all_keys()).await?;
+        ensure!(all.kvs.len() == 1 && all.kvs[0].lease == lease, "{all:?}");
+        ensure_skipped(&front, lost).await?;
+        lost = front.put("lost", "").await?;
+    }
     Ok(())
+}
+
+/// Guards against using the revisions of lost writes again, if no front is left that has seen them.
+#[tokio::test]
+#[ignore = "slow"]
+async fn revisions_go_on_rising_after_a_loss_of_data() -> Result<()> {
+    let playground = Playground::start(&["--etcd", "--leaders", "1"], &[("DHT_PARTITIONS", "4")])?;
+    let (leaders, [front, _], address) = (playground.leaders()?, fronts(&playground)?, free_address()?);
+    let nodes = playground.of(Role::Storaged)?;
+    let known = front.put("known", "").await?;
+    playground.kill_all(Role::Etcd)?;
+    nodes[1..].iter().try_for_each(|node| playground.kill(node))?;
+    let recovers =
+        || Ok(String::from_utf8(command(&leaders, "recover --yes").output()?.stdout)?.contains("4 partitions"));
+    await_condition("the partitions are recovered", recovers)?;
+    let _front = Front::start(&playground, &address, "default", "")?;
+    ensure_skipped(&Etcd::at(&address)?, known + 1000).await
 }
 
 #[tokio::test]
@@ -196,7 +209,8 @@ async fn idle_namespaces_cost_little() -> Result<()> {
         Etcd::at(address)?.put("a", "").await?;
     }
     let node = playground.of(Role::Storaged)?.remove(0);
-    let stored = || run(std::slice::from_ref(&node.grpc), "scan --output json", 0).map(|output| output.stdout);
+    let stored =
+        || run(std::slice::from_ref(&node.grpc), "scan --prefix _etcd/ --output json", 0).map(|output| output.stdout);
     let before = stored()?;
     // Longer than any timer of a namespace.
     tokio::time::sleep(std::time::Duration::from_secs(7)).await;

@@ -11,6 +11,7 @@ use etcd_front::api::watch_client::WatchClient;
 use etcd_front::api::watch_request::RequestUnion;
 use etcd_front::api::*;
 use futures::channel::mpsc;
+use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
@@ -33,18 +34,35 @@ pub(super) fn fronts(playground: &Playground) -> Result<[Etcd; 2]> {
 pub(super) struct Front(pub(super) Child);
 
 impl Front {
+    /// Returns when its namespaces are loaded.
     pub(super) fn start(playground: &Playground, address: &str, namespaces: &str, token: &str) -> Result<Front> {
         let mut command = command(&playground.leaders()?, &format!("etcd --listen {address} --namespace {namespaces}"));
         let front = Front(command.env("DHT_TOKEN", token).stderr(Stdio::null()).spawn()?);
-        await_condition("the front listens", || Ok(std::net::TcpStream::connect(address).is_ok()))?;
+        let (host, _) = address.rsplit_once(':').context("no port")?;
+        for namespace in namespaces.split(',') {
+            await_loaded(&namespace.split_once('=').map_or(address.to_owned(), |(_, port)| format!("{host}:{port}")))?;
+        }
         Ok(front)
     }
+}
+
+pub(super) fn await_loaded(address: &str) -> Result<()> {
+    let is_loaded = || {
+        let mut socket = std::net::TcpStream::connect(address)?;
+        socket.write_all(b"GET /health?serializable=true HTTP/1.0\r\n\r\n")?;
+        std::io::read_to_string(socket).map(|answer| answer.starts_with("HTTP/1.0 200"))
+    };
+    await_condition("the front has loaded its namespace", || Ok(is_loaded().unwrap_or(false)))
 }
 
 impl Drop for Front {
     fn drop(&mut self) {
         let _ended = self.0.kill().and_then(|()| self.0.wait());
     }
+}
+
+pub(super) fn port_of(address: &str) -> &str {
+    address.rsplit(':').next().unwrap_or_default()
 }
 
 pub(super) fn memory_mib(pid: u32, field: &str) -> Result<u64> {
@@ -107,6 +125,19 @@ impl Etcd {
         let lease = self.leases().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.into_inner().id;
         self.kv().put(PutRequest { key: key.to_owned().into(), lease, ..PutRequest::default() }).await?;
         Ok(lease)
+    }
+
+    /// Writes the keys `PREFIX0` and so on. `count` is a multiple of 100.
+    pub(super) async fn fill(&self, prefix: &str, count: usize, lease: i64) -> Result<i64> {
+        let mut revision = 0;
+        for first in (0..count).step_by(100) {
+            let put = |number| PutRequest { key: format!("{prefix}{number}").into(), lease, ..PutRequest::default() };
+            let puts =
+                (first..first + 100).map(|it| RequestOp { request: Some(request_op::Request::RequestPut(put(it))) });
+            let answer = self.kv().txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() }).await?;
+            revision = answer.into_inner().header.unwrap_or_default().revision;
+        }
+        Ok(revision)
     }
 
     pub(super) async fn get(&self, key: &str) -> Result<Option<KeyValue>, Status> {

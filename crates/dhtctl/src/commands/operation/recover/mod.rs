@@ -5,6 +5,7 @@ mod confirmation;
 mod new_viewleader;
 
 use crate::connection::admin::Admin;
+use crate::connection::client_errors::namespace_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::{self, NodeName};
 use crate::terminal::output::{self, counted, node_list, partition_list, print};
@@ -12,6 +13,7 @@ use clap::Args;
 use client::{Moves, Operation, Stranded};
 use confirmation::ask_for_confirmation;
 use daemon::{Exit, Failure};
+use etcd_front::Namespaces;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -116,7 +118,12 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
         let survivors = recoveries.iter().map(|r| (r.stranded.partition, r.continues_on.clone())).collect();
         let recover = Operation::Recover { planned_on: moves.epoch, survivors };
         match admin.operate(&recover).await {
-            Ok(epoch) => return print_recovered(globals, epoch, &recoveries),
+            Ok(epoch) => {
+                if let Err(Failure { message, .. }) = skip_lost_revisions(globals, &flags.cluster, &recoveries).await {
+                    output::note(&format!("warning: etcd namespaces may use lost revisions again: {message}"));
+                }
+                return print_recovered(globals, epoch, &recoveries);
+            }
             Err(refused) if refused.exit == Exit::Denied && attempts_left > 0 => {
                 let now = admin.moves(None).await?;
                 if now.epoch == moves.epoch {
@@ -133,6 +140,12 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
         }
     }
     Err(Failure::unavailable("the cluster keeps changing; try again"))
+}
+
+/// P36 (etcd namespaces): a front that starts later can't tell that the log has lost its end.
+async fn skip_lost_revisions(globals: &GlobalFlags, cluster: &ClusterFlags, all: &[Recovery]) -> Result<(), Failure> {
+    let partitions: Vec<_> = all.iter().map(|recovery| recovery.stranded.partition).collect();
+    Namespaces::new(globals.connect(cluster).await?).skip_revisions(&partitions).await.map_err(namespace_failure)
 }
 
 async fn continue_alone(globals: &GlobalFlags, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {

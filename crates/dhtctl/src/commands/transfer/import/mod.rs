@@ -4,6 +4,7 @@
 
 mod files;
 mod json;
+mod namespaces;
 mod redis_server;
 mod sink;
 mod table;
@@ -16,6 +17,8 @@ use crate::terminal::progress::Progress;
 use clap::Args;
 use daemon::input::{self, Encoding};
 use daemon::{Exit, Failure};
+use etcd_front::Namespaces;
+use namespaces::{NamespaceImport, Verdict};
 use serde_json::json;
 use sink::{Found, Sink};
 use std::collections::BTreeMap;
@@ -35,7 +38,7 @@ const SHOWN_MAX: usize = 20;
     \x20 CSV and TSV   with the columns key, value and optionally ttl_ms\n\
     \x20 the output of `etcdctl get -w json` and of `consul kv export`\n\n\
     Each key is written like a setr, so existing keys get the new values. ttl_ms counts from now. Keys that depend on a \
-    lease are left out, because leases belong to their cluster.\n\n\
+    lease are left out, because leases belong to their cluster. So are the keys of etcd namespaces, which begin with _etcd/{.\n\n\
     If an import fails, it says with which --from-line it continues. To repeat lines is harmless.")]
 pub(crate) struct ImportFlags {
     /// The file with the keys; without it, they come from standard input.
@@ -53,6 +56,9 @@ pub(crate) struct ImportFlags {
     /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252.
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
+    /// Bring in the etcd namespaces that don't exist here. Only export --from-dir is sure to have them whole.
+    #[arg(long, conflicts_with = "from")]
+    namespaces: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -66,7 +72,11 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exi
         true => None,
         false => Some(KeyWriter::new(globals.connect(&flags.cluster).await?, Condition::None)),
     };
-    let mut import = Import { writer, output: globals.output, ..Import::default() };
+    let namespaces = match flags.namespaces {
+        true => Some(NamespaceImport::new(Namespaces::new(globals.connect(&flags.cluster).await?))),
+        false => None,
+    };
+    let mut import = Import { writer, namespaces, output: globals.output, ..Import::default() };
     let (found, progress) = start_reading(&flags, globals)?;
     let outcome = tokio::select! {
         outcome = import.take_all(found, progress) => outcome,
@@ -113,6 +123,8 @@ fn start_reading(flags: &ImportFlags, globals: &GlobalFlags) -> Result<(mpsc::Re
 struct Import {
     /// `None` in a dry run.
     writer: Option<KeyWriter>,
+    /// `None` without `--namespaces`.
+    namespaces: Option<NamespaceImport>,
     output: Format,
     format: &'static str,
     keys: usize,
@@ -148,8 +160,18 @@ impl Import {
     }
 
     async fn take_key(&mut self, number: u64, line: KeyLine) -> Result<(), Failure> {
+        let verdict = match &mut self.namespaces {
+            _ if !types::namespaces::contains(&line.key) => Verdict::Write,
+            Some(namespaces) => namespaces.take(&line, self.writer.as_mut()).await?,
+            None => Verdict::LeaveOut("of etcd namespaces; --namespaces brings in those that don't exist".to_owned()),
+        };
+        if let Verdict::LeaveOut(kind) = verdict {
+            *self.left_out.entry(kind).or_default() += 1;
+            return Ok(());
+        }
         self.keys += 1;
         match &mut self.writer {
+            Some(_) if matches!(verdict, Verdict::Done) => {}
             Some(writer) => writer.write(number, line).await?,
             None if self.output == Format::Raw => output::write(line.to_line().as_bytes())?,
             None if self.keys <= SHOWN_MAX => self.shown.push(format!("\n  {:.200}", line.to_line().trim_end())),
@@ -160,21 +182,26 @@ impl Import {
 
     fn report(&self) -> Result<Exit, Failure> {
         let (keys, format, left_out) = (self.keys, self.format, self.left_out.values().sum::<usize>());
+        let namespaces = self.namespaces.as_ref().map(NamespaceImport::finish).transpose()?.unwrap_or_default();
+        let with = match namespaces.len() {
+            0 => String::new(),
+            count => format!(", with {} ({})", counted(count, "etcd namespace"), namespaces.join(", ")),
+        };
         if self.writer.is_some() {
-            let json = || json!({ "imported": keys, "left_out": left_out, "format": format });
+            let json = || json!({ "imported": keys, "left_out": left_out, "format": format, "namespaces": namespaces });
             return output::print(
                 self.output,
-                || format!("imported {}", counted(keys, "key")),
+                || format!("imported {}{with}", counted(keys, "key")),
                 json,
                 || vec![keys.to_string()],
             );
         }
         let more = if keys > SHOWN_MAX { "\n  …" } else { "" };
-        let text = || format!("would import {} from {format}{}{more}", counted(keys, "key"), self.shown.concat());
+        let text = || format!("would import {} from {format}{with}{}{more}", counted(keys, "key"), self.shown.concat());
         output::print(
             self.output,
             text,
-            || json!({ "would_import": keys, "left_out": left_out, "format": format }),
+            || json!({ "would_import": keys, "left_out": left_out, "format": format, "namespaces": namespaces }),
             Vec::new,
         )
     }

@@ -55,16 +55,16 @@ async fn become_ready(
         }
     }
     for front in cluster.of(Role::Etcd) {
-        while ask_front(&front.http).await.is_err() {
+        while !is_loaded(&front.http).await.unwrap_or(false) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(client)
 }
 
-/// A front answers once its namespace exists.
-async fn ask_front(address: &str) -> std::io::Result<()> {
-    let mut socket = tokio::net::TcpStream::connect(address).await?;
-    socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;
-    socket.read_u8().await.map(|_| ())
+/// A damaged namespace counts, too: its clients hear why it isn't served.
+async fn is_loaded(address: &str) -> std::io::Result<bool> {
+    let (mut socket, mut answer) = (tokio::net::TcpStream::connect(address).await?, String::new());
+    socket.write_all(b"GET /health?serializable=true HTTP/1.0\r\n\r\n").await?;
+    socket.read_to_string(&mut answer).await.map(|_| answer.starts_with("HTTP/1.0 200"))
 }

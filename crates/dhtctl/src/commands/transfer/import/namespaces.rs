@@ -1,0 +1,80 @@
+//! What an import does with the keys of etcd namespaces. Written over those of a namespace, they would undo its writes.
+
+use crate::commands::transfer::key_lines::KeyLine;
+use crate::commands::transfer::key_writer::KeyWriter;
+use crate::connection::client_errors::namespace_failure;
+use daemon::Failure;
+use etcd_front::{Name, Namespaces, Part};
+use std::collections::BTreeMap;
+
+/// Brings in the namespaces that don't exist.
+pub(super) struct NamespaceImport {
+    namespaces: Namespaces,
+    states: BTreeMap<Name, State>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Exists,
+    WithoutHead,
+    Imported,
+    /// The source had only what a removed namespace leaves.
+    Removed,
+}
+
+/// What to do with a line.
+pub(super) enum Verdict {
+    Write,
+    /// It is stored, or doesn't need to be.
+    Done,
+    /// The text follows "left out 3 keys".
+    LeaveOut(String),
+}
+
+impl NamespaceImport {
+    pub(super) fn new(namespaces: Namespaces) -> NamespaceImport {
+        NamespaceImport { namespaces, states: BTreeMap::new() }
+    }
+
+    /// An export has a namespace's head after its other keys. Without a `writer`, this is a dry run.
+    pub(super) async fn take(&mut self, line: &KeyLine, writer: Option<&mut KeyWriter>) -> Result<Verdict, Failure> {
+        let Some((name, part)) = Name::of_key(&line.key) else {
+            return Ok(Verdict::LeaveOut("under _etcd/{ that belong to no namespace".to_owned()));
+        };
+        if part == Part::Hint {
+            return Ok(Verdict::Done);
+        }
+        if !self.states.contains_key(&name) {
+            let exists = self.namespaces.exists(&name).await.map_err(namespace_failure)?;
+            self.states.insert(name.clone(), if exists { State::Exists } else { State::WithoutHead });
+        }
+        Ok(match (self.states[&name], part) {
+            (State::WithoutHead, Part::Body) => Verdict::Write,
+            (State::WithoutHead, Part::Head) => {
+                let mut state = State::Imported;
+                if let Some(writer) = writer {
+                    writer.finish().await?;
+                    let imported = self.namespaces.import(&name, line.value.clone().unwrap_or_default()).await;
+                    state = if imported.map_err(namespace_failure)? { State::Imported } else { State::Removed };
+                }
+                self.states.insert(name, state);
+                Verdict::Done
+            }
+            _ => {
+                Verdict::LeaveOut(format!("of the etcd namespace {name}, which exists; to replace it, remove it first"))
+            }
+        })
+    }
+
+    /// The namespaces that were brought in.
+    ///
+    /// # Errors
+    /// If the source has ended within one.
+    pub(super) fn finish(&self) -> Result<Vec<String>, Failure> {
+        let with = |wanted| self.states.iter().filter(move |(_, state)| **state == wanted).map(|(name, _)| name);
+        match with(State::WithoutHead).next() {
+            Some(name) => Err(namespace_failure(etcd_front::Error::Incomplete(name.clone()))),
+            None => Ok(with(State::Imported).map(Name::to_string).collect()),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Wakes the watch streams that a commit concerns, and leaves the others asleep.
+
+use super::shared::{Published, Snapshot};
+use crate::machine::{Audience, StreamId, Watchers};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Notify, watch};
+
+/// How many changes are announced before other tasks can run.
+const CHANGES_PER_STEP: usize = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Announcer(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    audience: Audience,
+    /// The ID of the namespace whose revisions are announced.
+    namespace: Option<u64>,
+    bells: HashMap<StreamId, Arc<Notify>>,
+    last_stream: StreamId,
+}
+
+/// A stream's place in the audience.
+#[derive(Debug)]
+pub(crate) struct Listener {
+    announcer: Arc<Announcer>,
+    stream: StreamId,
+    bell: Arc<Notify>,
+}
+
+impl Announcer {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn listen(self: &Arc<Self>) -> Listener {
+        let (mut inner, bell) = (self.lock(), Arc::new(Notify::new()));
+        let stream = inner.last_stream + 1;
+        inner.last_stream = stream;
+        inner.bells.insert(stream, bell.clone());
+        Listener { announcer: self.clone(), stream, bell }
+    }
+
+    pub(super) async fn run(self: Arc<Self>, mut published: watch::Receiver<Published>) {
+        while published.changed().await.is_ok() {
+            let newest = published.borrow_and_update().clone();
+            match newest {
+                Ok(snapshot) => self.announce(&snapshot).await,
+                Err(_) => self.lock().wake_all(),
+            }
+        }
+    }
+
+    async fn announce(&self, Snapshot { head, state }: &Snapshot) {
+        let next = self.lock().audience.revision() + 1;
+        let mut changes = state.keys.changes_since(next).peekable();
+        loop {
+            {
+                let mut inner = self.lock();
+                if inner.namespace.replace(head.id) != Some(head.id) || next < state.keys.events_from() {
+                    inner.audience.announce_anything();
+                    inner.reach(state.revision);
+                    return inner.wake_all();
+                }
+                if !inner.audience.is_empty() {
+                    let step = changes.by_ref().take(CHANGES_PER_STEP);
+                    step.for_each(|(key, revision)| inner.audience.announce(key, revision));
+                }
+                if inner.audience.is_empty() || changes.peek().is_none() {
+                    return inner.reach(state.revision);
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl Inner {
+    fn reach(&mut self, revision: i64) {
+        let streams = self.audience.reach(revision);
+        streams.iter().filter_map(|stream| self.bells.get(stream)).for_each(|bell| bell.notify_one());
+    }
+
+    fn wake_all(&self) {
+        self.bells.values().for_each(|bell| bell.notify_one());
+    }
+}
+
+impl Listener {
+    /// Returns when it is time for a round, or when the namespace has failed. Safe to cancel.
+    pub(crate) async fn woken(&self) {
+        self.bell.notified().await;
+    }
+
+    /// As [`Watchers::begin_round`], for watchers of the namespace with this ID.
+    pub(crate) fn begin_round(&self, watchers: &mut Watchers, namespace: u64) -> bool {
+        let mut inner = self.announcer.lock();
+        inner.namespace == Some(namespace) && watchers.begin_round(&mut inner.audience, self.stream)
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let mut inner = self.announcer.lock();
+        inner.audience.remove(self.stream);
+        inner.bells.remove(&self.stream);
+    }
+}

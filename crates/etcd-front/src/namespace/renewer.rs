@@ -1,0 +1,79 @@
+//! Renews leases while the writer is busy with a long write, or waits for one.
+//!
+//! etcd's clients give up a lease if its renewal isn't answered in time. The renewer follows only the leases in the log, which is
+//! quick, and doesn't wait in line. Its commits don't void a long evaluation: see [`Draft::rebase`].
+
+use super::shared::{Shared, Snapshot};
+use super::writer::LOSSES_MAX;
+use crate::api::LeaseKeepAliveResponse;
+use crate::machine::{Draft, Replay, State};
+use crate::refusal::Refusal;
+use crate::storage::{Error, Head, Precedence, Swap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+/// The pause after a commit, in which the writer that has its turn can win. It grows with the time that a commit takes.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
+
+/// The answers, and the namespace's ID.
+pub(crate) type Renewed = Result<(Vec<LeaseKeepAliveResponse>, u64), Refusal>;
+/// Lease IDs, and who waits for them.
+pub(super) type Renewal = (Arc<[i64]>, oneshot::Sender<Renewed>);
+
+pub(super) fn renew(draft: &mut Draft, ids: &[i64]) -> Vec<LeaseKeepAliveResponse> {
+    ids.iter().map(|id| draft.renew(*id)).collect()
+}
+
+pub(super) async fn run(shared: Arc<Shared>, mut arriving: mpsc::UnboundedReceiver<Renewal>) {
+    let (mut waiting, mut known) = (Vec::new(), None);
+    while arriving.recv_many(&mut waiting, usize::MAX).await > 0 {
+        let began = Instant::now();
+        // The writer has the same renewals, and reports its failure.
+        if let Err(error) = commit(&shared, &mut known, &mut waiting).await {
+            tracing::debug!(namespace = %shared.log.name(), %error, "leases could not be renewed out of turn");
+        }
+        waiting.clear();
+        tokio::time::sleep((2 * began.elapsed()).clamp(PAUSE.0, PAUSE.1)).await;
+    }
+}
+
+/// `known` has no keys.
+async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec<Renewal>) -> Result<(), Error> {
+    let mut _turn = None;
+    for losses in 1.. {
+        waiting.retain(|(_, caller)| !caller.is_closed());
+        if waiting.is_empty() {
+            break;
+        }
+        let head = shared.log.head().await?;
+        let Some(state) = leases_at(shared, known.take(), &head).await? else {
+            // The front has to load a checkpoint first, so its clients are better off at another one.
+            waiting.drain(..).for_each(|(_, caller)| drop(caller.send(Err(Refusal::NoLeader))));
+            break;
+        };
+        let mut draft = shared.draft(known.insert(Snapshot { head: head.clone(), state }));
+        let answers: Vec<_> = waiting.iter().map(|(ids, _)| renew(&mut draft, ids)).collect();
+        let (id, log) = (head.id, draft.log.into());
+        if answers.iter().flatten().all(|answer| answer.ttl == 0)
+            || matches!(shared.log.swap(head, log, Precedence::First).await?, Swap::Done { .. })
+        {
+            waiting.drain(..).zip(answers).for_each(|((_, caller), answers)| drop(caller.send(Ok((answers, id)))));
+        } else if losses == LOSSES_MAX {
+            // Joining the line stops the ordinary commits.
+            _turn = Some(shared.log.wait_in_line());
+        }
+    }
+    Ok(())
+}
+
+/// `None` if the log doesn't lead there from any state that this front has.
+async fn leases_at(shared: &Shared, own: Option<Snapshot>, head: &Head) -> Result<Option<State>, Error> {
+    let published = shared.published.borrow().clone().ok();
+    let earlier = own.iter().chain(published.as_deref()).filter(|it| it.head.id == head.id);
+    let nearest = earlier.filter(|it| it.head.end.slot <= head.end.slot).max_by_key(|it| it.head.end.slot);
+    let Some((replay, from)) = nearest.map(|it| (Replay::of_leases(&it.state), it.head.end)) else { return Ok(None) };
+    drop(published);
+    Ok(shared.log.replay(replay, from, head, 0).await?.ok())
+}

@@ -1,0 +1,257 @@
+//! This front's state of a namespace: follows the log, appends to it, and publishes what is committed.
+
+use super::shared::{Outage, Shared, Snapshot};
+use super::upkeep::Upkeep;
+use crate::blocking;
+use crate::machine::{Draft, Replay, State};
+use crate::refusal::Refusal;
+use crate::storage::{Error, Gap, Head, Precedence, Swap, revisions};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
+const OUTAGE: Duration = Duration::from_secs(1);
+const RENEWAL_TIME: Duration = Duration::from_secs(2);
+/// How long watchers can still get the events before a compaction.
+const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
+/// How many events are pruned between two commits, at least. That takes about a millisecond.
+const PRUNED_EVENTS_MIN: u64 = 256;
+/// A state that differs from the next one in more versions takes long to free.
+const QUICKLY_FREED_VERSIONS: u64 = 10_000;
+
+pub(super) struct Replica {
+    shared: Arc<Shared>,
+    known: Option<Arc<Snapshot>>,
+    /// How often the state was read from a checkpoint. Drafts from before that can't be rebased.
+    loads: u64,
+    /// The log lacks revisions that this front has published.
+    has_diverged: bool,
+    expires_after: Instant,
+    /// When to forget the events before which revision.
+    forgets: Option<(Instant, i64)>,
+    /// The serial number of the newest version at the last pruning.
+    pruned_at: u64,
+    upkeep: Upkeep,
+}
+
+/// A commit that has won.
+pub(super) struct Committed {
+    pub(super) snapshot: Arc<Snapshot>,
+    /// Another writer has lost since the commit before.
+    pub(super) is_contended: bool,
+}
+
+impl Replica {
+    pub(super) fn new(shared: Arc<Shared>) -> Replica {
+        Replica {
+            shared,
+            known: None,
+            loads: 0,
+            has_diverged: false,
+            expires_after: Instant::now(),
+            forgets: None,
+            pruned_at: 0,
+            upkeep: Upkeep::default(),
+        }
+    }
+
+    /// The state, unless a newer head has been seen.
+    pub(super) fn newest(&self) -> Option<Arc<Snapshot>> {
+        self.known.clone().filter(|known| *self.shared.seen.borrow() <= known.head.version())
+    }
+
+    pub(super) fn loads(&self) -> u64 {
+        self.loads
+    }
+
+    /// Whether a checkpoint waits for a commit.
+    pub(super) fn has_offer(&self) -> bool {
+        self.known.as_ref().is_some_and(|known| self.upkeep.offer(&known.head).is_some())
+    }
+
+    /// When the next lease may be ended.
+    pub(super) fn expires_at(&self) -> Instant {
+        let deadline_ms = self.known.as_ref().and_then(|known| known.state.next_deadline_ms());
+        let left_ms = deadline_ms.map_or(i64::MAX, |ms| ms - self.shared.clock.now_ms());
+        (Instant::now() + Duration::from_millis(left_ms.clamp(0, 3_600_000).unsigned_abs())).max(self.expires_after)
+    }
+
+    pub(super) fn note_failure(&mut self) {
+        self.shared.note_version(Shared::UNKNOWN);
+        self.expires_after = Instant::now() + RENEWAL_TIME;
+    }
+
+    /// Returns when there is something to do for [`Replica::catch_up`], [`Replica::tidy`] or a commit. Safe to cancel.
+    pub(super) async fn news(&mut self) {
+        let (expires_at, forgets_at) = (self.expires_at(), self.forgets.map(|(at, _)| at));
+        let is_busy = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
+        let is_busy = is_busy && self.shared.published.borrow().is_ok();
+        let newer_head = self.newer_head();
+        tokio::select! {
+            biased;
+            () = self.upkeep.saved() => {}
+            () = newer_head => {}
+            // Reading the head first tells of renewals at other fronts, and of an outage.
+            () = tokio::time::sleep_until(expires_at) => self.shared.note_version(Shared::UNKNOWN),
+            () = tokio::time::sleep_until(forgets_at.unwrap_or(expires_at)), if forgets_at.is_some() => {}
+            () = std::future::ready(()), if is_busy => {}
+        }
+    }
+
+    pub(super) fn newer_head(&self) -> impl Future<Output = ()> + use<> {
+        let (mut seen, version) = (self.shared.seen.subscribe(), self.known.as_ref().map_or(0, |it| it.head.version()));
+        async move { drop(seen.wait_for(|seen| *seen > version).await) }
+    }
+
+    /// Waits for `work`, and keeps up with the log meanwhile, so that reads go on.
+    pub(super) async fn follow_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                outcome = &mut work => return outcome,
+                () = self.newer_head() => {}
+            }
+            if self.catch_up().await.is_err() {
+                self.note_failure();
+                return work.await;
+            }
+        }
+    }
+
+    /// `None` if another writer was first.
+    pub(super) async fn commit(
+        &mut self,
+        before: &Head,
+        draft: &Draft,
+        precedence: Precedence,
+    ) -> Result<Option<Committed>, Error> {
+        let (shared, mut head, state) = (self.shared.clone(), before.clone(), draft.state.clone());
+        (head.revision, head.used_bytes, head.cluster) = (state.revision, state.bytes(), shared.log.cluster());
+        head.checkpoint = self.upkeep.offer(before).unwrap_or(before.checkpoint);
+        let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
+        let Swap::Done { head, is_contended } = self.call(swap).await? else {
+            shared.note_version(Shared::UNKNOWN);
+            return Ok(None);
+        };
+        shared.set_outage(Outage::CutOff, false);
+        let snapshot = self.publish(*head, state);
+        self.upkeep.committed(&shared.log, &snapshot.head, &snapshot.state, before);
+        Ok(Some(Committed { snapshot, is_contended }))
+    }
+
+    async fn call<T>(&mut self, call: impl Future<Output = T>) -> T {
+        let began = Instant::now();
+        let outcome = self.shared.clock.skip(call).await;
+        if began.elapsed() > OUTAGE {
+            self.expires_after = Instant::now() + RENEWAL_TIME;
+        }
+        outcome
+    }
+
+    /// The state at a head that was read after this call began.
+    pub(super) async fn catch_up(&mut self) -> Result<Arc<Snapshot>, Error> {
+        let caught_up = self.read_head_and_state().await;
+        let refusal = caught_up.as_ref().err().map(Refusal::from);
+        self.shared.set_outage(Outage::Behind, refusal == Some(Refusal::Timeout));
+        if let (Err(error), Some(refusal)) = (&caught_up, refusal.filter(|refusal| *refusal != Refusal::Timeout))
+            && self.shared.published.send_replace(Err(refusal.clone())).err() != Some(refusal)
+        {
+            tracing::warn!(namespace = %self.shared.log.name(), %error, "can't serve the namespace");
+        }
+        caught_up
+    }
+
+    async fn read_head_and_state(&mut self) -> Result<Arc<Snapshot>, Error> {
+        let (shared, mut incomplete) = (self.shared.clone(), None);
+        let damaged = |why| Error::Damaged(shared.log.name().clone(), why);
+        loop {
+            shared.seen.send_replace(0);
+            let head = self.call(shared.log.head()).await?;
+            let state = match self.read_state(&head).await? {
+                Ok(state) => state,
+                // A newer checkpoint may have replaced this one meanwhile.
+                Err(Gap::Missing) if incomplete.replace(head.checkpoint) != Some(head.checkpoint) => continue,
+                Err(Gap::Missing) => return Err(damaged("a part is missing")),
+                Err(Gap::Mismatch) => return Err(damaged("a checksum or a change is wrong")),
+            };
+            if head.cluster == shared.log.cluster() && !self.has_diverged {
+                return Ok(self.publish(head, state));
+            }
+            if let Some(snapshot) = self.jump(&head, state).await? {
+                return Ok(snapshot);
+            }
+        }
+    }
+
+    async fn read_state(&mut self, head: &Head) -> Result<Result<State, Gap>, Error> {
+        let (shared, now_ms) = (self.shared.clone(), self.shared.clock.now_ms());
+        match self.known.clone().filter(|known| known.head.id == head.id) {
+            Some(known) if !self.has_diverged => {
+                let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, head, now_ms);
+                match self.call(replay).await? {
+                    Ok(state) => return Ok(Ok(state)),
+                    Err(Gap::Missing) => {}
+                    Err(Gap::Mismatch) => (self.has_diverged, self.upkeep) = (true, Upkeep::default()),
+                }
+            }
+            Some(_) => {}
+            None => (self.has_diverged, self.forgets, self.upkeep) = (false, None, Upkeep::default()),
+        }
+        self.loads += 1;
+        self.call(shared.or_outage(Outage::Behind, shared.log.load(head, shared.clock.now_ms()))).await
+    }
+
+    /// P36 (etcd namespaces): after a restore or a loss of data, clients know revisions that the log lacks. None may be used again.
+    async fn jump(&mut self, head: &Head, state: State) -> Result<Option<Arc<Snapshot>>, Error> {
+        let published = self.known.as_ref().map_or(0, |known| known.state.revision);
+        let revision = revisions::unused_after(state.revision.max(head.revision).max(published));
+        let mut draft = Draft::new(state, head.settings.quota_bytes, 0);
+        draft.jump_to(revision);
+        let jumped = self.commit(head, &draft, Precedence::First).await?;
+        if jumped.is_some() {
+            self.has_diverged = false;
+            tracing::warn!(namespace = %self.shared.log.name(), revision, "the namespace was restored; its history begins anew");
+        }
+        Ok(jumped.map(|jumped| jumped.snapshot))
+    }
+
+    fn publish(&mut self, head: Head, state: State) -> Arc<Snapshot> {
+        if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
+            self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
+        }
+        self.upkeep.follow(&self.shared.log, &head);
+        let snapshot = Arc::new(Snapshot { head, state });
+        if let Some(old) = self.known.replace(snapshot.clone())
+            && old.state.keys.serial().abs_diff(snapshot.state.keys.serial()) > QUICKLY_FREED_VERSIONS
+        {
+            blocking::free_later(old);
+        }
+        if self.shared.published.send_replace(Ok(snapshot.clone())).is_err() {
+            tracing::info!(namespace = %self.shared.log.name(), revision = snapshot.state.revision, "serving");
+        }
+        snapshot
+    }
+
+    /// Frees a little of what compactions have dropped: more than was written since the last call, so it keeps up with any load.
+    pub(super) async fn tidy(&mut self) {
+        let due = self.forgets.take_if(|(at, _)| *at <= Instant::now());
+        let Some(known) = self.known.clone().filter(|_| self.shared.published.borrow().is_ok()) else { return };
+        let serial = known.state.keys.serial();
+        let written = serial.saturating_sub(std::mem::replace(&mut self.pruned_at, serial));
+        if due.is_none() && !known.state.keys.needs_pruning() {
+            return;
+        }
+        let (head, mut state) = (known.head.clone(), known.state.clone());
+        let events_max = (PRUNED_EVENTS_MIN + 2 * written).min(64 * PRUNED_EVENTS_MIN);
+        let prune = move || {
+            due.into_iter().for_each(|(_, revision)| state.keys.forget_events(revision));
+            state.keys.prune(events_max as usize);
+            state
+        };
+        let state = blocking::run(prune).await;
+        self.publish(head, state);
+    }
+}

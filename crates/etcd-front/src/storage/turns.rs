@@ -1,0 +1,144 @@
+//! The line in which writers wait when racing for the head doesn't work for them.
+//!
+//! While the key `turns` exists, ordinary commits fail. It lists the writers that wait, and the first has its turn. Each shows that it
+//! is alive by counting up, and the others drop it from the list when it stops. The line is only about progress: a writer that has
+//! lost its place, or a front of version 0.3 that knows no line, still can't commit on an old head.
+
+use super::error::random;
+use client::{Client, DeleteOutcome, Error, PutOutcome};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use types::Condition;
+
+/// How often a writer that waits looks at the line.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+const BEAT_EVERY: Duration = Duration::from_millis(200);
+/// A writer is dropped after this long without a beat, and later if the store is slow.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// More than any namespace has fronts.
+const PLACES_MAX: usize = 256;
+/// If leaving fails this often, the others drop the writer.
+const LEAVING_ATTEMPTS: usize = 5;
+
+/// Each writer's random number, and its count.
+type Line = Vec<(u64, u64)>;
+
+/// A place in the line. It is given up when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    is_first: watch::Receiver<bool>,
+    stays: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Turn {
+    pub(super) fn join(client: Client, key: String) -> Turn {
+        let ((announce, is_first), (stays, leaves)) = (watch::channel(false), oneshot::channel());
+        let waiter = Waiter { client, key, id: random(), beaten_at: Instant::now(), others: Others::default() };
+        Turn { is_first, stays, task: tokio::spawn(waiter.run(announce, leaves)) }
+    }
+
+    /// Waits until all earlier writers have left, or until the store fails.
+    pub(crate) async fn come(&mut self) {
+        let _failed = self.is_first.wait_for(|is_first| *is_first).await;
+    }
+
+    /// Unlike dropping it, this returns only when the writer's own next commit isn't held up any more.
+    pub(crate) async fn leave(self) {
+        drop(self.stays);
+        let _ended = timeout(SILENCE_MAX, self.task).await;
+    }
+}
+
+struct Waiter {
+    client: Client,
+    key: String,
+    id: u64,
+    beaten_at: Instant,
+    others: Others,
+}
+
+impl Waiter {
+    async fn run(mut self, is_first: watch::Sender<bool>, mut leaves: oneshot::Receiver<()>) {
+        loop {
+            let Ok(line) = self.update(true).await else { break };
+            let has_turn = line.is_some_and(|line| line.first().is_some_and(|(id, _)| *id == self.id));
+            is_first.send_replace(has_turn);
+            if timeout(if has_turn { BEAT_EVERY } else { LOOK_EVERY }, &mut leaves).await.is_ok() {
+                break;
+            }
+        }
+        drop(is_first);
+        for _ in 0..LEAVING_ATTEMPTS {
+            if !matches!(self.update(false).await, Ok(None)) {
+                break;
+            }
+        }
+    }
+
+    /// Returns the line, or `None` if another writer has changed it meanwhile.
+    async fn update(&mut self, stays: bool) -> Result<Option<Line>, Error> {
+        let began = Instant::now();
+        let found = self.client.get(self.key.clone()).await?;
+        let before = found.as_ref().map(|found| decode(&found.value)).unwrap_or_default();
+        let mut line = self.others.alive(&before, Instant::now());
+        match line.iter_mut().find(|(id, _)| *id == self.id) {
+            _ if !stays => line.retain(|(id, _)| *id != self.id),
+            Some((_, count)) => *count = count.wrapping_add(u64::from(self.beaten_at.elapsed() >= BEAT_EVERY)),
+            None => line.push((self.id, random())),
+        }
+        if line == before {
+            return Ok(Some(line));
+        }
+        let (key, condition) = (self.key.clone(), found.map_or(Condition::Absent, |it| Condition::Version(it.version)));
+        let is_written = if line.is_empty() {
+            self.client.delete(key, condition).await.map(|outcome| matches!(outcome, DeleteOutcome::Done(_)))
+        } else {
+            let value = serde_json::to_vec(&line).expect("a line has only numbers");
+            self.client.put(key, value, condition).await.map(|outcome| matches!(outcome, PutOutcome::Done(_)))
+        };
+        self.others.slowest_update = self.others.slowest_update.max(began.elapsed());
+        let is_written = is_written?;
+        if is_written {
+            self.beaten_at = Instant::now();
+        }
+        Ok(is_written.then_some(line))
+    }
+}
+
+/// A line that can't be read is empty, so that the next writer replaces it.
+fn decode(bytes: &[u8]) -> Line {
+    serde_json::from_slice(bytes).ok().filter(|line: &Line| line.len() <= PLACES_MAX).unwrap_or_default()
+}
+
+#[derive(Default)]
+struct Others {
+    /// Since when each place has been as it is.
+    unchanged_since: BTreeMap<(u64, u64), Instant>,
+    slowest_update: Duration,
+}
+
+impl Others {
+    fn alive(&mut self, line: &Line, now: Instant) -> Line {
+        let since = |place| self.unchanged_since.get(place).copied().unwrap_or(now);
+        self.unchanged_since = line.iter().map(|place| (*place, since(place))).collect();
+        let silence_max = SILENCE_MAX + 4 * self.slowest_update;
+        line.iter().filter(|place| now - self.unchanged_since[place] <= silence_max).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a dead front that holds up the others for good, and against cutting a long turn short.
+    #[test]
+    fn only_a_writer_that_stops_counting_is_dropped() {
+        let (mut others, began) = (Others::default(), Instant::now());
+        let mut alive = |beats: u32| others.alive(&vec![(1, beats.into()), (2, 0)], began + BEAT_EVERY * beats).len();
+        assert_eq!([0, 5, 6, 900].map(&mut alive), [2, 2, 1, 1]);
+    }
+}
