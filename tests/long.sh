@@ -38,15 +38,16 @@ for suite in "${suites[@]}"; do
             run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;
         etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd; needs what tests/etcd/README.md lists
-            run cargo build --locked -p dhtctl
-            run tests/etcd/programs.sh
+            run cargo build --release --locked -p dhtctl
+            run env DHTCTL=target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests/etcd/programs.sh
             run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
         upgrade) # from the last release and back to it, under load
             run cargo build --release --locked -p dhtctl
-            run tests/upgrade/run.py 8360f0a3 ;;
+            run tests/upgrade/run.py 8360f0a3
+            run tests/upgrade/fronts.py 8360f0a3 ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;

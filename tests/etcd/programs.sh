@@ -11,7 +11,7 @@ export DHTCTL NODE_PATH=$packages/node_modules PATH=$PATH:$packages/kubernetes/b
 
 need() { command -v "$1" >/dev/null || { echo "$1 is missing; $2" >&2; exit 1; }; }
 from_pypi() { "$packages/bin/pip" install --quiet --disable-pip-version-check "$@"; }
-from_conda() { micromamba create --quiet --yes --root-prefix "$packages/mamba" --prefix "$packages/$1" --channel conda-forge "$2"; }
+from_conda() { micromamba create --quiet --yes --root-prefix "$packages/mamba" --prefix "$packages/$1" --channel conda-forge "${@:2}"; }
 
 need "$DHTCTL" "run cargo build, or name the program in DHTCTL"
 need etcdctl "install Debian's etcd-client"
@@ -31,7 +31,8 @@ for part; do
             need initdb "install Debian's postgresql-15"
             from_pypi 'patroni[etcd3,psycopg3]==4.1.5' ;;
         kubernetes)
-            command -v kube-apiserver kube-controller-manager >/dev/null || from_conda kubernetes kubernetes-server=1.34.3 ;;
+            hash kube-apiserver kube-controller-manager kubeadm 2>/dev/null ||
+                from_conda kubernetes kubernetes-server=1.34.3 kubernetes-node=1.34.3 ;;
         *) echo "unknown part: $part" >&2; exit 2 ;;
     esac
     files+=("tests/etcd/test_$part.py")

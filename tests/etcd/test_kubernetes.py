@@ -1,17 +1,26 @@
 """A real kube-apiserver and kube-controller-manager. No container runs."""
 
 import base64
+import copy
 import json
 import os
 import ssl
+import threading
+import time
+from http.client import HTTPException, HTTPSConnection
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+import pytest
 from conftest import end, free_port, until
 
 CORE = "/api/v1/namespaces/default"
 MAPS = f"{CORE}/configmaps"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
+UPDATERS = 16
+UPDATES_PER_SECOND = 200
+VERSIONS_MIN = 50_000
+COMPACT_EVERY_S = 270
 
 
 class Kubernetes:
@@ -32,13 +41,13 @@ class Kubernetes:
         }
         (cluster.work / "kubeconfig").write_text(json.dumps(config))
 
-    def start(self, compaction_interval):
-        """ConfigMaps have no watch cache, so their lists and watches reach the fronts. All other kinds have one."""
+    def start(self, compaction_interval, flags="--watch-cache-sizes configmaps#0"):
+        """By default, ConfigMaps have no watch cache, so their lists and watches reach the fronts. All other kinds have one."""
         credentials = "--etcd-cafile ca.pem --etcd-certfile app.pem --etcd-keyfile app.key" if self.cluster.is_secure else ""
         server = self.cluster.start(
             "kube-apiserver",
             f"kube-apiserver --etcd-servers {','.join(self.cluster.urls)} {credentials} --etcd-compaction-interval {compaction_interval} "
-            f"--watch-cache-sizes configmaps#0 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port {self.port} "
+            f"{flags} --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port {self.port} "
             "--endpoint-reconciler-type none --tls-cert-file kube.pem --tls-private-key-file kube.key --client-ca-file kube-ca.pem "
             "--service-account-key-file kube.pem --service-account-signing-key-file kube.key --service-account-issuer test "
             "--disable-admission-plugins ServiceAccount",
@@ -132,3 +141,80 @@ def test_kubernetes(cluster):
     assert len(kube.call(f"{CORE}/pods")["items"]) == 6
     page = kube.call(f"{MAPS}?limit=7")
     until(lambda: kube.status(next_page(page)) == 410)
+
+
+def test_kubeadm_accepts_the_fronts(cluster):
+    external = {"endpoints": cluster.urls}
+    if cluster.is_secure:
+        files = {"caFile": "ca.pem", "certFile": "app.pem", "keyFile": "app.key"}
+        external |= {name: str(cluster.work / file) for name, file in files.items()}
+    kind = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
+    documents = [
+        kind | {"kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": "192.0.2.1"}},
+        kind | {"kind": "ClusterConfiguration", "kubernetesVersion": "v1.34.3", "etcd": {"external": external}},
+    ]
+    (cluster.work / "kubeadm.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
+    # Other checks fail on a machine without containers. The log tells which ones have run.
+    ended = cluster.attempt("kubeadm init phase preflight --config kubeadm.yaml --dry-run -v 1")
+    said = ended.stdout + ended.stderr
+    assert "validating the external etcd version" in said, said
+    assert "ExternalEtcd" not in said, said
+
+
+class Updater(threading.Thread):
+    """Changes one ConfigMap again and again, through one connection."""
+
+    def __init__(self, kube, name):
+        super().__init__(daemon=True)
+        self.kube, self.path, self.count, self.failure, self.runs = kube, f"{MAPS}/{name}", 0, None, True
+        kube.call(MAPS, "POST", {"metadata": {"name": name}})
+        self.start()
+
+    def run(self):
+        connection = HTTPSConnection("127.0.0.1", self.kube.port, context=self.kube.tls, timeout=60)
+        try:
+            while self.runs:
+                began = time.monotonic()
+                body = json.dumps({"data": {"count": str(self.count), "filler": "x" * 500}})
+                connection.request("PATCH", self.path, body, {"Content-Type": "application/merge-patch+json"})
+                answer = connection.getresponse()
+                text = answer.read()
+                assert answer.status == 200, text
+                self.count += 1
+                time.sleep(max(0, began + UPDATERS / UPDATES_PER_SECOND - time.monotonic()))
+        except (AssertionError, OSError, HTTPException) as error:
+            self.failure = error
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("cluster", ["secure"], indirect=True)
+@pytest.mark.skipif("RINGLEADER_LONG_TESTS" not in os.environ, reason="takes a quarter of an hour, and needs a release build")
+def test_compactions_under_load(cluster):
+    """Guards against a compaction that never commits while both fronts write, and takes requests and leaders with it."""
+    first = Kubernetes(cluster)
+    servers = [first, copy.copy(first)]
+    servers[1].port = free_port()
+    servers[1].url = f"https://127.0.0.1:{servers[1].port}"
+    for kube in servers:
+        kube.start(compaction_interval=f"{COMPACT_EVERY_S}s", flags="")
+    controllers = cluster.start("kube-controller-manager", "kube-controller-manager --kubeconfig kubeconfig --secure-port 0 --controllers ttl")
+    updaters = [Updater(servers[number % 2], f"map-{number}") for number in range(UPDATERS)]
+    began, compacted, sizes = time.monotonic(), 0, []
+    while sum(size >= VERSIONS_MIN for size in sizes) < 3:
+        time.sleep(2)
+        assert [it.failure for it in updaters if it.failure] == []
+        assert controllers.poll() is None, "the controller manager exits when it loses its lease"
+        assert len(sizes) < 5, f"the machine is too slow for compactions of this size: {sizes}"
+        # The API server notes the revision just before it compacts.
+        revision = int(cluster.run(cluster.etcdctl("get compact_rev_key --print-value-only")).strip() or 0)
+        if revision > compacted:
+            until(lambda revision=revision: "compacted" in cluster.attempt(cluster.etcdctl(f"get a --rev {revision - 1}")).stderr, 10)
+            sizes.append(revision - compacted)
+            compacted = revision
+    for updater in updaters:
+        updater.runs = False
+    lease = first.call("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager")
+    assert lease["spec"]["leaseTransitions"] == 0
+    assert "etcdserver:" not in cluster.log("kube-apiserver").replace("etcdserver: mvcc: required revision has been compacted", "")
+    updates = sum(it.count for it in updaters)
+    print(f"{updates} updates, {updates / (time.monotonic() - began):.0f} per second; compactions of {sizes} versions")

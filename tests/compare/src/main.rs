@@ -65,7 +65,7 @@ struct Arguments {
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
-    /// Reach Ringleader through an etcd front, with the same clients as etcd.
+    /// Reach Ringleader through two etcd fronts, with the same clients as etcd.
     #[arg(long, conflicts_with_all = ["redis_port", "encryption"])]
     etcd_port: bool,
     /// Measure this dhtctl instead of the working tree's.

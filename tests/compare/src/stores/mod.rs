@@ -58,7 +58,7 @@ impl Store {
             Access::Plain => build.description,
             Access::Encrypted => build.description + ", encrypted",
             Access::RedisPort { .. } => build.description + ", through the Redis port of one node",
-            Access::EtcdPort { .. } => build.description + ", through an etcd front",
+            Access::EtcdPort { .. } => build.description + ", through two etcd fronts",
         };
         Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access, preferred_primary: false } }
     }

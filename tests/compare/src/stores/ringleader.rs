@@ -19,7 +19,7 @@ pub(crate) enum Access {
     RedisPort {
         load: PathBuf,
     },
-    /// Through the first of two etcd fronts.
+    /// Through two etcd fronts.
     EtcdPort {
         load: PathBuf,
     },
@@ -61,14 +61,15 @@ pub(super) fn start(
         of("storaged").chain(of("etcd")).filter_map(|process| process["pid"].as_u64()?.try_into().ok()).collect();
     let mut bench: Vec<OsString> = Vec::new();
     if let Access::RedisPort { load } | Access::EtcdPort { load } = access {
-        let (client, port) = match of("etcd").next() {
-            Some(front) => ("etcd", front["grpc"].as_str()),
-            None => ("ringleader", of("storaged").find_map(|node| node["redis"].as_str())),
+        let fronts: Vec<&str> = of("etcd").filter_map(|front| front["grpc"].as_str()).collect();
+        let (client, port) = match fronts.is_empty() {
+            false => ("etcd", Some(fronts.join(","))),
+            true => ("ringleader", of("storaged").find_map(|node| node["redis"].as_str()).map(str::to_owned)),
         };
         let port = port.context("this version has no Redis port")?;
         let pids: Vec<String> = processes.iter().map(|process| process["pid"].to_string()).collect();
         bench.push(load.into());
-        bench.extend([client, "--servers", port, "--pids", &pids.join(",")].map(OsString::from));
+        bench.extend([client, "--servers", &port, "--pids", &pids.join(",")].map(OsString::from));
     } else {
         bench.push(dhtctl.into());
         bench.extend(["bench", "--output", "json", "--leaders", &leaders.join(",")].map(OsString::from));

@@ -12,6 +12,7 @@ use etcd_front::{Config, Front, Port};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
@@ -20,12 +21,23 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each write without an answer makes the history harder to check.
 const REST_AFTER_FAILURE: Duration = Duration::from_millis(200);
+/// How many of the faults strike both fronts at once.
+const JOINT_PERCENT: u64 = 25;
+
+#[derive(Clone, Copy, Default)]
+enum Fault {
+    #[default]
+    Kill,
+    Pause(Duration),
+}
 
 #[derive(Default)]
 struct Shared {
     ports: [AtomicU16; 2],
-    /// The front has answered since its last fault. Only then may the other one fail, so that one should always serve.
+    /// The front has answered since its last fault. Only then may it fail again: a restart would hide that it hangs.
     has_answered: [AtomicBool; 2],
+    /// A fault of the other front that strikes this one, too.
+    joint_faults: [watch::Sender<Fault>; 2],
     faults: AtomicUsize,
     is_stopped: AtomicBool,
 }
@@ -84,17 +96,26 @@ async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>)
 
 /// Returns when the front is to be killed.
 async fn disturb(shared: &Shared, index: usize, worker: &mut WorkloadClient) {
+    let mut joint_faults = shared.joint_faults[index].subscribe();
     while !shared.is_stopped.load(Relaxed) {
-        tokio::time::sleep(worker.random.between(LIFE.0, LIFE.1)).await;
-        if worker.load.has_ended() || !shared.has_answered[1 - index].load(Relaxed) {
+        let life = worker.random.between(LIFE.0, LIFE.1);
+        let is_joint = tokio::time::timeout(life, joint_faults.changed()).await.is_ok();
+        if worker.load.has_ended() || !shared.has_answered[index].swap(false, Relaxed) {
             continue;
         }
-        shared.has_answered[index].store(false, Relaxed);
-        shared.faults.fetch_add(1, Relaxed);
-        if worker.random.percent(50) {
-            return;
+        let fault = match worker.random.percent(50) {
+            _ if is_joint => *joint_faults.borrow(),
+            true => Fault::Kill,
+            false => Fault::Pause(worker.random.between(PAUSE.0, PAUSE.1)),
+        };
+        if !is_joint && worker.random.percent(JOINT_PERCENT) {
+            shared.joint_faults[1 - index].send_replace(fault);
         }
-        std::thread::sleep(worker.random.between(PAUSE.0, PAUSE.1));
+        shared.faults.fetch_add(1, Relaxed);
+        match fault {
+            Fault::Kill => return,
+            Fault::Pause(pause) => std::thread::sleep(pause),
+        }
     }
 }
 

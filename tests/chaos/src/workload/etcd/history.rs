@@ -18,6 +18,8 @@ pub(super) struct Records {
     /// What a client has found wrong by itself.
     pub(super) violations: Vec<String>,
     pub(super) leases: usize,
+    pub(super) slow_writes: usize,
+    pub(super) slow_writes_done: usize,
     /// The newest revision that a write was answered with.
     pub(super) revision: i64,
     /// The clients that are still writing.

@@ -15,6 +15,9 @@ const TTL_S: i64 = 2;
 /// Fronts count whole milliseconds.
 const TTL_US: u64 = TTL_S as u64 * 1_000_000 - 2_000;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A lease never ends if its key is seen this often after its last renewal, each time after other clients' commits. That takes ten
+/// times its TTL at least, and longer if the store is unavailable.
+const LOOKS_MAX: usize = 200;
 
 pub(super) async fn run(fronts: &Fronts, history: &History, worker: WorkloadClient) {
     let mut caller = Caller::new(fronts, worker);
@@ -28,6 +31,7 @@ pub(super) async fn run(fronts: &Fronts, history: &History, worker: WorkloadClie
             continue;
         };
         let (mut renewed_us, mut renewals) = (granted.called_us, caller.worker.random.below(30));
+        let (mut looks, mut revision) = (0, 0);
         while !caller.worker.load.has_ended() {
             tokio::time::sleep(LOOK_EVERY).await;
             if renewals > 0 {
@@ -36,7 +40,15 @@ pub(super) async fn run(fronts: &Fronts, history: &History, worker: WorkloadClie
                 renewed_us = if renewal.outcome == Done(true) { renewal.called_us } else { renewed_us };
             }
             let read = caller.call(|channel| async { KvClient::new(channel).range(get.clone()).await }).await;
-            if matches!(read.outcome, Done(answer) if answer.kvs.is_empty()) {
+            let Done(answer) = read.outcome else { continue };
+            let now = answer.header.unwrap_or_default().revision;
+            looks += usize::from(std::mem::replace(&mut revision, now) < now && renewals == 0);
+            if looks > LOOKS_MAX {
+                let lasted_s = (read.answered_us - renewed_us) / 1_000_000;
+                history.records().violations.push(format!("a lease of {TTL_S} s lasts {lasted_s} s after its renewal"));
+                break;
+            }
+            if answer.kvs.is_empty() {
                 let (lasted_us, mut records) = (read.answered_us - renewed_us, history.records());
                 records.leases += 1;
                 records.violations.extend(

@@ -1,13 +1,16 @@
-//! Clients of etcd's API use one namespace through two fronts, which are killed and paused on top of all other faults.
+//! Clients of etcd's API use one namespace through two fronts, which are killed and paused on top of all other faults, also
+//! both at once.
 //!
 //! - Reads, writes, deletes and comparisons of a few hot keys must be linearizable.
 //! - Watchers move between the fronts, and must get every revision once and in order, also across compactions.
 //! - A key on a lease must last for its TTL after each renewal, and must end when the renewals do.
+//! - Writes that take long must get their turn beside the quick ones.
 
 mod fronts;
 mod history;
 mod leases;
 mod registers;
+mod slow_writes;
 mod watcher;
 
 use super::{Workload, WorkloadClient};
@@ -19,6 +22,9 @@ use fronts::Fronts;
 use futures::future::BoxFuture;
 use history::History;
 use std::sync::{Arc, OnceLock};
+
+/// Faults make some slow writes fail. Of this many, most must succeed.
+const SLOW_WRITES_JUDGED: usize = 12;
 
 #[derive(Default)]
 struct EtcdWorkload {
@@ -40,7 +46,7 @@ impl Workload for EtcdWorkload {
                 match worker.number % 4 {
                     0 | 2 => watcher::run(fronts, history, worker.clone()).await,
                     1 => leases::run(fronts, history, worker.clone()).await,
-                    _ => {}
+                    _ => slow_writes::run(fronts, history, worker.clone()).await,
                 }
             };
             tokio::join!(registers::run(fronts, history, worker.clone()), side_job);
@@ -61,15 +67,20 @@ impl Workload for EtcdWorkload {
         let mut result = judge(name, &records.operations, STEPS_MAX);
         let watches =
             WorkloadResult::judged(name, result.operations, &check::watches::check(&records.writes, &records.watches));
+        let (slow, slow_done) = (records.slow_writes, records.slow_writes_done);
         if let Some(violation) = records.violations.first() {
             (result.verdict, result.sentence) = (Verdict::Violated, violation.clone());
+        } else if slow >= SLOW_WRITES_JUDGED && 2 * slow_done < slow {
+            let sentence = format!("only {slow_done} of {slow} slow writes got their turn");
+            (result.verdict, result.sentence) = (Verdict::Violated, sentence);
         } else if watches.verdict != Verdict::Held {
             result = watches;
         } else if result.verdict == Verdict::Held {
             let changes: usize = records.watches.iter().map(|watch| watch.events.len()).sum();
             let (leases, faults) = (records.leases, self.fronts.get().map_or(0, Fronts::faults));
-            result.sentence +=
-                &format!("; {changes} changes watched, {leases} leases, {faults} fronts killed or paused");
+            result.sentence += &format!(
+                "; {changes} changes watched, {leases} leases, {slow_done} of {slow} slow writes, {faults} fronts killed or paused"
+            );
         }
         result
     }

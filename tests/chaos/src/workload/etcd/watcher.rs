@@ -1,7 +1,9 @@
-//! Watches all keys, and goes on at a random front from time to time. Each revision of this workload has exactly one event.
+//! Watches all keys, and goes on at a random front from time to time. Each revision of this workload has an event, and only
+//! those of slow writes have several.
 
 use super::fronts::Fronts;
 use super::history::{History, REGISTERS};
+use super::slow_writes::BULK;
 use crate::workload::WorkloadClient;
 use check::watches::{Event, Watch};
 use etcd_front::api::watch_client::WatchClient;
@@ -75,7 +77,10 @@ impl Watcher<'_> {
         } else if !response.created && response.events.is_empty() {
             self.expect(revision + 1, "progress up to the revision before");
         }
-        for version in response.events.into_iter().filter_map(|event| event.kv) {
+        let mut versions: Vec<_> = response.events.into_iter().filter_map(|event| event.kv).collect();
+        versions
+            .dedup_by(|next, first| next.mod_revision == first.mod_revision && next.key.starts_with(BULK.as_bytes()));
+        for version in versions {
             self.expect(version.mod_revision, "the revision");
             self.next = version.mod_revision + 1;
             if version.key.starts_with(REGISTERS.as_bytes()) {

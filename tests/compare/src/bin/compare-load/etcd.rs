@@ -64,11 +64,12 @@ struct ResponseHeader {
 
 pub(crate) struct EtcdConnection(Grpc<Channel>);
 
-/// Connects to the leader once there is one. The other members would have to ask it about each request.
+/// Connects to the leader once there is one. The other members would have to ask it about each request. Each front calls
+/// itself the leader, so the connections are spread over them.
 pub(crate) async fn connect(servers: &[String], count: usize) -> Result<Vec<EtcdConnection>> {
-    let leader = until_ready(async || leader(servers).await).await?;
+    let leaders = until_ready(async || leaders(servers).await).await?;
     let mut connections = Vec::new();
-    while connections.len() < count {
+    for leader in leaders.into_iter().cycle().take(count.div_ceil(CLIENTS_PER_CONNECTION)) {
         let channel = open(leader).await?;
         let rest = count - connections.len();
         let shared = (0..rest.min(CLIENTS_PER_CONNECTION)).map(|_| EtcdConnection(Grpc::new(channel.clone())));
@@ -77,15 +78,14 @@ pub(crate) async fn connect(servers: &[String], count: usize) -> Result<Vec<Etcd
     Ok(connections)
 }
 
-async fn leader(servers: &[String]) -> Result<&String> {
+async fn leaders(servers: &[String]) -> Result<Vec<&String>> {
+    let mut leaders = Vec::new();
     for server in servers {
         let mut connection = EtcdConnection(Grpc::new(open(server).await?));
         let status: StatusResponse = connection.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
-        if status.header.is_some_and(|header| header.member == status.leader) {
-            return Ok(server);
-        }
+        leaders.extend(status.header.is_some_and(|header| header.member == status.leader).then_some(server));
     }
-    bail!("etcd has no leader")
+    if leaders.is_empty() { bail!("etcd has no leader") } else { Ok(leaders) }
 }
 
 async fn open(server: &str) -> Result<Channel> {
