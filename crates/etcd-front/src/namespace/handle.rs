@@ -56,6 +56,15 @@ impl Namespace {
         drop(self.shared.published.subscribe().wait_for(is_loaded).await);
     }
 
+    pub(crate) fn is_reloading(&self) -> bool {
+        *self.shared.is_reloading.borrow()
+    }
+
+    /// Returns when the front begins to load a large namespace again.
+    pub(crate) async fn reload(&self) {
+        let _never_closed = self.shared.is_reloading.subscribe().changed().await;
+    }
+
     /// Whether the front is cut off from the store, or far behind it.
     pub(crate) fn has_outage(&self) -> bool {
         self.shared.has_outage()

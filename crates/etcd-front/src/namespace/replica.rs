@@ -20,6 +20,8 @@ const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
 const PRUNED_EVENTS_MIN: u64 = 256;
 /// A state that differs from the next one in more versions takes long to free.
 const QUICKLY_FREED_VERSIONS: u64 = 10_000;
+/// Clients should go to another front while this much is loaded again.
+const LONG_RELOAD_BYTES: u64 = 16 << 20;
 
 pub(super) struct Replica {
     shared: Arc<Shared>,
@@ -154,6 +156,7 @@ impl Replica {
     /// The state at a head that was read after this call began.
     pub(super) async fn catch_up(&mut self) -> Result<Arc<Snapshot>, Error> {
         let caught_up = self.read_head_and_state().await;
+        self.shared.is_reloading.send_if_modified(std::mem::take);
         let refusal = caught_up.as_ref().err().map(Refusal::from);
         self.shared.set_outage(Outage::Behind, refusal == Some(Refusal::Timeout));
         if let (Err(error), Some(refusal)) = (&caught_up, refusal.filter(|refusal| *refusal != Refusal::Timeout))
@@ -201,6 +204,10 @@ impl Replica {
             None => (self.has_diverged, self.forgets, self.upkeep) = (false, None, Upkeep::default()),
         }
         self.loads += 1;
+        if head.used_bytes >= LONG_RELOAD_BYTES && shared.published.borrow().is_ok() {
+            tracing::warn!(namespace = %shared.log.name(), "has fallen behind a checkpoint, and loads the namespace again");
+            shared.is_reloading.send_replace(true);
+        }
         self.call(shared.or_outage(Outage::Behind, shared.log.load(head, shared.clock.now_ms()))).await
     }
 

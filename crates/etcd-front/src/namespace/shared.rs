@@ -44,6 +44,8 @@ pub(super) struct Shared {
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
     pub(super) seen: watch::Sender<u64>,
+    /// The front has fallen behind a checkpoint, and the namespace is large.
+    pub(super) is_reloading: watch::Sender<bool>,
     /// One bit for each kind.
     outages: watch::Sender<u8>,
 }
@@ -54,7 +56,8 @@ impl Shared {
 
     pub(super) fn new(log: Log) -> Shared {
         let (published, seen) = (watch::Sender::new(Err(Refusal::NoLeader)), watch::Sender::new(Shared::UNKNOWN));
-        Shared { log, clock: LeaseClock::new(), published, seen, outages: watch::Sender::new(0) }
+        let (is_reloading, outages) = (watch::Sender::new(false), watch::Sender::new(0));
+        Shared { log, clock: LeaseClock::new(), published, seen, is_reloading, outages }
     }
 
     pub(super) fn note_version(&self, version: u64) {

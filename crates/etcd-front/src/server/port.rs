@@ -1,7 +1,7 @@
 //! Accepts the connections of one namespace. HTTP/1 and HTTP/2 share the port.
 //!
-//! Until the namespace is loaded, the port speaks only HTTP/1: health checks get their answers, and gRPC clients take the front for
-//! one that is down, so they send their calls to another.
+//! While the namespace is being loaded, the port speaks only HTTP/1: health checks get their answers, and gRPC clients take the front
+//! for one that is down, so they send their calls to another.
 
 use super::authority::Renaming;
 use super::connection::Connection;
@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -72,7 +73,8 @@ impl Port {
         let (Ok(()), Ok(client), Ok(own)) = (socket.set_nodelay(true), socket.peer_addr(), socket.local_addr()) else {
             return;
         };
-        let (service, connection) = (self.service.borrow().clone(), Connection::plain(own, client.ip()));
+        let service = self.service.borrow().clone().filter(|service| !service.namespace.is_reloading());
+        let connection = Connection::plain(own, client.ip());
         let has_stalled = match &self.tls {
             None => talk(socket, service, connection).await,
             Some(tls) => {
@@ -135,8 +137,17 @@ async fn talk(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .auto_date_header(false);
+    let serve = async {
+        let mut serving = pin!(builder.serve_connection(TokioIo::new(socket), answer));
+        tokio::select! {
+            ended = &mut serving => return ended,
+            // Open calls and streams go on, but the client sends no new ones.
+            () = service.namespace.reload() => serving.as_mut().graceful_shutdown(),
+        }
+        serving.await
+    };
     tokio::select! {
-        _ended = builder.serve_connection(TokioIo::new(socket), answer) => false,
+        _ended = serve => false,
         true = is_silent => false,
         () = connection.stalled(&service.limits.pressure) => true,
     }

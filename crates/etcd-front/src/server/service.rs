@@ -200,9 +200,9 @@ impl Service {
         scans: bool,
         request: impl FnOnce(&mut Draft) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
-        let turn = Arc::new(self.limits.scan(scans, false).await?);
-        // The work goes on if the client leaves, so it keeps the turn, too.
-        let kept = turn.clone();
+        let permit = Arc::new(self.limits.scan(scans, false).await?);
+        // The work goes on if the client leaves, so it keeps the permit, too.
+        let kept = permit.clone();
         let (answer, snapshot) = self.namespace.read(scans, move |draft| (request(draft), kept).0).await?;
         Ok(self.encode(call, answer, &snapshot).await)
     }
@@ -213,8 +213,8 @@ impl Service {
         scans: bool,
         request: impl Fn(&mut Draft) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
-        // The writer evaluates one request at a time, so only the answer needs the turn.
-        let _turn = self.limits.scan(scans, true).await?;
+        // The writer evaluates one request at a time, so only the answer needs the permit.
+        let _permit = self.limits.scan(scans, true).await?;
         let written = self.namespace.write(request).await;
         if matches!(written, Err(Refusal::TooManyRequests)) {
             self.limits.waiting_writes.raise();
@@ -230,7 +230,7 @@ impl Service {
     fn watch(self: Arc<Self>, call: Call, input: Input) -> Output {
         let watch = WatchStream::new(&self.namespace, input);
         let answers = stream::try_unfold((self, call, watch), |(service, call, mut watch)| async {
-            let (response, id, _turn) = watch.next(&service.namespace, &service.limits).await?;
+            let (response, id, _permit) = watch.next(&service.namespace, &service.limits).await?;
             service.access.check(&call.caller, WATCH, &service.prefix).inspect_err(|why| service.audit(&call, why))?;
             let answer = call.encode(response, (id, service.members.own_id()), &service.limits).await;
             Ok(Some((answer, (service, call, watch))))

@@ -36,7 +36,7 @@ impl WatchStream {
         WatchStream { watchers: Watchers::default(), room: None, requests, listener, ticks, id: None }
     }
 
-    /// The next response, the namespace's ID, and a turn to keep until the response is encoded. The stream goes on when the client
+    /// The next response, the namespace's ID, and a permit to keep until the response is encoded. The stream goes on when the client
     /// has no more requests.
     pub(super) async fn next(
         &mut self,
@@ -59,7 +59,7 @@ impl WatchStream {
                 continue;
             };
             match self.step(namespace, limits).await? {
-                (Step::Send(response), turn) => return Ok((response, id, turn)),
+                (Step::Send(response), permit) => return Ok((response, id, permit)),
                 (Step::Idle, _) => is_idle = !self.listener.begin_round(&mut self.watchers, id),
                 _ => {
                     is_idle = false;
@@ -76,12 +76,12 @@ impl WatchStream {
             return Ok((step, None));
         }
         drop(snapshot);
-        let turn = limits.scan_patiently().await;
+        let permit = limits.scan_patiently().await;
         let (snapshot, mut watchers) = (self.snapshot(namespace)?, std::mem::take(&mut self.watchers));
-        let (step, watchers, turn) =
-            blocking::run(move || (watchers.step(&snapshot.state, true), watchers, turn)).await;
+        let (step, watchers, permit) =
+            blocking::run(move || (watchers.step(&snapshot.state, true), watchers, permit)).await;
         self.watchers = watchers;
-        Ok((step, turn))
+        Ok((step, permit))
     }
 
     fn snapshot(&mut self, namespace: &Namespace) -> Result<Arc<Snapshot>, Refusal> {

@@ -58,3 +58,27 @@ async fn a_front_without_the_store_sends_its_clients_on() -> Result<()> {
         async || ask(&cut_off.address, "POST", "/v3/kv/range", LEADER, KEY).await.is_ok_and(|it| it.status == 200);
     eventually("the outage ends", serves).await
 }
+
+/// Guards against a front that holds the calls of its old connections while it loads a large namespace again.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_front_that_has_fallen_behind_sends_its_clients_on() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let ([busy, late], pid) = (fronts(&playground)?, playground.of(Role::Etcd)?[1].pid);
+    let store = client::Client::connect(&playground.leaders()?, client::Options::default()).await?;
+    let mut idle = TcpStream::connect(&late.address).await?;
+    idle.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await?;
+    idle.read_u8().await?;
+    let overtake = async {
+        for number in 0..50 {
+            busy.compact(busy.put(&format!("key-{}", number % 18), vec![0; 1_000_000]).await?).await?;
+        }
+        eventually("old slots are deleted", async || store.count("_etcd/").await.is_ok_and(|keys| keys < 70)).await
+    };
+    signal(pid, "STOP")?;
+    let overtaken = overtake.await;
+    signal(pid, "CONT")?;
+    overtaken?;
+    timeout(PATIENCE, idle.read_to_end(&mut Vec::new())).await??;
+    eventually("it serves", async || late.range(all_keys()).await.is_ok_and(|all| all.count == 18)).await
+}
