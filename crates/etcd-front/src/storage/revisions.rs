@@ -1,6 +1,6 @@
 //! Where revisions continue when clients may know some that the log lacks: after a restore, and in a namespace that is created again.
 //!
-//! Nobody knows how many there were. So the next one follows from the calendar, and grows faster than any namespace is written.
+//! Their number is unknown. So the next one follows from the calendar, and grows faster than any namespace is written.
 
 use crate::machine::NUMBER_MAX;
 use std::time::SystemTime;

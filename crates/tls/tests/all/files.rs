@@ -86,3 +86,19 @@ async fn a_client_may_speak_tls_1_2() {
         tokio::join!(server.accept(near, false), old.connect("localhost".try_into().unwrap(), far));
     connected.and(accepted).map(drop).unwrap();
 }
+
+/// Guards against a copy that can't read an etcd of those versions.
+#[tokio::test]
+#[allow(deprecated, reason = "the product uses this provider, too")]
+async fn a_server_may_speak_tls_1_2() {
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let files = authority.issue(directory.path(), "server", &authority);
+    let (chain, key) = files.own.as_ref().unwrap();
+    let (chain, key) = (CertificateDer::from_pem_file(chain).unwrap(), PrivateKeyDer::from_pem_file(key).unwrap());
+    let old = rustls::ServerConfig::builder_with_protocol_versions(&[&rustls::version::TLS12]).with_no_client_auth();
+    let old = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(old.with_single_cert(vec![chain], key).unwrap()));
+    let (near, far) = tokio::io::duplex(64 << 10);
+    let (accepted, connected) = tokio::join!(old.accept(near), files.connect("localhost", far));
+    connected.and(accepted).map(drop).unwrap();
+}
