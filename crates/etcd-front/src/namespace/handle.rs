@@ -114,12 +114,12 @@ impl Namespace {
     }
 
     /// Renewing twice does no harm, so the first answer counts.
-    pub(crate) async fn renew(&self, ids: Arc<[i64]>) -> Renewed {
+    pub(crate) async fn renew(&self, ids: Arc<[i64]>) -> Result<Renewed, Refusal> {
         let (for_writer, (caller, out_of_turn)) = (ids.clone(), oneshot::channel());
         let by_writer = async {
             match self.write(move |draft| Ok(renewer::renew(draft, &for_writer))).await {
                 Err(Refusal::TooManyRequests) => tokio::time::sleep(CALL_TIMEOUT).map(|()| Err(Refusal::Timeout)).await,
-                written => written.map(|(answers, snapshot)| (answers, snapshot.head.id)),
+                written => written.map(|(ttls_s, at)| Renewed { ttls_s, revision: at.head.revision, id: at.head.id }),
             }
         };
         let by_renewer = async {

@@ -22,4 +22,5 @@ mod writer;
 
 pub(crate) use announcer::Listener;
 pub(crate) use handle::Namespace;
+pub(crate) use renewer::Renewed;
 pub(crate) use shared::{CALL_TIMEOUT, Snapshot};

@@ -5,7 +5,6 @@
 
 use super::shared::{Shared, Snapshot};
 use super::writer::LOSSES_MAX;
-use crate::api::LeaseKeepAliveResponse;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
 use crate::storage::{Error, Head, Precedence, Swap};
@@ -17,13 +16,21 @@ use tokio::time::Instant;
 /// The pause after a commit, in which the writer that has its turn can win. It grows with the time that a commit takes.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
 
-/// The answers, and the namespace's ID.
-pub(crate) type Renewed = Result<(Vec<LeaseKeepAliveResponse>, u64), Refusal>;
-/// Lease IDs, and who waits for them.
-pub(super) type Renewal = (Arc<[i64]>, oneshot::Sender<Renewed>);
+/// Renewals that are committed.
+pub(crate) struct Renewed {
+    /// 0 for a lease that has ended.
+    pub(crate) ttls_s: Vec<i64>,
+    pub(crate) revision: i64,
+    /// The namespace's ID.
+    pub(crate) id: u64,
+}
 
-pub(super) fn renew(draft: &mut Draft, ids: &[i64]) -> Vec<LeaseKeepAliveResponse> {
-    ids.iter().map(|id| draft.renew(*id)).collect()
+/// Lease IDs, and who waits for them.
+pub(super) type Renewal = (Arc<[i64]>, oneshot::Sender<Result<Renewed, Refusal>>);
+
+/// Returns the TTLs.
+pub(super) fn renew(draft: &mut Draft, ids: &[i64]) -> Vec<i64> {
+    ids.iter().map(|id| draft.renew(*id).ttl).collect()
 }
 
 pub(super) async fn run(shared: Arc<Shared>, mut arriving: mpsc::UnboundedReceiver<Renewal>) {
@@ -55,11 +62,13 @@ async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec
         };
         let mut draft = shared.draft(known.insert(Snapshot { head: head.clone(), state }));
         let answers: Vec<_> = waiting.iter().map(|(ids, _)| renew(&mut draft, ids)).collect();
-        let (id, log) = (head.id, draft.log.into());
-        if answers.iter().flatten().all(|answer| answer.ttl == 0)
-            || matches!(shared.log.swap(head, log, Precedence::First).await?, Swap::Done { .. })
+        let (id, revision) = (head.id, head.revision);
+        if draft.log.is_empty()
+            || matches!(shared.log.swap(head, draft.log.into(), Precedence::First).await?, Swap::Done { .. })
         {
-            waiting.drain(..).zip(answers).for_each(|((_, caller), answers)| drop(caller.send(Ok((answers, id)))));
+            for ((_, caller), ttls_s) in waiting.drain(..).zip(answers) {
+                let _abandoned = caller.send(Ok(Renewed { ttls_s, revision, id }));
+            }
         } else if losses == LOSSES_MAX {
             // Joining the line stops the ordinary commits.
             _turn = Some(shared.log.wait_in_line());

@@ -10,7 +10,7 @@ use crate::api::alarm_request::AlarmAction;
 use crate::api::*;
 use crate::machine::Draft;
 use crate::machine::checks::{self, Shape};
-use crate::namespace::{CALL_TIMEOUT, Namespace, Snapshot};
+use crate::namespace::{CALL_TIMEOUT, Namespace, Renewed, Snapshot};
 use crate::refusal::Refusal;
 use crate::storage::random;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -251,7 +251,11 @@ impl Service {
     ) -> Result<Vec<Result<Encoded, Refusal>>, Refusal> {
         self.access.check(&call.caller, WRITE, &self.prefix).inspect_err(|why| self.audit(&call, why))?;
         let ids = requests.into_iter().map(|request| Ok(request?.decode::<LeaseKeepAliveRequest>()?.id));
-        let (responses, id) = self.namespace.renew(ids.collect::<Result<_, Refusal>>()?).await?;
+        let ids: Arc<[i64]> = ids.collect::<Result<_, Refusal>>()?;
+        let Renewed { ttls_s, revision, id } = self.namespace.renew(ids.clone()).await?;
+        let responses =
+            ids.iter().zip(ttls_s).map(|(id, ttl)| LeaseKeepAliveResponse { header: header(revision), id: *id, ttl });
+        let responses: Vec<_> = responses.collect();
         let encode = |response| call.encode(response, (id, self.members.own_id()), &self.limits);
         Ok(stream::iter(responses).then(encode).map(Ok).collect().await)
     }
