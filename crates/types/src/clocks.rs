@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Clocks that differ by at most this much agree. A calendar that moves further against the steady clock has jumped.
 const TOLERANCE_MS: i64 = 500;
 /// A clock that differs from the agreed time by more is reported to operators.
-const ODD_MS: i64 = 2_000;
+pub const ODD_MS: u64 = 2_000;
 /// A range of times up to this length delays no request.
 const RANGE_MAX_MS: i64 = 5_000;
 /// Two steady clocks may differ by one part in this many.
@@ -212,16 +212,18 @@ impl Clocks {
         Time { now_ms: at(guess), earliest_ms: at(least), latest_ms: at(greatest), is_settled }
     }
 
-    /// The servers whose clocks are wrong, this one included, and by how many milliseconds each is ahead.
+    /// The servers whose clocks are certainly wrong, this one included, and by how many milliseconds each is ahead at least.
+    /// While the time is in doubt, a clock within the range may be the right one.
     pub fn odd(&mut self, local: LocalTime) -> Vec<(String, i64)> {
-        let guess = self.vote(local).guess;
+        let (earliest, latest) = self.vote(local).range;
         let others = self.servers.iter().filter_map(|(address, server)| {
-            let (least, greatest) =
-                self.recent_answer(local, server)?.ahead_of(local.offset() + guess, local.steady_ms);
-            Some((address, 0.clamp(least, greatest)))
+            Some((address, self.recent_answer(local, server)?.ahead_of(local.offset(), local.steady_ms)))
         });
-        let all = others.chain([(&self.own_address, -guess)]);
-        all.filter(|(_, ahead)| ahead.abs() > ODD_MS).map(|(address, ahead)| (address.clone(), ahead)).collect()
+        let odd = others.chain([(&self.own_address, (0, 0))]).filter_map(|(address, (least, greatest))| {
+            let ahead = 0.clamp(least.saturating_sub(latest), greatest.saturating_sub(earliest));
+            (ahead.unsigned_abs() > ODD_MS).then(|| (address.clone(), ahead))
+        });
+        odd.collect()
     }
 
     /// Whether nothing speaks against the own calendar but old answers, which may never be replaced unless it is believed.
@@ -379,6 +381,17 @@ mod tests {
         assert!(machine.is_right());
         machine.hears("c:1", DAY_MS);
         assert!(machine.is_right());
+        assert_eq!(machine.clocks.odd(machine.local()), [("c:1".to_owned(), DAY_MS)]);
+    }
+
+    /// Guards against telling an operator to correct the clock that is right.
+    #[test]
+    fn a_tie_blames_no_clock() {
+        let mut machine = Machine::boot(0);
+        machine.clocks.expect("a:1", ["b:1", "c:1", "d:1"]);
+        [("b:1", 0), ("c:1", DAY_MS), ("d:1", DAY_MS)].into_iter().for_each(|(at, ahead)| machine.hears(at, ahead));
+        assert_eq!(machine.clocks.odd(machine.local()), []);
+        machine.hears("d:1", 0);
         assert_eq!(machine.clocks.odd(machine.local()), [("c:1".to_owned(), DAY_MS)]);
     }
 
