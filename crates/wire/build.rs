@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "coordination",
         "scratch",
         "console",
+        "health",
         "identity",
         "users",
         "diagnosis",

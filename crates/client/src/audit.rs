@@ -4,7 +4,6 @@ use crate::error::Error;
 use crate::hedged_call::CallFailure;
 use crate::leaders::{Leaders, check_error};
 use std::net::IpAddr;
-use wire::sender::signed;
 use wire::v1;
 
 /// A request that a program has denied to one of its own clients.
@@ -40,7 +39,7 @@ impl Leaders {
 
     async fn audit(&self, request: &v1::AuditRequest) -> Result<(), Error> {
         self.ask_viewleaders(|mut client| async move {
-            let reply = client.audit(signed(self.sender(), request.clone())).await;
+            let reply = client.audit(self.request(request.clone())).await;
             check_error(reply.map_err(|status| CallFailure::from(&status))?.into_inner().error)
         })
         .await

@@ -48,12 +48,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Waits for a cluster that is just being created, or that elects a leader.
 async fn first_view(leaders: &Leaders, timeout: Duration) -> Result<View, Error> {
     let started = Instant::now();
+    let why = format!("no answer within {} s", timeout.as_secs_f64());
+    let mut answer = Err(Error::NoViewleader { addresses: leaders.addresses(), why });
     loop {
         let left = timeout.saturating_sub(started.elapsed());
-        let answer = tokio::time::timeout(left, leaders.view()).await.unwrap_or_else(|_| {
-            let why = format!("no answer within {} s", timeout.as_secs_f64());
-            Err(Error::NoViewleader { addresses: leaders.addresses(), why })
-        });
+        // An attempt that the timeout cuts short says less than the one before it.
+        answer = tokio::time::timeout(left, leaders.view()).await.unwrap_or(answer);
         let patience = match &answer {
             Err(Error::ViewleaderUnavailable { .. }) => timeout,
             Err(Error::NoViewleader { .. }) => timeout.min(SERVER_START_MAX),

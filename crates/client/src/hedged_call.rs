@@ -8,11 +8,17 @@ use crate::server_list::{Server, ServerList};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::error::Error as _;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
-use types::ErrorCode;
-use wire::connection::{root_cause, status_text};
+use types::access::Sender;
+use types::{ClusterId, ErrorCode};
+use wire::connection::{is_untrusted, root_cause, status_text};
+use wire::convert::cluster_from_wire;
+use wire::sender::signed;
+use wire::strangers::{self, Majority};
+use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
 const HEDGE_DELAY: Duration = Duration::from_millis(25);
@@ -31,6 +37,8 @@ pub(crate) enum CallFailure {
     Failed(String),
     /// The caller may not do this.
     Denied(String),
+    /// The server runs, but this client doesn't trust its certificate.
+    Untrusted(String),
 }
 
 impl CallFailure {
@@ -44,6 +52,7 @@ impl From<&tonic::Status> for CallFailure {
         match status.source() {
             _ if status.code() == tonic::Code::Unimplemented => CallFailure::NotAServer,
             _ if status.code() == tonic::Code::PermissionDenied => CallFailure::Denied(status_text(status)),
+            Some(source) if is_untrusted(source) => CallFailure::Untrusted(root_cause(source)),
             Some(source) if speaks_another_protocol(source) => CallFailure::NotAServer,
             Some(source) => CallFailure::Unreachable(root_cause(source)),
             // The answer has no gRPC headers: it comes from another HTTP server.
@@ -100,6 +109,51 @@ where
     }
 }
 
+/// P39 (an address is no identity): the cluster that most of the given servers belong to, and the index of one of them. `None` if
+/// none has a cluster yet.
+pub(crate) async fn majority(servers: &ServerList, sender: &Sender) -> Result<Option<(ClusterId, usize)>, Error> {
+    let answers = Mutex::new(Vec::new());
+    let ask = async |(index, server): (usize, &Server)| {
+        let request = signed(sender, v1::GetViewRequest { have_epoch: u64::MAX, linearizable: false });
+        let answer =
+            in_time(async { server.client.clone().get_view(request).await.map_err(|status| (&status).into()) });
+        let answer = answer.await.map(|reply| cluster_from_wire(&reply.get_ref().cluster).unwrap_or_default());
+        // A server that denies the request may be the right one.
+        let vote = if matches!(answer, Err(CallFailure::Denied(_))) {
+            Some(ClusterId::NONE)
+        } else {
+            answer.as_ref().ok().copied()
+        };
+        answers.lock().unwrap_or_else(PoisonError::into_inner).push((index, answer));
+        vote
+    };
+    let asked: Vec<_> = servers.all().iter().enumerate().map(&ask).collect();
+    let majority = strangers::majority(asked).await;
+    let (mut named, mut failures) = (Vec::new(), Vec::new());
+    for (index, answer) in answers.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        match answer {
+            Ok(cluster) => named.push((cluster, index)),
+            Err(failure) => failures.push((index, failure)),
+        }
+    }
+    let is_denied = failures.iter().any(|(_, failure)| matches!(failure, CallFailure::Denied(_)));
+    match majority {
+        Majority::Of(cluster) => Ok(named.into_iter().find(|(of, _)| *of == cluster)),
+        _ if named.is_empty() || is_denied => Err(common_error(servers, &failures)),
+        Majority::Unknown => Ok(None),
+        Majority::Split => {
+            named.sort_by_key(|(_, index)| *index);
+            let describe = |(cluster, index): (ClusterId, usize)| match cluster {
+                ClusterId::NONE => format!("{} is new", servers.at(index).address),
+                cluster => format!("{} is of cluster {cluster}", servers.at(index).address),
+            };
+            let servers_are = named.into_iter().map(describe).collect::<Vec<_>>().join(", ");
+            let why = format!("no cluster has most of these addresses ({servers_are}), so correct --leaders");
+            Err(Error::ViewleaderUnavailable { addresses: servers.addresses(), why })
+        }
+    }
+}
+
 /// Asks all servers at once, and returns the answer with the greatest rank.
 pub(crate) async fn newest_answer<T, F, R: Ord>(
     servers: &[Server],
@@ -150,6 +204,14 @@ fn common_error(servers: &ServerList, failures: &[(usize, CallFailure)]) -> Erro
     if let Some(message) = denied {
         return Error::NotDone { code: ErrorCode::Refused, message };
     }
+    let untrusted: Vec<&String> = failures
+        .iter()
+        .filter_map(|(_, why)| if let CallFailure::Untrusted(why) = why { Some(why) } else { None })
+        .collect();
+    // A single stranger is no reason to doubt the own certificate.
+    if untrusted.len() > failures.len() / 2 {
+        return Error::NotDone { code: ErrorCode::Refused, message: format!("{addresses}: {}", untrusted[0]) };
+    }
     if let Some(why) = failures.iter().find_map(|(_, why)| why.said()) {
         return Error::ViewleaderUnavailable { addresses, why };
     }
@@ -157,7 +219,7 @@ fn common_error(servers: &ServerList, failures: &[(usize, CallFailure)]) -> Erro
         return Error::NotAServer { address: servers.at(*index).address.clone() };
     }
     let unreachable = failures.iter().find_map(|(_, why)| match why {
-        CallFailure::Unreachable(why) => Some(why.clone()),
+        CallFailure::Unreachable(why) | CallFailure::Untrusted(why) => Some(why.clone()),
         _ => None,
     });
     Error::NoViewleader { addresses, why: unreachable.unwrap_or_default() }

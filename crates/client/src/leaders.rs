@@ -6,9 +6,9 @@
 
 use crate::address_cache::{AddressCache, KnownAddresses};
 use crate::error::Error;
-use crate::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, newest_answer};
+use crate::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, majority, newest_answer};
 use crate::server_list::{Server, ServerList};
-use crate::status::{ClusterStatus, VerifiedAt, verified_at};
+use crate::status::{ClusterStatus, StatusDetails, VerifiedAt};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -20,6 +20,7 @@ use wire::Connector;
 use wire::connection::status_text;
 use wire::convert::{apply_view_update, cluster_from_wire};
 use wire::sender::signed;
+use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -38,7 +39,7 @@ struct Inner {
     servers: Mutex<Arc<ServerList>>,
     /// The index of the viewleader that answered last. It is asked first.
     preferred: AtomicUsize,
-    /// The cluster of the first view. Servers of other clusters are ignored from then on.
+    /// The cluster of most given addresses, or of the first view. Servers of other clusters are ignored from then on.
     cluster: OnceLock<ClusterId>,
     cache: OnceLock<AddressCache>,
 }
@@ -82,6 +83,28 @@ impl Leaders {
 
     pub(crate) fn sender(&self) -> &Sender {
         &self.sender
+    }
+
+    /// A call that says whose it is, and which cluster it is meant for.
+    pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
+        for_cluster(self.inner.cluster.get().copied().unwrap_or_default(), signed(&self.sender, message))
+    }
+
+    /// P39 (an address is no identity): finds out which cluster the given addresses stand for, before the first call.
+    pub(crate) async fn identify(&self) -> Result<(), Error> {
+        let servers = self.servers();
+        // In an encrypted cluster, the handshake tells.
+        if self.inner.cluster.get().is_some()
+            || servers.given().len() < 2
+            || servers.connector().credentials.are_installed()
+        {
+            return Ok(());
+        }
+        if let Some((cluster, index)) = majority(&servers, &self.sender).await? {
+            self.inner.cluster.get_or_init(|| cluster);
+            self.inner.preferred.store(index, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Writes the cluster's addresses to a file in `directory`, and reads them if none of the given servers answers. A
@@ -158,6 +181,7 @@ impl Leaders {
 
     /// The view of the first server whose epoch is at least `wanted`; `None` if the caller has it already.
     pub(crate) async fn view_newer_than(&self, have: Option<&View>, wanted: Epoch) -> Result<Option<View>, Error> {
+        self.identify().await?;
         let servers = self.servers();
         let start = self.inner.preferred.load(Ordering::Relaxed);
         let cluster = self.inner.cluster.get().copied();
@@ -218,7 +242,7 @@ impl Leaders {
         have_epoch: Epoch,
     ) -> Result<tonic::Streaming<v1::ViewUpdate>, String> {
         let mut client = self.servers().at(index).client.clone();
-        let call = client.watch_view(signed(&self.sender, v1::WatchViewRequest { have_epoch: have_epoch.0 }));
+        let call = client.watch_view(self.request(v1::WatchViewRequest { have_epoch: have_epoch.0 }));
         match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(stream)) => Ok(stream.into_inner()),
             Ok(Err(status)) => Err(status_text(&status)),
@@ -241,15 +265,15 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn status_with_verifications(&self) -> Result<(ClusterStatus, VerifiedAt), Error> {
-        self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::StatusRequest {});
-            let reply = client.status(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            check_error(reply.error.clone())?;
-            let verified = verified_at(&reply);
-            let status = ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
-            Ok((status, verified))
-        })
-        .await
+        self.status_in_detail().await.map(|(status, details)| (status, details.verified_at))
+    }
+
+    /// As [`Leaders::status`], with what `dhtctl status` shows besides.
+    ///
+    /// # Errors
+    /// As [`Leaders::view`].
+    pub async fn status_in_detail(&self) -> Result<(ClusterStatus, StatusDetails), Error> {
+        self.ask_for_status(|reply| reply.error.clone()).await
     }
 
     /// What one viewleader knows by itself. It also answers if the viewleaders have no majority.
@@ -257,10 +281,22 @@ impl Leaders {
     /// # Errors
     /// As [`Leaders::view`].
     pub async fn status_without_majority(&self) -> Result<ClusterStatus, Error> {
+        // A storage node knows no members, and nothing else either.
+        Ok(self.ask_for_status(|reply| reply.error.clone().filter(|_| reply.members.is_empty())).await?.0)
+    }
+
+    /// `failure` tells which answers don't count.
+    async fn ask_for_status(
+        &self,
+        failure: fn(&v1::StatusReply) -> Option<v1::Error>,
+    ) -> Result<(ClusterStatus, StatusDetails), Error> {
         self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::StatusRequest {});
+            let request = self.request(v1::StatusRequest {});
             let reply = client.status(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))
+            check_error(failure(&reply))?;
+            let details = StatusDetails::of(&reply);
+            let status = ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
+            Ok((status, details))
         })
         .await
     }
@@ -271,7 +307,7 @@ impl Leaders {
     /// As [`Leaders::view`].
     pub async fn confirmed_view(&self) -> Result<View, Error> {
         self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::GetViewRequest { have_epoch: 0, linearizable: true });
+            let request = self.request(v1::GetViewRequest { have_epoch: 0, linearizable: true });
             let reply = client.get_view(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error)?;
             let failed = |why: String| CallFailure::Failed(why);
@@ -287,7 +323,7 @@ impl Leaders {
     /// [`Error::NotDone`] if the group refuses, with the reason; otherwise as [`Leaders::view`].
     pub async fn remove_member(&self, member: u64) -> Result<(), Error> {
         let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::RemoveMemberRequest { member });
+            let request = self.request(v1::RemoveMemberRequest { member });
             let reply = client.remove_member(request).await.map_err(|status| CallFailure::from(&status))?;
             check_refusal(reply.into_inner().error)
         });
@@ -301,7 +337,7 @@ impl Leaders {
     /// [`Error::NotDone`] if the operation would be refused, with the reason; otherwise as [`Leaders::view`].
     pub async fn moves(&self, if_done: Option<&Operation>) -> Result<Moves, Error> {
         let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::MovesRequest { if_done: if_done.map(Into::into) });
+            let request = self.request(v1::MovesRequest { if_done: if_done.map(Into::into) });
             let reply = client.moves(request).await.map_err(|status| CallFailure::from(&status))?;
             let mut reply = reply.into_inner();
             match check_refusal(reply.error.take())? {
@@ -323,7 +359,7 @@ impl Leaders {
     /// Also returns whether the users have the hashes of their tokens.
     pub(crate) async fn list_users(&self, with_token_hashes: bool) -> Result<(Users, bool), Error> {
         self.ask_viewleaders(|mut client| async move {
-            let request = signed(&self.sender, v1::ListUsersRequest { with_token_hashes });
+            let request = self.request(v1::ListUsersRequest { with_token_hashes });
             let reply = client.list_users(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error)?;
             let users = Users::try_from(reply.users.unwrap_or_default());
@@ -339,8 +375,10 @@ impl Leaders {
         F: Future<Output = Result<T, CallFailure>>,
     {
         let mut servers = self.servers();
-        let start = self.inner.preferred.load(Ordering::Relaxed);
-        let mut answer = first_answer(&servers, start, &call).await;
+        let mut answer = match self.identify().await {
+            Ok(()) => first_answer(&servers, self.inner.preferred.load(Ordering::Relaxed), &call).await,
+            Err(error) => Err(error),
+        };
         if answer.is_err() && self.view().await.is_ok() {
             let known_before = std::mem::replace(&mut servers, self.servers());
             if !servers.has_same_viewleaders(&known_before) {

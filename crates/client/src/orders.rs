@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use types::{Epoch, ErrorCode, Operation};
-use wire::sender::signed;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -42,7 +41,7 @@ impl Leaders {
         let (started, mut failures) = (Instant::now(), 0);
         loop {
             let (mut viewleader, ticket) = self.draw_ticket().await?;
-            let request = signed(self.sender(), v1::OperateRequest { ticket, ..order.clone() });
+            let request = self.request(v1::OperateRequest { ticket, ..order.clone() });
             let reply = in_time(async { viewleader.operate(request).await.map_err(|status| (&status).into()) }).await;
             let outcome = match reply.map(tonic::Response::into_inner) {
                 Ok(reply) if is_overtaken(&reply) && started.elapsed() < OVERTAKEN_MAX => continue,
@@ -57,7 +56,7 @@ impl Leaders {
                 Err(CallFailure::Failed(why)) => {
                     return Err(Error::ViewleaderUnavailable { addresses: self.addresses(), why });
                 }
-                Err(CallFailure::Unreachable(why)) => {
+                Err(CallFailure::Unreachable(why) | CallFailure::Untrusted(why)) => {
                     return Err(Error::NoViewleader { addresses: self.addresses(), why });
                 }
                 Err(CallFailure::NotAServer) => return Err(Error::NotAServer { address: self.addresses() }),
@@ -68,7 +67,7 @@ impl Leaders {
     /// A viewleader that has just reached the leader, and a ticket. Earlier versions give none, which is 0.
     async fn draw_ticket(&self) -> Result<(LeadersClient<Channel>, u64), Error> {
         self.ask_viewleaders(|mut viewleader| async move {
-            let request = signed(self.sender(), v1::GetViewRequest { have_epoch: u64::MAX, linearizable: true });
+            let request = self.request(v1::GetViewRequest { have_epoch: u64::MAX, linearizable: true });
             let reply = viewleader.get_view(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
             check_error(reply.error)?;
             Ok((viewleader, reply.ticket))

@@ -10,7 +10,6 @@ use types::ErrorCode;
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::convert::required;
 use wire::credentials::from_wire;
-use wire::sender::signed;
 use wire::v1;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::secure_request::Order;
@@ -106,6 +105,7 @@ impl Leaders {
 
     /// The first viewleader that answers decides.
     async fn secure(&self, order: Order) -> Result<v1::SecureReply, Error> {
+        self.identify().await?;
         let (mut message, mut may_be_done) = (String::new(), false);
         for address in self.viewleaders() {
             let request = v1::SecureRequest { order: Some(order.clone()) };
@@ -141,7 +141,7 @@ impl Leaders {
     ) -> Result<v1::SecureReply, String> {
         let channel = self.connector().connect(&endpoint(address)?).await.map_err(|error| root_cause(&error))?;
         let before = std::mem::replace(may_be_done, true);
-        let reply = IdentityClient::new(channel).secure(signed(self.sender(), request)).await;
+        let reply = IdentityClient::new(channel).secure(self.request(request)).await;
         if let Err(Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented) =
             reply.as_ref().map_err(Status::code)
         {

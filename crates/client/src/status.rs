@@ -1,6 +1,8 @@
 //! The state of a cluster, as the leading viewleader reports it.
 
-use types::{ClusterId, Epoch, NodeInfo, PartitionId, Term};
+use std::collections::BTreeMap;
+use types::health::{Program, Task};
+use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, Term};
 use wire::v1;
 
 /// The state of a cluster.
@@ -110,11 +112,38 @@ pub struct NodeStatus {
 
 /// When each storage node last finished verifying its data, in milliseconds since 1970. A node is missing if it never has, or
 /// if the leader has not heard from it.
-pub type VerifiedAt = std::collections::BTreeMap<types::NodeId, u64>;
+pub type VerifiedAt = BTreeMap<NodeId, u64>;
 
-pub(crate) fn verified_at(reply: &v1::StatusReply) -> VerifiedAt {
-    let verified = reply.nodes.iter().filter(|node| node.verified_at_ms != 0);
-    verified.filter_map(|node| Some((types::NodeId(node.node.as_ref()?.id), node.verified_at_ms))).collect()
+/// What the leading viewleader reports besides a [`ClusterStatus`]. Viewleaders of an earlier version leave parts empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct StatusDetails {
+    /// When the storage nodes have last verified their data.
+    pub verified_at: VerifiedAt,
+    /// The storage nodes that run but can't be relied on, and why.
+    pub sick: BTreeMap<NodeId, String>,
+    /// What is worth knowing although everything may be all right, one line each.
+    pub notices: Vec<String>,
+    /// The programs without a disk that are running, such as etcd fronts.
+    pub programs: Vec<Program>,
+    /// The tasks that are not done, whether a program works on them or not.
+    pub tasks: Vec<Task>,
+    /// Some storage nodes or primaries have not reported to this leader yet.
+    pub awaits_reports: bool,
+}
+
+impl StatusDetails {
+    pub(crate) fn of(reply: &v1::StatusReply) -> StatusDetails {
+        let nodes = || reply.nodes.iter().filter_map(|status| Some((NodeId(status.node.as_ref()?.id), status)));
+        StatusDetails {
+            verified_at: nodes().map(|(id, node)| (id, node.verified_at_ms)).filter(|(_, at_ms)| *at_ms != 0).collect(),
+            sick: nodes().map(|(id, node)| (id, node.sickness.clone())).filter(|(_, why)| !why.is_empty()).collect(),
+            notices: reply.notices.clone(),
+            programs: reply.programs.iter().cloned().map(Into::into).collect(),
+            tasks: reply.tasks.iter().cloned().map(Into::into).collect(),
+            awaits_reports: reply.awaits_reports,
+        }
+    }
 }
 
 impl TryFrom<v1::StatusReply> for ClusterStatus {

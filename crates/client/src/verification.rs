@@ -7,7 +7,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use types::{ErrorCode, NodeInfo};
 use wire::connection::{endpoint, root_cause, status_text};
-use wire::sender::signed;
 use wire::v1;
 use wire::v1::verification_client::VerificationClient;
 
@@ -37,7 +36,7 @@ impl Leaders {
         timeout: Duration,
     ) -> Result<Verification, Error> {
         let asking = async {
-            let request = signed(self.sender(), v1::VerifyRequest { node: node.id.0, bytes_per_second, pass });
+            let request = self.request(v1::VerifyRequest { node: node.id.0, bytes_per_second, pass });
             let answer = self.connect_to(node).await?.verify(request).await.map_err(|status| failed(&status))?;
             Ok(Verification { progress: answer.into_inner(), timeout })
         };
@@ -51,7 +50,7 @@ impl Leaders {
     /// As [`Leaders::verify`].
     pub async fn compact(&self, node: &NodeInfo, begin: bool, timeout: Duration) -> Result<CompactReply, Error> {
         let asking = async {
-            let request = signed(self.sender(), v1::CompactRequest { node: node.id.0, begin });
+            let request = self.request(v1::CompactRequest { node: node.id.0, begin });
             Ok(self.connect_to(node).await?.compact(request).await.map_err(|status| failed(&status))?.into_inner())
         };
         tokio::time::timeout(timeout, asking).await.unwrap_or_else(|_| Err(late()))

@@ -20,6 +20,8 @@ pub enum Error {
     },
     #[error("cannot use the log filter `{filter}`: {reason}; examples are info and debug,h2=warn")]
     LogFilter { filter: String, reason: String },
+    #[error("cannot start the thread that {job}: {source}; check the process limits of this user")]
+    Thread { job: &'static str, source: io::Error },
     #[error("cannot use the data directory {}: it is in use by another process{}; stop that process or choose another --data-dir", path.display(), pid_text(*pid))]
     DirectoryInUse {
         path: PathBuf,
@@ -95,6 +97,7 @@ impl Error {
             | Error::Corrupt { .. }
             | Error::Credentials { .. }
             | Error::LookUp { .. }
+            | Error::Thread { .. }
             | Error::PortInUse { .. }
             | Error::Listen { .. } => Exit::Unavailable,
             Error::Metrics(_) => Exit::Bug,

@@ -2,7 +2,7 @@
 //!
 //! - [`security`]: encryption, certificates, and who may send which request
 //! - `network`: ports, connections, and the services that every server offers
-//! - `process`: settings, the data directory, clocks, and how a process starts and ends
+//! - `process`: settings, the data directory, clocks, its health, and how a process starts and ends
 //! - `observation`: logs, the audit log, traces and metrics
 //! - [`input`]: text, addresses and paths, as people and other programs write them
 //!
@@ -36,5 +36,5 @@ pub use process::known_marks::KnownMarks;
 pub use process::main_function::{main_on, main_with};
 pub use process::settings::CommonFlags;
 pub use process::started_by::{flags_to_repeat, started_by};
-pub use process::{calendar, data_directory, environment, settings, shutdown};
+pub use process::{calendar, data_directory, environment, health, settings, shutdown};
 pub use security::{gate, grpc_requests, identity_directory, new_authority};

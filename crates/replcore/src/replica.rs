@@ -495,6 +495,11 @@ impl Replica {
         }
     }
 
+    /// If this is the primary: how far a follower has confirmed the log. `None` for the learner.
+    pub fn confirmed_by(&self, follower: NodeId) -> Option<Seq> {
+        if let Role::Primary(primary) = &self.role { primary.confirmed_by(follower) } else { None }
+    }
+
     /// If this is a serving primary: the learner, once it has everything.
     pub fn caught_up_learner(&self) -> Option<NodeId> {
         let Role::Primary(primary) = &self.role else { return None };

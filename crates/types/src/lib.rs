@@ -16,6 +16,7 @@
 //! - [`trust`]: whose certificates are accepted
 //! - [`log_mark`]: how far a storage node has got with its log
 //! - [`started_by`]: how to start a server again
+//! - [`health`]: what servers and other programs report about themselves
 //! - [`witnesses`]: which nodes notice that another one has fallen silent
 //! - [`error`] and [`limits`]: error codes, and the limits that servers and clients agree on
 //! - [`encoding`]: how numbers are stored
@@ -37,6 +38,7 @@ pub mod error;
 pub mod excerpt;
 pub mod expiry;
 pub mod hash;
+pub mod health;
 pub mod ids;
 pub mod limits;
 pub mod log_mark;

@@ -8,6 +8,19 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
+/// A name under `.invalid` never belongs to a machine.
+const UNKNOWN_ADDRESS: &str = ".moved.invalid:1";
+
+/// P39 (an address is no identity): what stands for the address of a server that may have moved, until it tells its new one.
+pub fn unknown_address(server: &str) -> String {
+    format!("{server}{UNKNOWN_ADDRESS}")
+}
+
+/// Whether this is an [`unknown_address`].
+pub fn is_unknown_address(address: &str) -> bool {
+    address.ends_with(UNKNOWN_ADDRESS)
+}
+
 /// The nodes that store a partition.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Configuration {

@@ -138,6 +138,18 @@ impl ClusterState {
         self.node(node).is_some_and(|node| node.alive)
     }
 
+    /// The state as if these nodes were dead, to find out what the others can do.
+    #[must_use]
+    pub fn without(&self, nodes: impl IntoIterator<Item = NodeId>) -> ClusterState {
+        let mut state = self.clone();
+        for node in nodes {
+            if let Some(info) = state.view.as_mut().and_then(|view| Arc::make_mut(view).nodes.get_mut(&node)) {
+                info.alive = false;
+            }
+        }
+        state
+    }
+
     /// Partitions with a learner.
     pub fn moves(&self) -> &BTreeMap<PartitionId, MoveUnderway> {
         &self.moves

@@ -1,6 +1,7 @@
 //! What storage nodes report to the leader with their heartbeats. It is not replicated: a new leader hears all of it
 //! again within a moment.
 
+use crate::sickness::Symptoms;
 use crate::traffic::NodeTraffic;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, PartitionId, Term};
@@ -21,6 +22,7 @@ pub struct Heartbeat {
     pub silent_peers: BTreeSet<NodeId>,
     /// P19 (failover): for how long the node had been waiting for the answer to an earlier heartbeat.
     pub unanswered_ms: u64,
+    pub symptoms: Symptoms,
     /// Sent about once a second.
     pub traffic: Option<NodeTraffic>,
 }
@@ -71,6 +73,8 @@ pub struct Serving {
 pub struct Heartbeats {
     reports: BTreeMap<NodeId, NodeReport>,
     serving: BTreeMap<(PartitionId, NodeId), Serving>,
+    /// Partitions that have been served at some time during this leadership.
+    served: BTreeSet<PartitionId>,
     sizes: BTreeMap<PartitionId, PartitionSize>,
     slow_transactions: BTreeMap<NodeId, Vec<String>>,
 }
@@ -95,9 +99,15 @@ impl Heartbeats {
             if serving.term == Term(0) {
                 self.serving.remove(&(serving.partition, node));
             } else {
+                self.served.insert(serving.partition);
                 self.serving.insert((serving.partition, node), serving);
             }
         }
+    }
+
+    /// How many partitions have been served at some time during this leadership.
+    pub fn ever_served(&self) -> usize {
+        self.served.len()
     }
 
     /// Transactions that take long, one line each.

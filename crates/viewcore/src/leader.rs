@@ -12,7 +12,9 @@ use crate::lost_changes::LostChanges;
 use crate::plan::replica_moves::{MoveQueue, PlannedMove};
 use crate::plan::{self, PartitionIndex};
 use crate::rebalance_progress;
+use crate::sickness::{Sickness, Sicknesses};
 use std::collections::{BTreeMap, BTreeSet};
+use types::health::Trouble;
 use types::limits::HEARTBEAT_EVERY;
 use types::rebalance::Moves;
 use types::{BootNonce, Epoch, NodeId, PartitionId, Term};
@@ -74,6 +76,8 @@ pub enum Event {
         /// Whether this is a new process of a node that was known before.
         restarted: bool,
     },
+    /// The node that has just registered says that its last start has crashed.
+    Crashed(NodeId),
     /// A node's session ended.
     SessionEnded(NodeId),
     /// A node sent a heartbeat.
@@ -130,6 +134,7 @@ pub struct Leader {
     settings: LeaderSettings,
     detector: FailureDetector,
     heartbeats: Heartbeats,
+    sicknesses: Sicknesses,
     backoff: Backoff,
     sessions: BTreeSet<NodeId>,
     probing: BTreeSet<NodeId>,
@@ -160,6 +165,7 @@ impl Leader {
             detector: FailureDetector::new(settings.node_timeout_ms, now_ms),
             settings,
             heartbeats: Heartbeats::default(),
+            sicknesses: Sicknesses::default(),
             backoff: Backoff::default(),
             sessions: BTreeSet::new(),
             probing: BTreeSet::new(),
@@ -181,6 +187,11 @@ impl Leader {
     /// What the nodes have reported.
     pub fn heartbeats(&self) -> &Heartbeats {
         &self.heartbeats
+    }
+
+    /// P37 (sick servers).
+    pub fn sicknesses(&self) -> &Sicknesses {
+        &self.sicknesses
     }
 
     /// The time since a node was last heard.
@@ -210,6 +221,19 @@ impl Leader {
         if now_ms >= since_ms + silent_ms + SECOND_PROCESS_AFTER_MS { NewStart::Refuse } else { NewStart::Wait }
     }
 
+    /// P37 (sick servers): a running node wants a new session. Returns why it must stay out, if it must. A registration would
+    /// mark it alive.
+    pub fn judge_return(
+        &mut self,
+        now_ms: u64,
+        node: NodeId,
+        troubles: Vec<Trouble>,
+        state: &ClusterState,
+    ) -> Option<Sickness> {
+        self.sicknesses.knocked(node, troubles, now_ms);
+        self.sicknesses.all(state, now_ms).remove(&node).filter(|_| self.sicknesses.out(state, now_ms).contains(&node))
+    }
+
     /// Reacts to one event. `state` is the newest applied state.
     pub fn step(&mut self, now_ms: u64, event: Event, state: &ClusterState) -> Vec<Effect> {
         let mut effects = Vec::new();
@@ -226,9 +250,11 @@ impl Leader {
                 self.unrest_ms = now_ms;
                 if restarted {
                     self.backoff.restarted(node, now_ms);
+                    self.sicknesses.restarted(node, now_ms);
                 }
                 self.took_over_address(now_ms, node, state);
             }
+            Event::Crashed(node) => self.sicknesses.crashed(node, now_ms),
             Event::SessionEnded(node) => {
                 self.sessions.remove(&node);
                 self.heartbeats.forget_serving(node);
@@ -242,6 +268,7 @@ impl Leader {
                 if heartbeat.unanswered_ms <= UNANSWERED_MAX_MS {
                     self.detector.heartbeat(node, silent_peers, now_ms);
                 }
+                self.sicknesses.heartbeat(node, std::mem::take(&mut heartbeat.symptoms), now_ms);
                 self.heartbeats.add(node, heartbeat);
                 // Heartbeats are by far the most frequent events. Everything but a silent node and a full learner can
                 // wait for the next tick.
@@ -287,6 +314,8 @@ impl Leader {
     }
 
     fn tick(&mut self, now_ms: u64, state: &ClusterState, effects: &mut Vec<Effect>) {
+        let answers = |node| self.sessions.contains(&node) && self.detector.answers(node, now_ms);
+        self.sicknesses.review(state, answers, now_ms);
         for node in state.nodes() {
             if node.alive {
                 self.dead_since_ms.remove(&node.id);
@@ -355,17 +384,19 @@ impl Leader {
         let alive: BTreeSet<NodeId> = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
         self.notice_registrations(now_ms, &alive);
         let verdict = self.detector.verdict(&alive, now_ms);
+        // P37 (sick servers).
+        let out = self.sicknesses.out(state, now_ms);
         let returned = self
             .sessions
             .iter()
             .copied()
-            .filter(|node| !alive.contains(node) && self.detector.answers(*node, now_ms))
+            .filter(|node| !alive.contains(node) && !out.contains(node) && self.detector.answers(*node, now_ms))
             .collect();
         self.held_back = verdict.held_back;
         let avoid = self.avoided(now_ms);
-        let dead = &verdict.dead;
-        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, dead, &returned, &avoid) {
-            self.detector.declared_dead(&change.dead, now_ms);
+        let dead = &verdict.dead | &out;
+        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &dead, &returned, &avoid) {
+            self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
             self.unrest_ms = now_ms;
             return Some(change);
         }
@@ -379,7 +410,7 @@ impl Leader {
             return Some(change);
         }
         let gone = self.gone(now_ms, state);
-        let avoid = avoid.union(&self.held_back).copied().collect();
+        let avoid = self.without_new_work(now_ms);
         if now_ms.saturating_sub(self.stepped_ms) >= STEPS_PAUSE_MS {
             let (partitions, queue) = (&self.partitions, &mut self.move_queue);
             let steps = plan::replica_moves::next_steps(state, partitions, &self.heartbeats, &gone, &avoid, queue);
@@ -410,10 +441,24 @@ impl Leader {
         }
     }
 
-    /// Nodes that lead partitions only if no other node can: those that restarted often, and those without room for new
-    /// values.
+    /// Nodes that lead partitions only if no other node can: those that restarted often, have no room for new values, or are
+    /// sick but needed.
     fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        self.backoff.avoided(now_ms).union(&self.heartbeats.low_space()).copied().collect()
+        &(&self.backoff.avoided(now_ms) | &self.heartbeats.low_space()) | &self.sicknesses.grave(now_ms)
+    }
+
+    /// Those, and the nodes that may turn out to be dead or sick.
+    fn without_new_work(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        self.avoided(now_ms)
+            .into_iter()
+            .chain(self.held_back.iter().copied())
+            .chain(self.sicknesses.accused())
+            .collect()
+    }
+
+    /// The number of nodes that can fail now, whichever they are. Sick nodes have failed already.
+    pub fn tolerates(&self, now_ms: u64, state: &ClusterState) -> u32 {
+        rebalance_progress::tolerates_now(&state.without(self.sicknesses.all(state, now_ms).into_keys()))
     }
 
     /// Gives all stuck partitions that need not wait another primary, in one change.
@@ -462,11 +507,12 @@ impl Leader {
     /// out.
     pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
         let moves = rebalance_progress::moves(state, &self.heartbeats, &self.gone(now_ms, state));
-        let avoid = self.avoided(now_ms).union(&self.held_back).copied().collect();
+        let avoid = self.without_new_work(now_ms);
         let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
         Moves {
             handovers,
+            tolerates_now: self.tolerates(now_ms, state),
             complete: moves.complete && handovers == 0,
             replace_after_ms: self.replace_after_ms(state),
             ..moves

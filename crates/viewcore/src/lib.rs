@@ -18,14 +18,14 @@
 //! # The leader
 //!
 //! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
-//! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), and which partitions and nodes to
-//! leave alone for a while ([`backoff`]). None of that is replicated. A new leader starts with nothing and learns it
+//! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), which are alive but don't work
+//! ([`sickness`]), and which partitions and nodes to leave alone for a while ([`backoff`]). None of that is replicated. A new leader starts with nothing and learns it
 //! within a second. [`OrderTickets`] keeps operators' orders in their sequence.
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
 //!
-//! [`partition_health`], [`rebalance_progress`], [`history`] and [`traffic`] describe the state for operators, and
+//! [`partition_health`], [`rebalance_progress`], [`history`], [`traffic`] and [`tasks`] describe the state for operators, and
 //! [`verdict`](mod@verdict) puts it into one sentence.
 //!
 //! # Invariants
@@ -55,6 +55,8 @@ mod refounding;
 mod registration;
 pub mod security;
 mod security_order;
+pub mod sickness;
+pub mod tasks;
 pub mod traffic;
 mod user_changes;
 pub mod verdict;
@@ -72,5 +74,6 @@ pub use order_tickets::OrderTickets;
 pub use refounding::{NodeSummary, Refounding, ReplicaSummary};
 pub use security::Security;
 pub use security_order::{AuthorityKeys, SecurityOrder, TokenHash};
+pub use sickness::{Sickness, Symptoms};
 pub use traffic::Traffic;
 pub use verdict::{Verdict, verdict};

@@ -8,8 +8,9 @@
 //! Nobody else can register as a known node: each data directory has a random key, and must present it.
 
 use crate::cluster_state::{ClusterState, NODES_MAX};
-use crate::command::{Done, Outcome, Refusal, Registration};
+use crate::command::{Command, Done, Outcome, Refusal, Registration};
 use crate::view_change::begin_term;
+use types::view::{is_unknown_address, unknown_address};
 use types::{ClusterId, DirectoryKey, Duty, Epoch, NodeId, NodeInfo, Term, View};
 
 /// The longest address or zone, in bytes.
@@ -30,6 +31,31 @@ impl Registration {
 }
 
 impl ClusterState {
+    /// P39 (an address is no identity): the commands that make the view forget where the nodes are. Each repeats a node's last
+    /// registration with an unknown address. The node's next one brings the right address.
+    pub fn forgetting_addresses(&self) -> Vec<Command> {
+        let command = |info: &NodeInfo| {
+            let registration = Registration {
+                cluster: self.cluster(),
+                node: Some(info.id),
+                incarnation: info.incarnation,
+                nonce: self.nonces.get(&info.id).copied().unwrap_or_default(),
+                address: unknown_address(&info.id.to_string()),
+                http_address: String::new(),
+                zone: info.zone.clone(),
+                weight: info.weight,
+                highest_epoch: Epoch(0),
+                highest_promised: Term(0),
+            };
+            Command::RegisterWithKey(registration, self.directory_keys.get(&info.id).copied().unwrap_or_default())
+        };
+        // A removed node never runs again.
+        self.nodes()
+            .filter(|info| info.duty != Duty::Removed && !is_unknown_address(&info.address))
+            .map(command)
+            .collect()
+    }
+
     pub(crate) fn register(&mut self, view: &View, registration: &Registration, key: DirectoryKey) -> Outcome {
         registration.check()?;
         if registration.cluster != ClusterId::NONE && registration.cluster != view.cluster {

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use types::ClusterId;
+use types::view::unknown_address;
 
-const FILE: &str = "member.json";
+pub(crate) const FILE: &str = "member.json";
 const FORMAT: u32 = 1;
 
 /// A member's ID within its group, counted from 1. Never reused.
@@ -208,10 +209,30 @@ impl Stored {
                 directory.path().display()
             )));
         }
+        let (listed, members) = ([&config.peers[..], &config.join].concat(), self.members());
+        let others = listed.iter().filter(|address| **address != config.advertise).count();
+        if others < members.len() / 2 {
+            return Err(Error::Setting(format!(
+                "--addresses-changed needs the present addresses of the group's {} members; list them in --peers or --join",
+                members.len()
+            )));
+        }
+        if self.own_address() != config.advertise || self.moved_peers != listed {
+            // P39 (an address is no identity): if this directory is a copy, the original answers at the old addresses.
+            for (member, address) in members {
+                if !listed.contains(self.moved.get(&member).unwrap_or(&address)) {
+                    self.moved.insert(member, unknown_address(&format!("viewleader-{member}")));
+                }
+            }
+        }
         self.address = Some(config.advertise.clone());
         self.moved.insert(self.member, config.advertise.clone());
-        self.moved_peers = [&config.peers[..], &config.join].concat();
+        self.moved_peers = listed;
         Ok(self)
+    }
+
+    fn members(&self) -> BTreeMap<MemberId, String> {
+        if self.members.is_empty() { (1..).zip(self.peers.iter().cloned()).collect() } else { self.members.clone() }
     }
 
     fn own_address(&self) -> &str {
@@ -283,8 +304,7 @@ impl Identity {
 
     /// The last known addresses of all members.
     pub(crate) fn members(&self) -> BTreeMap<MemberId, String> {
-        let known = self.stored().members.clone();
-        if known.is_empty() { (1..).zip(self.founders.iter().cloned()).collect() } else { known }
+        self.stored().members()
     }
 
     pub(crate) fn set_members(&self, members: BTreeMap<MemberId, String>) -> Result<(), Error> {

@@ -1,10 +1,11 @@
-//! What the viewleaders say about themselves: for the status, to compare their clocks, to know whether they are ready, and so
-//! that the web console finds the other members.
+//! What the viewleaders say about themselves: for the status, to compare their clocks and their rosters, to know whether they
+//! are ready, and so that the web console finds the other members.
 
 use crate::identity::MemberId;
 use crate::leader_task::LeaderHandle;
 use crate::member_channels::MemberChannels;
 use crate::raft::Group;
+use crate::task_keeper::TaskKeeper;
 use daemon::Environment;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -12,9 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+use tonic::Request;
 use types::StartedBy;
-use wire::v1;
+use types::health::{self, Trouble};
+use wire::health::{troubles_from_wire, troubles_to_wire};
 use wire::v1::console_client::ConsoleClient;
+use wire::{strangers, v1};
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,13 +34,30 @@ pub(crate) struct KnownMember {
     /// The last one that was heard.
     pub(crate) introduction: v1::Introduction,
     heard: Option<Instant>,
+    /// P39 (an address is no identity): the last answer at its address came from a server of another cluster.
+    pub(crate) has_stranger: bool,
     /// What it had applied one answer earlier. A follower that keeps up has that by now.
     applied_before: u64,
 }
 
 impl KnownMember {
-    pub(crate) fn is_reachable(&self) -> bool {
+    fn is_heard(&self) -> bool {
         self.heard.is_some_and(|heard| heard.elapsed() < SILENCE_MAX)
+    }
+
+    /// Whether it answers and works.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.is_heard() && self.disabled().is_none()
+    }
+
+    /// None if it is silent.
+    pub(crate) fn troubles(&self) -> Vec<Trouble> {
+        if self.is_heard() { troubles_from_wire(self.introduction.troubles.clone()) } else { Vec::new() }
+    }
+
+    /// Why it doesn't work although it answers.
+    pub(crate) fn disabled(&self) -> Option<String> {
+        health::disabling(&self.troubles()).map(str::to_owned)
     }
 
     /// Where browsers reach its console; empty if unknown.
@@ -54,6 +75,7 @@ pub(crate) struct Introductions {
     http_addresses: Arc<[String]>,
     started_by: StartedBy,
     environment: Environment,
+    tasks: TaskKeeper,
     known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
 }
 
@@ -65,14 +87,25 @@ impl Introductions {
         http_addresses: Vec<String>,
         started_by: StartedBy,
         environment: Environment,
+        tasks: TaskKeeper,
     ) -> Introductions {
         let channels = MemberChannels::new(group.network().clone());
         let (http_addresses, known) = (http_addresses.into(), Arc::default());
-        Introductions { group, leader, channels, http_addresses, started_by, environment, known }
+        Introductions { group, leader, channels, http_addresses, started_by, environment, tasks, known }
     }
 
     pub(crate) fn channels(&self) -> &MemberChannels {
         &self.channels
+    }
+
+    pub(crate) fn tasks(&self) -> &TaskKeeper {
+        &self.tasks
+    }
+
+    /// For another member.
+    pub(crate) fn answer(&self, request: v1::IntroduceRequest) -> v1::Introduction {
+        let roster = Some(self.tasks.to_json()).filter(|json| crc32c::crc32c(json) != request.roster_checksum);
+        v1::Introduction { roster: roster.unwrap_or_default().into(), ..self.own() }
     }
 
     pub(crate) fn own(&self) -> v1::Introduction {
@@ -90,6 +123,8 @@ impl Introductions {
             trust_generation: credentials.generation(),
             certificate_expires_s: credentials.certificate().map_or(0, |certificate| certificate.expires_s),
             time_ms: self.environment.wall_clock_ms(),
+            troubles: troubles_to_wire(self.group.health().troubles()),
+            roster: bytes::Bytes::new(),
         }
     }
 
@@ -130,7 +165,8 @@ impl Introductions {
                 for ((member, address), answer) in addresses.into_iter().zip(answers) {
                     let member = known.entry(member).or_default();
                     member.address = address;
-                    if let Some(introduction) = answer {
+                    member.has_stranger = matches!(answer, Err(NoIntroduction::Stranger));
+                    if let Ok(introduction) = answer {
                         let has_led = member.is_reachable() && member.introduction.role == LEADER;
                         member.applied_before = if has_led { &member.introduction } else { &introduction }.last_applied;
                         (member.introduction, member.heard) = (introduction, Some(Instant::now()));
@@ -148,18 +184,30 @@ impl Introductions {
         addresses.into_keys().zip(generations).collect()
     }
 
-    async fn ask(&self, address: &str) -> Option<v1::Introduction> {
+    async fn ask(&self, address: &str) -> Result<v1::Introduction, NoIntroduction> {
         if address == self.group.address() {
-            return Some(self.own());
+            return Ok(self.own());
         }
-        let mut client = ConsoleClient::new(self.channels.channel(address).ok()?);
+        let mut client = ConsoleClient::new(self.channels.channel(address).map_err(|_| NoIntroduction::Silence)?);
         let calendar = self.environment.calendar();
         let question = calendar.ask();
-        let answer = timeout(ANSWER_TIMEOUT, client.introduce(v1::IntroduceRequest {})).await.ok()?.ok()?.into_inner();
+        let request = Request::new(v1::IntroduceRequest { roster_checksum: crc32c::crc32c(&self.tasks.to_json()) });
+        let answer = timeout(ANSWER_TIMEOUT, client.introduce(strangers::for_cluster(self.group.cluster(), request)));
+        let mut answer = match answer.await {
+            Ok(Ok(answer)) => answer.into_inner(),
+            Ok(Err(status)) if strangers::is_from_stranger(&status) => return Err(NoIntroduction::Stranger),
+            Ok(Err(_)) | Err(_) => return Err(NoIntroduction::Silence),
+        };
         match answer.time_ms {
             0 => calendar.abstains(address),
             time_ms => calendar.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
         }
-        Some(answer)
+        self.tasks.merge(&std::mem::take(&mut answer.roster));
+        Ok(answer)
     }
+}
+
+enum NoIntroduction {
+    Silence,
+    Stranger,
 }

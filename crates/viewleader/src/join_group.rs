@@ -8,8 +8,10 @@ use crate::{Config, Error, Network};
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tonic::Request;
 use types::{ClusterId, ErrorCode};
 use wire::convert::cluster_from_wire;
+use wire::strangers::{self, Majority};
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -36,8 +38,20 @@ enum NotAdmitted {
 pub(crate) async fn admitted(candidate: Candidate, config: &Config, network: &dyn Network) -> Result<Identity, Error> {
     let request = v1::JoinRequest { directory: candidate.directory_id(), address: config.advertise.clone() };
     for round in 0u32.. {
+        // P39 (an address is no identity).
+        let cluster = match strangers::majority(others(config).map(|address| cluster_of(network, address))).await {
+            Majority::Of(cluster) => cluster,
+            Majority::Unknown => ClusterId::NONE,
+            Majority::Split => {
+                if round % ROUNDS_PER_WARNING == 0 {
+                    tracing::warn!("the addresses in --join belong to different clusters; waiting for a majority");
+                }
+                sleep(ROUND_PAUSE).await;
+                continue;
+            }
+        };
         for address in others(config) {
-            match ask(network, address, &request).await {
+            match ask(network, address, strangers::for_cluster(cluster, Request::new(request.clone()))).await {
                 Ok(reply) => {
                     let malformed = |error: wire::Malformed| {
                         Error::JoinRefused(format!("{address} sent an invalid answer: {error}"))
@@ -64,9 +78,13 @@ fn others(config: &Config) -> impl Iterator<Item = &str> {
     config.join.iter().map(String::as_str).filter(|address| *address != config.advertise)
 }
 
-async fn ask(network: &dyn Network, address: &str, request: &v1::JoinRequest) -> Result<v1::JoinReply, NotAdmitted> {
+async fn ask(
+    network: &dyn Network,
+    address: &str,
+    request: Request<v1::JoinRequest>,
+) -> Result<v1::JoinReply, NotAdmitted> {
     let channel = network.channel(address).map_err(NotAdmitted::Yet)?;
-    let answer = timeout(ANSWER_MAX, LeadersClient::new(channel).join(request.clone())).await;
+    let answer = timeout(ANSWER_MAX, LeadersClient::new(channel).join(request)).await;
     let answer = answer.map_err(|_| NotAdmitted::Yet("it does not answer".into()))?;
     let reply = match answer {
         Ok(reply) => reply.into_inner(),
@@ -87,7 +105,7 @@ async fn ask(network: &dyn Network, address: &str, request: &v1::JoinRequest) ->
     }
 }
 
-/// Checks that the members in `--join` belong to the cluster of this member's directory. Returns false if that is not
+/// Checks that `--join` doesn't name another cluster than that of this member's directory. Returns false if that is not
 /// known yet, because the members don't answer. A restarting member does not wait for them.
 ///
 /// # Errors
@@ -97,19 +115,18 @@ pub(crate) async fn is_same_group(identity: &Identity, config: &Config, network:
     if ours == ClusterId::NONE {
         return Ok(false);
     }
-    let mut same = false;
     let asked = join_all(others(config).map(|address| async move { (address, cluster_of(network, address).await) }));
-    for (address, theirs) in asked.await {
-        match theirs {
-            None | Some(ClusterId::NONE) => {}
-            Some(theirs) if theirs == ours => same = true,
-            Some(theirs) => {
-                let (path, address) = (config.data_dir.clone(), address.to_owned());
-                return Err(Error::OtherGroup { path, ours, address, theirs });
-            }
+    let answers = asked.await.into_iter().filter_map(|(address, theirs)| Some((address, theirs?)));
+    let (same, mut strangers): (Vec<_>, Vec<_>) = answers.partition(|(_, theirs)| *theirs == ours);
+    // P39 (an address is no identity): a stranger that has got a member's address doesn't make the setting wrong.
+    let members = identity.members();
+    strangers.retain(|(address, theirs)| *theirs != ClusterId::NONE && !members.values().any(|known| known == address));
+    match strangers[..] {
+        [(address, theirs), ..] if strangers.len() > others(config).count() / 2 => {
+            Err(Error::OtherGroup { path: config.data_dir.clone(), ours, address: address.to_owned(), theirs })
         }
+        _ => Ok(!same.is_empty()),
     }
-    Ok(same)
 }
 
 /// Repeats [`is_same_group`] until the answer is known.

@@ -14,9 +14,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use types::health::Trouble;
 use types::{BootNonce, NodeId, StartedBy};
 use viewcore::leader::NewStart;
-use viewcore::{Cause, ClusterState, Command, Effect, Event, Heartbeat, Leader, LeaderSettings, Refusal, Traffic};
+use viewcore::{
+    Cause, ClusterState, Command, Effect, Event, Heartbeat, Leader, LeaderSettings, Refusal, Sickness, Traffic,
+};
 
 /// The most events that wait for the leader. Senders wait when the queue is full.
 const EVENTS_WAITING_MAX: usize = 4096;
@@ -52,6 +55,12 @@ pub(crate) enum LeaderInput {
         nonce: BootNonce,
         answer: oneshot::Sender<NewStart>,
     },
+    /// A node that is running wants a new session. The answer says why it must stay out, if it must.
+    Return {
+        node: NodeId,
+        troubles: Vec<Trouble>,
+        answer: oneshot::Sender<Option<Sickness>>,
+    },
     /// Asks for a copy of the leader's memory.
     Ask(oneshot::Sender<LeaderMemory>),
 }
@@ -66,6 +75,13 @@ pub(crate) struct LeaderMemory {
     pub(crate) started_by: BTreeMap<NodeId, Start>,
 }
 
+impl LeaderMemory {
+    /// The nodes whose disks are nearly full. One that has lost its directory has no room either, but for another reason.
+    pub(crate) fn low_space(&self) -> BTreeSet<NodeId> {
+        &self.leader.heartbeats().low_space() - &self.leader.sicknesses().grave(self.now_ms)
+    }
+}
+
 /// The present leadership of this member. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LeaderHandle {
@@ -73,8 +89,15 @@ pub(crate) struct LeaderHandle {
     /// Cancelled when the leadership ends.
     pub(crate) ended: CancellationToken,
     pub(crate) lease_expiry: LeaseExpiry,
+    pub(crate) news: watch::Receiver<News>,
+}
+
+/// What sessions tell their nodes with each answer to a heartbeat.
+#[derive(Default)]
+pub(crate) struct News {
     /// Nodes whose disks are nearly full.
-    pub(crate) low_space: watch::Receiver<BTreeSet<NodeId>>,
+    pub(crate) low_space: BTreeSet<NodeId>,
+    pub(crate) sick: BTreeMap<NodeId, Sickness>,
 }
 
 /// Leads whenever this member is the Raft leader. Publishes a handle to each leadership while it lasts.
@@ -122,6 +145,9 @@ async fn lead_once(
     history: &HistoryKeeper,
     publish: &watch::Sender<Option<LeaderHandle>>,
 ) {
+    while group.is_moving() {
+        tokio::time::sleep(CONFIRM_PAUSE).await;
+    }
     while let Err(error) = group.read_barrier().await {
         tracing::debug!(%error, "the leadership is not confirmed yet");
         tokio::time::sleep(CONFIRM_PAUSE).await;
@@ -129,7 +155,7 @@ async fn lead_once(
     let (inputs, waiting) = mpsc::channel(EVENTS_WAITING_MAX);
     let ended = CancellationToken::new();
     let lease_expiry = LeaseExpiry::begin(group, ended.clone());
-    let (low_space, low_space_seen) = watch::channel(BTreeSet::new());
+    let (news, news_seen) = watch::channel(News::default());
     let task = Task {
         began: Instant::now(),
         leader: Leader::new(settings.clone(), 0),
@@ -137,14 +163,14 @@ async fn lead_once(
         group: group.clone(),
         inputs: inputs.clone(),
         sessions: HashMap::new(),
-        low_space,
+        news,
         history: history.clone(),
         traffic: Traffic::default(),
         started_by: BTreeMap::new(),
     };
     history.begin_leading(group.state().borrow().view());
     tracing::info!(epoch = %task.state.borrow().epoch(), "leading the group");
-    publish.send_replace(Some(LeaderHandle { inputs, ended, lease_expiry, low_space: low_space_seen }));
+    publish.send_replace(Some(LeaderHandle { inputs, ended, lease_expiry, news: news_seen }));
     metrics::gauge!("viewleader_leads").set(1.0);
     task.run(waiting).await;
 }
@@ -168,8 +194,7 @@ struct Task {
     inputs: mpsc::Sender<LeaderInput>,
     /// The newest session of each node, and the token that ends it.
     sessions: HashMap<NodeId, (SessionNumber, CancellationToken)>,
-    /// For all sessions: nodes whose disks are nearly full.
-    low_space: watch::Sender<BTreeSet<NodeId>>,
+    news: watch::Sender<News>,
     // For operators: none of this is needed for decisions.
     history: HistoryKeeper,
     traffic: Traffic,
@@ -185,7 +210,7 @@ impl Task {
             tokio::select! {
                 _ = tick.tick() => {
                     self.step(Event::Tick);
-                    self.tell_low_space();
+                    self.tell_news();
                     self.traffic.tick(self.history.now_ms());
                 }
                 // An error means that this member is stopping. Then this task is dropped too.
@@ -231,6 +256,10 @@ impl Task {
                 // The node may have disconnected meanwhile.
                 let _gone = answer.send(self.leader.judge_new_start(self.now_ms(), node, nonce));
             }
+            LeaderInput::Return { node, troubles, answer } => {
+                let state = self.state.borrow().clone();
+                let _gone = answer.send(self.leader.judge_return(self.now_ms(), node, troubles, &state));
+            }
             LeaderInput::Ask(answer) => {
                 // The request may have been cancelled meanwhile.
                 let _cancelled = answer.send(LeaderMemory {
@@ -254,13 +283,9 @@ impl Task {
         }
     }
 
-    fn tell_low_space(&self) {
-        let now = self.leader.heartbeats().low_space();
-        self.low_space.send_if_modified(|told| {
-            let is_news = *told != now;
-            *told = now;
-            is_news
-        });
+    fn tell_news(&self) {
+        let sick = self.leader.sicknesses().all(&self.state.borrow(), self.now_ms());
+        self.news.send_replace(News { low_space: self.leader.heartbeats().low_space(), sick });
     }
 
     fn count_sessions(&self) {

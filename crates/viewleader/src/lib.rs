@@ -46,6 +46,7 @@ mod raft;
 mod recent_views;
 mod server;
 mod services;
+mod task_keeper;
 
 pub use config::{ClusterSettings, Config};
 pub use error::Error;

@@ -7,11 +7,13 @@ use crate::introductions::Introductions;
 use crate::network::{HostNetwork, Network};
 use crate::raft::{self, Group, GroupOptions};
 use crate::services::{CoordinationService, LeadersService, show_metrics};
+use crate::task_keeper::TaskKeeper;
 use crate::{ClusterSettings, Config, Error, console, join_group, leader_task};
 use daemon::admin::{Admin, Check};
 use daemon::browser_guard::HostNames;
 use daemon::gate::{AuditLog, Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
+use daemon::health::{Health, Watched};
 use daemon::identity_directory::IdentityDirectory;
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
@@ -31,7 +33,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 use types::ClusterId;
 use types::limits::MESSAGE_BYTES_MAX;
-use viewcore::{Bootstrap, LeaderSettings};
+use viewcore::{Bootstrap, ClusterState, LeaderSettings};
 use wire::connection::STREAMS_MAX;
 use wire::v1::console_server::ConsoleServer;
 use wire::v1::coordination_server::CoordinationServer;
@@ -158,17 +160,31 @@ async fn run_member(
         name: config.name.clone(),
         log_files: config.environment.log_files.clone(),
         network: network.clone(),
+        health: Health::default(),
     })
     .await?;
+    let watched = Watched {
+        data_dir: &config.data_dir,
+        log: raft::LOG_DIRECTORY,
+        others: &[identity::FILE],
+        manages_space: false,
+    };
+    let _health = AbortOnDropHandle::new(tokio::spawn(group.health().watch(watched, &config.environment)?));
     let stopping = CancellationToken::new();
     let (publish, leader) = watch::channel(None);
     let history = HistoryKeeper::begin(&group, config.environment.wall_clock_ms());
     let lead = leader_task::lead(group.clone(), settings, history.clone(), publish, stopping.clone());
     let lead = tokio::spawn(lead);
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);
+    let tasks = TaskKeeper::open(&directory, config.environment.calendar());
+    let keeping_tasks = AbortOnDropHandle::new(tokio::spawn(tasks.clone().keep(directory.clone(), stopping.clone())));
+    let environment = config.environment.clone();
     let introductions =
-        Introductions::new(group.clone(), leader.clone(), http_addresses, started_by, config.environment.clone());
+        Introductions::new(group.clone(), leader.clone(), http_addresses, started_by, environment, tasks);
+    tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.clone().collect()));
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
+    gate.belongs_to(identity.cluster());
+    tokio::spawn(tell_cluster(group.state(), gate.clone()));
     let (marks, state) = (KnownMarks::open(&directory), group.state());
     let is_member = move |node| state.borrow().node(node).is_some();
     let keeping_marks =
@@ -184,7 +200,6 @@ async fn run_member(
     )?;
     let mut server = serve(&group, service.clone(), stopping.clone());
     let mut admin = http.map(|listener| {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.clone().collect()));
         serve_admin(listener, (config.host_names(), credentials), (&group, introductions), service, stopping.clone())
     });
     if let Some(authority) = authority {
@@ -211,11 +226,18 @@ async fn run_member(
     stopping.cancel();
     group.shutdown().await;
     // A panic has been logged already.
-    let _panicked = keeping_marks.await;
+    let _panicked = tokio::join!(keeping_marks, keeping_tasks);
     for task in [Some(server), Some(lead), admin].into_iter().flatten().filter(|task| !task.is_finished()) {
         drain(task).await;
     }
     ended
+}
+
+/// A new member learns its cluster from the log.
+async fn tell_cluster(mut state: watch::Receiver<Arc<ClusterState>>, gate: Gate) {
+    if let Ok(state) = state.wait_for(|state| state.view().is_some()).await {
+        gate.belongs_to(state.cluster());
+    }
 }
 
 fn ended_early(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Error {
@@ -321,7 +343,7 @@ fn serve_admin(
     service: LeadersService,
     stopping: CancellationToken,
 ) -> JoinHandle<Result<(), Error>> {
-    let state = group.state();
+    let (state, health) = (group.state(), group.health().clone());
     let readiness = Arc::new(move || {
         let halted = state.borrow().halted().map(str::to_owned);
         let no_cluster = state.borrow().view().is_none();
@@ -329,6 +351,7 @@ fn serve_admin(
             Check { name: "leader", failing: introductions.check_leader().err().map(str::to_owned) },
             Check { name: "cluster", failing: no_cluster.then(|| "the cluster is still being created".to_owned()) },
             Check { name: "changes", failing: halted },
+            Check { name: "health", failing: health.disabling() },
         ]
     });
     let version = env!("CARGO_PKG_VERSION");

@@ -20,8 +20,9 @@ impl Call {
             Call::IdentityEnrol | Call::IdentityFollow => Needs::Permissions,
             Call::IdentitySecure | Call::KvHoldWrites | Call::DiagnosisExamine => Needs::Operate,
             Call::LeadersOperate | Call::LeadersRemoveMember | Call::LeadersListUsers => Needs::Operate,
-            Call::VerificationVerify | Call::VerificationCompact | Call::LeadersAudit => Needs::Operate,
-            Call::PeerExchange | Call::RelayReach | Call::RelayTunnel => Needs::Node,
+            Call::VerificationVerify | Call::VerificationCompact => Needs::Operate,
+            Call::LeadersAudit | Call::LeadersReport => Needs::Operate,
+            Call::PeerExchange | Call::PeerProbe | Call::RelayReach | Call::RelayTunnel => Needs::Node,
             Call::LeadersSession | Call::LeadersLastMark => Needs::NewNode,
             Call::RaftAppendEntries | Call::RaftPreVote | Call::RaftVote | Call::RaftInstallSnapshot => {
                 Needs::Viewleader

@@ -8,6 +8,8 @@
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`pinger`]: finds out whether a server answers
+//! - [`strangers`]: makes sure that calls reach the right cluster
+//! - [`health`]: what programs report about themselves
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
 //! - [`users`] and [`sender`]: users, and how requests show whose they are
@@ -21,6 +23,7 @@ pub mod connector;
 pub mod convert;
 pub mod credentials;
 mod edits;
+pub mod health;
 pub mod lifetimes;
 mod link;
 mod names;
@@ -29,6 +32,7 @@ pub mod pinger;
 pub mod requests;
 pub mod routes;
 pub mod sender;
+pub mod strangers;
 pub mod transactions;
 pub mod tunnel;
 pub mod users;

@@ -29,6 +29,8 @@ pub(crate) async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     });
     match address.parse() {
         Ok(numeric) => Ok(vec![numeric]),
+        // It stands for a server whose old address must not be used. No such server runs, as far as anybody knows.
+        Err(_) if types::view::is_unknown_address(address) => Err(io::ErrorKind::ConnectionRefused.into()),
         Err(_) => NAMES.look_up(address).await,
     }
 }

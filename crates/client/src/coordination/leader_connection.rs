@@ -12,14 +12,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use types::access::Sender;
 use types::{ErrorCode, LeaseId};
 use wire::connection::{endpoint, root_cause, status_text};
-use wire::sender::signed;
+use wire::v1;
 use wire::v1::coordination_client::CoordinationClient;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
-use wire::{Connector, v1};
 
 /// How long the leader may leave a request unanswered without sending anything else. Each viewleader that is given up
 /// for its silence gets the next one more time, because the whole machine may be slow. A stream that has lasted for a
@@ -160,9 +158,8 @@ impl LeaderConnection {
             let address = hint.take().unwrap_or_else(|| self.next_address());
             // Commands are accepted while connecting, so that no caller has to wait for room in the queue.
             let connected = {
-                let connector = self.leaders.connector();
-                let sender = self.leaders.sender().clone();
-                let connecting = connect((&address, &connector), &sender, self.patience);
+                let leaders = self.leaders.clone();
+                let connecting = connect(&leaders, &address, self.patience);
                 tokio::pin!(connecting);
                 loop {
                     tokio::select! {
@@ -430,17 +427,15 @@ impl LeaderConnection {
     }
 }
 
-async fn connect(
-    (address, connector): (&str, &Connector),
-    sender: &Sender,
-    patience: Duration,
-) -> Result<LeaderStream, Disconnected> {
+async fn connect(leaders: &Leaders, address: &str, patience: Duration) -> Result<LeaderStream, Disconnected> {
+    leaders.identify().await.map_err(|error| Disconnected::because(error.to_string()))?;
+    let connector = leaders.connector();
     let endpoint = endpoint(address).map_err(Disconnected::because)?;
     let (requests, outgoing) = mpsc::channel(OUTGOING_LENGTH);
     let connecting = async {
         let channel = connector.connect(&endpoint).await.map_err(|error| Disconnected::because(root_cause(&error)))?;
         let mut client = CoordinationClient::new(channel);
-        let replies = client.coordinate(signed(sender, ReceiverStream::new(outgoing))).await;
+        let replies = client.coordinate(leaders.request(ReceiverStream::new(outgoing))).await;
         let replies = replies.map_err(|status| Disconnected::because(status_text(&status)))?;
         Ok::<_, Disconnected>(replies.into_inner())
     };

@@ -181,6 +181,10 @@ impl v1::leaders_server::Leaders for FakeLeaders {
         Ok(Response::new(v1::OperateReply { error: self.answer_order()?, epoch: 0 }))
     }
 
+    async fn report(&self, _: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
+        Err(Status::unimplemented("report"))
+    }
+
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
         let refused = || wire::convert::error(types::ErrorCode::Refused, "too few nodes");
         let error = request.get_ref().if_done.is_some().then(refused);

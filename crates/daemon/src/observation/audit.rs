@@ -8,7 +8,7 @@
 //!   also written to a second set of files.
 //!
 //! A thread of its own writes the lines, so that requests don't wait for the disk. The log is for people: if it can't be
-//! written, the server goes on and says so in its own log.
+//! written, the server goes on, counts the lost lines, and says so in its own log and in `dhtctl status`.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -108,9 +109,21 @@ impl AuditLog {
         let permit = (outcome == Outcome::Denied).then(|| queue.room_for_denials.clone().try_acquire_owned());
         let event = Event { time: SystemTime::now(), who: cut(who, DENIAL_CHARS_MAX), from, what, outcome };
         if !permit.transpose().is_ok_and(|permit| queue.events.try_send((event, permit)).is_ok()) {
-            metrics::counter!("audit_lines_lost_total").increment(1);
+            count_lost_line();
         }
     }
+}
+
+/// Lines that this process could not write.
+static LINES_LOST: AtomicU64 = AtomicU64::new(0);
+
+fn count_lost_line() {
+    LINES_LOST.fetch_add(1, Ordering::Relaxed);
+    metrics::counter!("audit_lines_lost_total").increment(1);
+}
+
+pub(crate) fn lines_lost() -> u64 {
+    LINES_LOST.load(Ordering::Relaxed)
 }
 
 fn cut(text: &str, chars_max: usize) -> String {
@@ -220,7 +233,7 @@ impl Files {
         for line in lines {
             if let Err(error) = self.append_line(&format!("{line}\n")) {
                 self.open = None;
-                metrics::counter!("audit_lines_lost_total").increment(1);
+                count_lost_line();
                 tracing::warn!(directory = %self.directory.display(), %error, line = %line, "cannot write the audit log");
             }
         }

@@ -1,13 +1,30 @@
-//! Logs on stderr, as text or JSON.
+//! Logs on stderr, as text or JSON. Logging never waits for the reader: see [`LogQueue`].
 
 use crate::Error;
+use crate::observation::log_queue::LogQueue;
 use crate::plain_text::{escape_json, escape_line};
 use std::io::{self, Write};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+use tracing::field::Field;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::debug_fn;
+use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::prelude::*;
+use types::health::{Severity, Trouble};
+
+/// How long the end of the process waits for the reader of the log.
+const LAST_LINES_MAX: Duration = Duration::from_secs(2);
+/// A reader that takes no line for this long is worth a notice.
+const BLOCKED_MAX: Duration = Duration::from_secs(3);
+/// For how long `dhtctl status` mentions dropped lines and errors.
+const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
+/// The message of the last error, without its fields: they may contain keys.
+static LAST_ERROR: Mutex<Option<(String, Instant)>> = Mutex::new(None);
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
@@ -24,7 +41,7 @@ pub enum LogFormat {
 /// Only the first call in a process has an effect, which matters for tests.
 ///
 /// # Errors
-/// [`Error::LogFilter`] if the filter is invalid.
+/// [`Error::LogFilter`] if the filter is invalid; [`Error::Thread`].
 pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
     let variable = std::env::var("RUST_LOG").unwrap_or_default();
     // RUST_LOG may be meant for another program.
@@ -32,15 +49,23 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
         (None, Err(error)) => (Targets::new().with_default(LevelFilter::INFO), Some(error)),
         (_, parsed) => (parsed?, None),
     };
+    if QUEUE.get().is_some() {
+        return Ok(());
+    }
+    let queue = LogQueue::before(io::stderr()).map_err(|source| Error::Thread { job: "writes the log", source })?;
+    let queue = QUEUE.get_or_init(|| queue);
     let layer = tracing_subscriber::fmt::layer();
     let layer = match format {
         LogFormat::Text => {
             let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-            layer.with_writer(std::io::stderr).with_ansi(is_terminal).fmt_fields(fields()).boxed()
+            layer.with_writer(|| queue.clone()).with_ansi(is_terminal).fmt_fields(fields()).boxed()
         }
-        LogFormat::Json => layer.json().with_writer(|| PlainJson(std::io::stderr())).boxed(),
+        LogFormat::Json => layer.json().with_writer(|| PlainJson(queue.clone())).boxed(),
     };
-    let outcome = tracing_subscriber::registry().with(layer.with_filter(filter)).try_init();
+    // The libraries log errors that mean nothing to operators, such as every unreachable member.
+    let own_crates = ["daemon", "engine", "etcd_front", "redis_front", "storaged", "viewleader", "wal"];
+    let errors = LastError.with_filter(Targets::new().with_targets(own_crates.map(|name| (name, LevelFilter::ERROR))));
+    let outcome = tracing_subscriber::registry().with(layer.with_filter(filter)).with(errors).try_init();
     if outcome.is_err() {
         tracing::debug!("logging has already been started");
     }
@@ -48,6 +73,40 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
         tracing::warn!(%error, "RUST_LOG is ignored");
     }
     Ok(())
+}
+
+/// Prints the last words of the process, after the lines that still wait. If that fails, there is no other place to report it.
+pub(crate) fn finish(last_line: &str) {
+    match QUEUE.get() {
+        Some(queue) => queue.finish(last_line, LAST_LINES_MAX),
+        None => drop(io::stderr().write_all(last_line.as_bytes())),
+    }
+}
+
+/// What operators would miss if they only read `dhtctl status`, or only the log.
+pub fn troubles() -> Vec<Trouble> {
+    let is_recent = |at: &Instant| at.elapsed() < REMEMBERED_FOR;
+    let unread = QUEUE.get().and_then(|queue| match queue.dropped().filter(|(_, last)| is_recent(last)) {
+        Some((count, _)) => Some(format!("it has dropped {count} log lines that nobody read; check the log collector")),
+        None if queue.blocked_for() < BLOCKED_MAX => None,
+        None => Some("nobody reads its log, so lines will be dropped; check the log collector".to_owned()),
+    });
+    let error = LAST_ERROR.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|(_, at)| is_recent(at));
+    let error = error.map(|(message, _)| format!("it has logged an error within the last 10 min: {message}"));
+    unread.into_iter().chain(error).map(|what| Severity::Notice.because(what)).collect()
+}
+
+struct LastError;
+
+impl<S: tracing::Subscriber> Layer<S> for LastError {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
+            if field.name() == "message" {
+                *LAST_ERROR.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some((format!("{value:?}"), Instant::now()));
+            }
+        });
+    }
 }
 
 /// Crates whose name alone is a filter. Any other word is more likely a misspelt level, and would switch all logging off.

@@ -65,6 +65,8 @@ pub fn begin_metrics() -> Result<(), Error> {
     show_counter("messages_refused_total", "gRPC requests refused because they were too large");
     show_counter("http_refused_total", "HTTP requests refused because a web page may have sent them");
     show_counter("audit_lines_lost_total", "Lines that could not be written to the audit log");
+    show_counter("log_lines_dropped_total", "Lines of the log that were dropped because nobody read them");
+    metrics::describe_gauge!("server_troubles", "What this server knows to be wrong with itself, by severity");
     Ok(())
 }
 

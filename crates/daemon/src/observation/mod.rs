@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub mod durations;
+mod log_queue;
 pub mod logging;
 pub(crate) mod metrics_page;
 pub(crate) mod process_metrics;

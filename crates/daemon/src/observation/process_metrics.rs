@@ -13,16 +13,22 @@ pub fn resident_bytes() -> Option<f64> {
     Some(number_after("VmRSS:", &fs::read_to_string("/proc/self/status").ok()?)? * KIB)
 }
 
+/// How many files this process has open, and how many it may have.
+pub(crate) fn open_files() -> Option<(f64, f64)> {
+    // One of the open files is the directory itself.
+    let open = fs::read_dir("/proc/self/fd").ok()?.count().saturating_sub(1) as f64;
+    Some((open, number_after("Max open files", &fs::read_to_string("/proc/self/limits").ok()?)?))
+}
+
 /// In the Prometheus text format. The `metrics` crate has no counters with fractions.
 pub(crate) fn render() -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-    // One of the open files is the directory itself.
-    let open_files = fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1) as f64);
+    let (open_files, open_files_max) = open_files().unzip();
     let figures = [
         ("process_resident_memory_bytes", "gauge", "Memory", resident_bytes()),
         ("process_cpu_seconds_total", "counter", "Processor time", cpu_seconds(&read("stat"))),
         ("process_open_fds", "gauge", "Open files and connections", open_files),
-        ("process_max_fds", "gauge", "Limit of open files", number_after("Max open files", &read("limits"))),
+        ("process_max_fds", "gauge", "Limit of open files", open_files_max),
     ];
     let mut text = String::new();
     for (name, kind, help, value) in figures {

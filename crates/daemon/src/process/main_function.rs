@@ -1,7 +1,7 @@
 //! The body of a program's `main`: the runtime, panics, and the error message at the end.
 
 use crate::exit::{Exit, Failure, one_line};
-use crate::observation::traces;
+use crate::observation::{logging, traces};
 use crate::plain_text::escape_line;
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -51,15 +51,12 @@ where
     let outcome = runtime.block_on(future);
     traces::finish(&runtime);
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_MAX);
-    match outcome {
-        Ok(exit) => exit.into(),
-        Err(failure) => {
-            if !failure.message.is_empty() {
-                print_error(program, &failure.message);
-            }
-            failure.exit.into()
-        }
+    let Failure { exit, message } = outcome.map_or_else(|failure| failure, |exit| Failure::new(exit, ""));
+    match message.is_empty() {
+        true => logging::finish(""),
+        false => print_error(program, &message),
     }
+    exit.into()
 }
 
 fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {
@@ -71,9 +68,6 @@ fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {
         .unwrap_or("a panic")
 }
 
-/// Prints one line on stderr. If that fails, there is no other place to report it.
 fn print_error(program: &str, message: &str) {
-    use std::io::Write;
-    let line = format!("{program}: {}\n", escape_line(&one_line(message)));
-    let _nowhere_to_report = std::io::stderr().write_all(line.as_bytes());
+    logging::finish(&format!("{program}: {}\n", escape_line(&one_line(message))));
 }

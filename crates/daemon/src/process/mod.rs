@@ -1,8 +1,9 @@
-//! A process and its machine: settings, the data directory, clocks, and how the process starts and ends.
+//! A process and its machine: settings, the data directory, clocks, its health, and how the process starts and ends.
 
 pub mod calendar;
 pub mod data_directory;
 pub mod environment;
+pub mod health;
 pub(crate) mod known_marks;
 pub(crate) mod main_function;
 pub mod settings;

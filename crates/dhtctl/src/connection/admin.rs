@@ -72,8 +72,8 @@ impl Admin {
         self.in_time(self.leaders.status()).await
     }
 
-    pub(crate) async fn status_with_verifications(&self) -> Result<(ClusterStatus, client::VerifiedAt), Failure> {
-        self.in_time(self.leaders.status_with_verifications()).await
+    pub(crate) async fn status_in_detail(&self) -> Result<(ClusterStatus, client::StatusDetails), Failure> {
+        self.in_time(self.leaders.status_in_detail()).await
     }
 
     /// As [`Admin::status`], from a single viewleader if they have no majority.

@@ -3,11 +3,11 @@
 use super::access::Access;
 use super::files::Files;
 use super::members::Members;
-use super::port;
 use super::service::Service;
+use super::{port, report};
 use crate::namespace::Namespace;
 use crate::storage::{Error, Name, Namespaces};
-use client::{Client, Leaders, Options};
+use client::{Client, Leaders, Options, Reporter};
 use daemon::{Exit, Failure};
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
@@ -19,9 +19,12 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::ErrorCode;
+use types::health::{Program, Task};
 
 /// Shorter than a call's timeout, so that a stuck commit doesn't use up the time of the writes behind it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the end waits for the viewleaders to take the last report.
+const LEAVING_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Where a namespace is served.
@@ -81,16 +84,29 @@ impl Front {
         self.listeners.iter().map(|(_, _, address)| *address)
     }
 
-    /// Waits for the cluster, creates the namespaces that don't exist, and serves until this future is dropped.
+    /// By which operators know this front: its first port, under the name that clients use or else that of its machine.
+    fn own_address(&self) -> String {
+        let Some(address) = self.addresses().next() else { return String::new() };
+        let machine =
+            || std::fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|_| address.ip().is_unspecified());
+        let advertised = Members::new(&self.advertise, address).own_address().map(str::to_owned);
+        advertised
+            .or_else(|| Some(format!("{}:{}", machine()?.trim(), address.port())))
+            .unwrap_or_else(|| address.to_string())
+    }
+
+    /// Waits for the cluster, creates the namespaces that don't exist, and serves until `stop` resolves.
     ///
     /// # Errors
     /// If the cluster refuses the front when it starts.
-    pub async fn serve(self, leaders: Leaders) -> Result<(), Failure> {
+    pub async fn serve(self, leaders: Leaders, stop: impl Future<Output = ()>) -> Result<(), Failure> {
+        let reporter = Reporter::new(leaders.clone(), Program::FRONT, &self.own_address());
         let files = Files::new(daemon::connections::files_max(), self.listeners.len());
-        let (mut ports, mut waiting) = (JoinSet::new(), Vec::new());
+        let (mut ports, mut waiting, mut services) = (JoinSet::new(), Vec::new(), Vec::new());
         for (namespace, listener, address) in self.listeners {
             tracing::info!(%namespace, %address, "listening");
             let (open, service) = watch::channel(None);
+            services.push((namespace.clone(), service.clone()));
             waiting.push((namespace.clone(), Members::new(&self.advertise, address), open));
             ports.spawn(port::Port { namespace, service, tls: self.tls.clone() }.serve(listener, files.clone()));
         }
@@ -106,7 +122,16 @@ impl Front {
             });
             starts.collect::<FuturesUnordered<_>>().try_collect::<()>().await
         };
+        let tasks = || -> Vec<Task> {
+            services.iter().map(|(name, service)| report::task(name, service.borrow().as_deref())).collect()
+        };
         tokio::select! {
+            () = stop => {
+                // Otherwise the viewleaders take the front for lost.
+                let _unheard = tokio::time::timeout(LEAVING_MAX, reporter.clone().leave(tasks())).await;
+                Ok(())
+            }
+            never = reporter.keep_reporting(|| (tasks(), daemon::logging::troubles())) => match never {},
             () = follow_users => Ok(()),
             Err(failure) = start_all => Err(failure),
             Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string())),

@@ -28,6 +28,10 @@ impl Members {
         Members { own_id: id_of(addresses.first().unwrap_or(&listen.to_string())), addresses }
     }
 
+    pub(super) fn own_address(&self) -> Option<&str> {
+        self.addresses.first().map(String::as_str)
+    }
+
     pub(super) fn own_id(&self) -> u64 {
         self.own_id
     }

@@ -18,6 +18,7 @@ mod limits;
 mod members;
 mod pieces;
 mod port;
+mod report;
 mod service;
 mod watch_stream;
 

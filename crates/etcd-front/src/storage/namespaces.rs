@@ -148,6 +148,16 @@ impl Namespaces {
         if is_stored { Ok(()) } else { Err(Error::Exists(name.clone())) }
     }
 
+    /// Whether the namespace with this name is the one that a backup's head belongs to.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn stems_from(&self, name: &Name, head: Bytes) -> Result<bool, Error> {
+        let Some(stored) = self.log(name).stored_head().await? else { return Ok(false) };
+        let id = |head| decode(name, head).map(|head| head.id).ok();
+        Ok(id(stored.value) == id(head))
+    }
+
     /// As [`Namespaces::restore`], from an export, which may not show one instant. Returns `false` for a removed namespace.
     ///
     /// # Errors

@@ -280,6 +280,11 @@ impl Primary {
         };
         self.followers.iter().filter(lags).map(|follower| follower.node).collect()
     }
+
+    /// How far a follower has confirmed the log. `None` for the learner.
+    pub(crate) fn confirmed_by(&self, node: NodeId) -> Option<Seq> {
+        self.followers.iter().find(|follower| follower.node == node && follower.votes).map(|follower| follower.matched)
+    }
 }
 
 /// All other members, and whether they vote.

@@ -1,6 +1,6 @@
 //! Which viewleader the node tries next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use wire::connection;
@@ -21,18 +21,40 @@ pub(crate) struct ViewleaderAddresses {
     leader_hint: Option<String>,
     /// Addresses that accepted a connection and then did not answer, and when.
     silent: BTreeMap<String, Instant>,
+    /// Given addresses at which a server of another cluster has answered.
+    strangers: BTreeSet<String>,
     next: usize,
 }
 
 impl ViewleaderAddresses {
     pub(crate) fn new(given: Vec<String>) -> ViewleaderAddresses {
         let known = watch::Sender::new(given.clone());
-        ViewleaderAddresses { given, known, leader_hint: None, silent: BTreeMap::new(), next: 0 }
+        ViewleaderAddresses {
+            given,
+            known,
+            leader_hint: None,
+            silent: BTreeMap::new(),
+            strangers: BTreeSet::new(),
+            next: 0,
+        }
     }
 
     /// All that are known, and any change of them.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<String>> {
         self.known.subscribe()
+    }
+
+    pub(super) fn given(&self) -> &[String] {
+        &self.given
+    }
+
+    /// P39 (an address is no identity): notes a stranger. Returns whether most of the given addresses have one.
+    pub(super) fn is_stranger(&mut self, address: &str) -> bool {
+        self.is_silent(address);
+        if self.given.iter().any(|given| given == address) && self.strangers.insert(address.to_owned()) {
+            tracing::warn!(address, "a server of another cluster answers at the address of a viewleader");
+        }
+        self.strangers.len() > self.given.len() / 2
     }
 
     pub(super) fn count(&self) -> usize {

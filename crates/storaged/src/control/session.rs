@@ -3,7 +3,7 @@
 //! When a session breaks, the next address is tried at once. [`Reports`] keeps what replicas need to report until a
 //! viewleader hears it. Nothing that is served waits for a session: with every viewleader gone, reads and writes go on.
 //!
-//! A node whose state store hangs keeps no session. The viewleader then counts it as dead and moves its partitions.
+//! P37 (sick servers): a node that can't work says so in its heartbeats. The viewleader then counts it as dead.
 
 use crate::basics::identity::Identity;
 use crate::basics::node_metrics;
@@ -11,13 +11,14 @@ use crate::control::ViewleaderEvent;
 use crate::control::addresses::ViewleaderAddresses;
 use crate::control::clock_exchange::ClockExchange;
 use crate::control::first_numbers::{FirstNumbers, FirstNumbersFile};
-use crate::control::inquiry::{Inquiry, Stale};
+use crate::control::inquiry::{self, Hindrance, Inquiry};
 use crate::control::node_certificate::NodeCertificate;
 use crate::control::silence::Silence;
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::mail::reports::Reports;
 use crate::store::disk_space::{DiskSpace, Room};
+use daemon::health::Health;
 use replcore::{Event, VersionOffset};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,13 +29,15 @@ use tonic::Streaming;
 use types::access::Users;
 use types::limits::{HEARTBEAT_EVERY, MESSAGE_BYTES_MAX};
 use types::{ClusterId, Epoch, ErrorCode, FencingToken, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
-use wire::connection;
 use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, required};
+use wire::health::troubles_to_wire;
 use wire::routes::Routes;
+use wire::strangers::Majority;
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as Up;
+use wire::{Connector, connection};
 
 /// Without a word for this long, the session is over. That is well before a new leader would count this node as dead
 /// (`--node-timeout`). After a session that ended so, the next ones get the second value, until one has lasted for a
@@ -51,6 +54,8 @@ const REGISTRATION_MAX: Duration = Duration::from_millis(700);
 const PATIENT_REGISTRATION_MAX: Duration = Duration::from_secs(3);
 /// The pause after every address has failed.
 const BACKOFF: Duration = Duration::from_millis(100);
+/// The pause after the viewleader has said that this node is sick.
+const KEPT_OUT_PAUSE: Duration = Duration::from_millis(300);
 /// How often the viewleader is asked which grants of locks have ended, at most.
 const ENDED_GRANTS_EVERY: Duration = Duration::from_secs(2);
 /// Messages that may wait on their way up.
@@ -69,6 +74,8 @@ pub(crate) struct NodeDescription {
     pub(crate) preferred_primary: bool,
     /// The highest term that any replica on disk has promised.
     pub(crate) highest_promised: Term,
+    /// The last start has not closed its log.
+    pub(crate) has_crashed: bool,
     pub(crate) started_by: StartedBy,
     pub(crate) flags: Vec<String>,
 }
@@ -90,8 +97,7 @@ pub(crate) struct Session {
     pub(crate) storage_report: Arc<StorageReport>,
     /// This node tells how much room it has, and hears which other nodes have little.
     pub(crate) disk_space: Arc<watch::Sender<DiskSpace>>,
-    /// Whether the state store hangs.
-    pub(crate) store_stalled: watch::Receiver<bool>,
+    pub(crate) health: Health,
     pub(crate) events: mpsc::Sender<ViewleaderEvent>,
     /// When a session last ended because the viewleader was silent.
     pub(crate) last_silence: Option<Instant>,
@@ -117,7 +123,6 @@ impl Session {
         // Since a viewleader last accepted the node.
         let mut failed_attempts = 0;
         while !self.events.is_closed() {
-            self.wait_for_store().await;
             self.viewleaders.forget_silence(|address| self.routes.relay_to(address).is_some());
             let address = self.viewleaders.next();
             let relay = self.routes.relay_to(&address);
@@ -148,13 +153,19 @@ impl Session {
         }
     }
 
-    /// Waits while the state store hangs.
-    async fn wait_for_store(&mut self) {
-        tokio::select! {
-            // An error means that the node is ending.
-            _ = self.store_stalled.wait_for(|stalled| !stalled) => {}
-            () = self.events.closed() => {}
+    /// P39 (an address is no identity): a new node joins the cluster that most of its addresses belong to.
+    async fn choose_cluster(&mut self, connector: &Connector) -> Result<(), String> {
+        let given = self.viewleaders.given();
+        // In an encrypted cluster, the handshake tells.
+        if self.identity.has_joined() || given.len() < 2 || connector.credentials.are_installed() {
+            return Ok(());
         }
+        self.identity.cluster = match inquiry::majority(connector, given).await {
+            Majority::Of(cluster) => cluster,
+            Majority::Unknown => ClusterId::NONE,
+            Majority::Split => return Err("no cluster has most of the addresses in --leaders".to_owned()),
+        };
+        Ok(())
     }
 
     /// One session at one address. Sets `failed_attempts` to 0 once the node is accepted.
@@ -168,8 +179,12 @@ impl Session {
             .map_err(|_| "no connection in time".to_owned())?
             .map_err(|error| connection::root_cause(&error))?;
         let to_any_server = self.certificate.connector.following(self.routes.clone());
+        self.choose_cluster(&to_any_server).await?;
         let asked = self.inquiry.ask(&to_any_server, self.identity, address, self.view.as_deref());
-        asked.await.map_err(|Stale| SessionEnd::ForGood)?;
+        asked.await.map_err(|hindrance| match hindrance {
+            Hindrance::Stale => SessionEnd::ForGood,
+            Hindrance::Unanswered(why) => SessionEnd::Broken(why),
+        })?;
         let mut client = LeadersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (up, outbound) = mpsc::channel(QUEUE_LENGTH);
         send(&up, Up::Register(self.registration()))?;
@@ -192,8 +207,14 @@ impl Session {
                 return Err(SessionEnd::ForGood);
             }
             Down::Registered(registered) => self.on_registered(registered).await?,
-            Down::Refused(error) => return Err(self.on_refused(error).await),
-            Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader)),
+            Down::Refused(error) => return Err(self.on_refused(error, address).await),
+            Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader, address)),
+            Down::KeptOut(why) => {
+                self.reports.symptoms.set_own_sickness(why.clone());
+                self.viewleaders.set_leader(address);
+                tokio::time::sleep(KEPT_OUT_PAUSE).await;
+                return Err(SessionEnd::Broken(why));
+            }
             _ => return Err(SessionEnd::Broken("the first answer does not answer the registration".to_owned())),
         }
         *failed_attempts = 0;
@@ -214,7 +235,6 @@ impl Session {
         let mut heartbeats = tokio::time::interval(HEARTBEAT_EVERY);
         heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let reports = self.reports.clone();
-        let mut store_stalled = self.store_stalled.clone();
         let mut round_trip_us = 0;
         let mut silence = Silence::begin(Instant::now());
         let mut asked: Option<Instant> = None;
@@ -227,14 +247,11 @@ impl Session {
                     if matches!(message, Down::Heartbeat(_)) && let Some(asked) = asked.take() {
                         round_trip_us = u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX);
                     }
-                    self.on_message(message).await?;
+                    self.on_message(message, address).await?;
                     continue;
                 }
                 _ = heartbeats.tick() => {}
                 () = reports.urgent() => {}
-                true = is_stalled(&mut store_stalled) => {
-                    return Err(SessionEnd::Broken("the state store of this node hangs".to_owned()));
-                }
             }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
             let silent_for = silence.length(Instant::now());
@@ -277,9 +294,9 @@ impl Session {
             ..
         } = self.description.clone();
         v1::Register {
-            cluster: match self.identity.has_joined() {
-                true => cluster_to_wire(self.identity.cluster),
-                false => bytes::Bytes::new(),
+            cluster: match self.identity.cluster {
+                ClusterId::NONE => bytes::Bytes::new(),
+                cluster => cluster_to_wire(cluster),
             },
             node: self.identity.node.0,
             incarnation: self.identity.incarnation.0,
@@ -295,6 +312,8 @@ impl Session {
             started_by: Some(v1::StartedBy { flags, ..started_by.into() }),
             public_key: self.certificate.public_key(),
             clock_question: self.clocks.ask(),
+            troubles: troubles_to_wire(self.health.troubles()),
+            crashed: self.description.has_crashed,
         }
     }
 
@@ -303,7 +322,7 @@ impl Session {
     }
 
     fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
-        let storage = self.storage_report.take();
+        let (storage, symptoms) = (self.storage_report.take(), &self.reports.symptoms);
         let (token_question, unknown_token) = self.reports.token_questions.open().unwrap_or_default();
         v1::Heartbeat {
             token_question,
@@ -327,6 +346,9 @@ impl Session {
             trust_generation: self.certificate.generation(),
             certificate_expires_s: self.certificate.expires_s(),
             synced: self.inquiry.history.position.get(),
+            troubles: troubles_to_wire(self.health.troubles()),
+            unreachable_peers: symptoms.unreachable().iter().map(|node| node.0).collect(),
+            stuck_followers: symptoms.stuck_followers(Instant::now()).iter().map(|node| node.0).collect(),
             ..Default::default()
         }
     }
@@ -386,7 +408,7 @@ impl Session {
         self.tell(ViewleaderEvent::View(view)).await
     }
 
-    async fn on_message(&mut self, message: Down) -> Result<(), SessionEnd> {
+    async fn on_message(&mut self, message: Down, address: &str) -> Result<(), SessionEnd> {
         match message {
             Down::View(update) => {
                 // If a delta does not fit, a new session begins with the whole view.
@@ -418,6 +440,7 @@ impl Session {
             }
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
+                self.reports.symptoms.set_own_sickness(reply.sickness);
                 self.clocks.hear(reply.clock_question, reply.clock_answer);
                 let low = reply.low_space.into_iter().map(NodeId).collect();
                 self.disk_space
@@ -437,13 +460,16 @@ impl Session {
             }
             // The next registration will tell whether it is for good.
             Down::Refused(error) => Err(SessionEnd::Broken(error.message)),
-            Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader)),
-            Down::Registered(_) => Err(SessionEnd::Broken("a second registration".to_owned())),
+            Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader, address)),
+            Down::Registered(_) | Down::KeptOut(_) => Err(SessionEnd::Broken("a second registration".to_owned())),
         }
     }
 
-    fn on_not_leader(&mut self, not_leader: &v1::NotLeader) -> SessionEnd {
-        self.viewleaders.set_leader(&not_leader.leader_address);
+    fn on_not_leader(&mut self, not_leader: &v1::NotLeader, address: &str) -> SessionEnd {
+        // A leader that has lost its majority names itself.
+        if not_leader.leader_address != address {
+            self.viewleaders.set_leader(&not_leader.leader_address);
+        }
         SessionEnd::Broken(match not_leader.leader_address.as_str() {
             "" => "it does not lead, and knows no leader".to_owned(),
             leader => format!("it does not lead; the leader may be at {leader}"),
@@ -451,8 +477,16 @@ impl Session {
     }
 
     /// A registration was refused: for now, or for good.
-    async fn on_refused(&mut self, error: v1::Error) -> SessionEnd {
+    async fn on_refused(&mut self, error: v1::Error, address: &str) -> SessionEnd {
         match ErrorCode::from_number(error.code) {
+            // P39 (an address is no identity): only a start with the wrong --leaders ends.
+            ErrorCode::WrongCluster
+                if !self.viewleaders.is_stranger(address)
+                    || self.inquiry.is_registered()
+                    || !self.identity.has_joined() =>
+            {
+                SessionEnd::Broken(error.message)
+            }
             ErrorCode::WrongCluster | ErrorCode::Refused | ErrorCode::Invalid => {
                 // The receiver ends the node. Without one, the node is ending already.
                 let _ended = self.tell(ViewleaderEvent::Refused(error.message)).await;
@@ -469,11 +503,6 @@ impl Session {
     async fn tell(&self, event: ViewleaderEvent) -> Result<(), SessionEnd> {
         self.events.send(event).await.map_err(|_| SessionEnd::ForGood)
     }
-}
-
-/// Resolves to true when the state store hangs, and to false when the node ends.
-async fn is_stalled(stalled: &mut watch::Receiver<bool>) -> bool {
-    stalled.wait_for(|stalled| *stalled).await.is_ok()
 }
 
 /// Never waits: a session whose messages don't leave is over.

@@ -26,9 +26,16 @@ pub(crate) struct KnownView {
     pub(crate) viewleaders: watch::Receiver<Vec<String>>,
     pub(crate) environment: Environment,
     pub(crate) marks: KnownMarks,
+    /// What this start advertises.
+    pub(crate) address: String,
 }
 
 impl KnownView {
+    /// P39 (an address is no identity): a view that doesn't have this node's address is from before a move, or this is a copy.
+    fn fits(address: &str, view: &View) -> bool {
+        view.nodes.values().any(|node| node.address == address)
+    }
+
     fn refusal(&self, code: ErrorCode, what: &str) -> v1::Error {
         let viewleaders = self.viewleaders.borrow().join(", ");
         error(code, format!("this is a storage node, and {what}; ask a viewleader: {viewleaders}"))
@@ -67,7 +74,7 @@ impl Leaders for KnownView {
             return Ok(Response::new(reply));
         }
         (reply.cluster, reply.epoch) = (cluster_to_wire(view.cluster), view.epoch.0);
-        if linearizable {
+        if linearizable || !KnownView::fits(&self.address, &view) {
             reply.error = Some(self.refusal(ErrorCode::NoLeader, "its view may not be the newest"));
         } else {
             reply.update = (view.epoch.0 > have_epoch).then(|| update(None, &view));
@@ -88,15 +95,15 @@ impl Leaders for KnownView {
     ) -> Result<Response<Self::WatchViewStream>, Status> {
         let visitor = Visitor::of(&request)?;
         let have_epoch = request.into_inner().have_epoch;
-        let start = (self.view.clone(), visitor, None::<Arc<View>>);
-        let updates = stream::unfold(start, move |(mut views, mut visitor, sent)| async move {
+        let start = (self.view.clone(), self.address.clone(), visitor, None::<Arc<View>>);
+        let updates = stream::unfold(start, move |(mut views, address, mut visitor, sent)| async move {
             let sent_epoch = sent.as_ref().map_or(have_epoch, |sent| sent.epoch.0);
-            let is_news = |view: &Arc<View>| view.cluster != ClusterId::NONE && view.epoch.0 > sent_epoch;
+            let is_news = |view: &Arc<View>| view.epoch.0 > sent_epoch && KnownView::fits(&address, view);
             // An error means that the node is ending.
             let view = views.wait_for(is_news).await.ok()?.clone();
             visitor.check_user().ok()?;
             let update = update(sent.as_deref(), &view);
-            Some((Ok(update), (views, visitor, Some(view))))
+            Some((Ok(update), (views, address, visitor, Some(view))))
         });
         Ok(Response::new(Box::pin(updates)))
     }
@@ -137,6 +144,10 @@ impl Leaders for KnownView {
 
     async fn audit(&self, _: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
         Ok(Response::new(v1::AuditReply { error: self.only_viewleaders() }))
+    }
+
+    async fn report(&self, _: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
+        Ok(Response::new(v1::ReportReply { error: self.only_viewleaders() }))
     }
 
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {

@@ -20,6 +20,8 @@ use types::{Caller, Incarnation, NodeId};
 use wire::v1;
 use wire::v1::peer_server::Peer;
 
+const PADDING_BYTES_MAX: usize = 64 << 10;
+
 pub(crate) struct PeerService {
     admission: Arc<Admission>,
 }
@@ -40,6 +42,16 @@ impl Peer for PeerService {
         let outbound = Outbound::attach(peer.outbox.clone());
         tokio::spawn(peer.run(outbound.number(), pending()));
         Ok(Response::new(OutboundAnswer(outbound)))
+    }
+
+    async fn probe(&self, request: Request<v1::PeerProbe>) -> Result<Response<v1::PeerProbe>, Status> {
+        let probe = request.into_inner();
+        // A node that is still reading its disk is reachable, too.
+        match self.admission.node().map(|node| node.identity.node) {
+            Some(own) if own.0 != probe.node => Err(Status::failed_precondition(format!("this is {own}"))),
+            _ if probe.padding.len() > PADDING_BYTES_MAX => Err(Status::invalid_argument("the padding is too long")),
+            _ => Ok(Response::new(probe)),
+        }
     }
 }
 

@@ -15,5 +15,6 @@ pub(crate) mod reply_to;
 pub(crate) mod reports;
 pub(crate) mod request_counts;
 pub(crate) mod shard_inbox;
+pub(crate) mod symptoms;
 pub(crate) mod token_questions;
 pub(crate) mod voucher;

@@ -4,6 +4,7 @@
 //! nodes, and no report is lost, however long no viewleader can be reached.
 
 use crate::mail::request_counts::RequestCounts;
+use crate::mail::symptoms::Symptoms;
 use crate::mail::token_questions::TokenQuestions;
 use replcore::VersionOffset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ pub(crate) struct Reports {
     shards_caught_up: AtomicUsize,
     pub(crate) requests: RequestCounts,
     pub(crate) token_questions: TokenQuestions,
+    pub(crate) symptoms: Symptoms,
 }
 
 #[derive(Debug, Default)]

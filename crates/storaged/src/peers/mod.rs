@@ -1,8 +1,8 @@
 //! The streams between storage nodes: one per pair, opened by the node with the lower id.
 //!
 //! [`stream`] runs one stream, over gRPC or [`plain`] connections. [`supervisor`] keeps a stream to every peer up, and tells
-//! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer, and
-//! [`detours`] goes around cuts. What the streams send
+//! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer,
+//! [`probes`] those that clients can't reach, and [`detours`] goes around cuts. What the streams send
 //! waits in [`crate::mail::outbox::peer`].
 //!
 //! Invariants:
@@ -12,6 +12,7 @@
 
 pub(crate) mod detours;
 pub(crate) mod plain;
+mod probes;
 pub(crate) mod silent_peers;
 pub(crate) mod stream;
 pub(crate) mod supervisor;

@@ -3,6 +3,7 @@
 
 pub mod cli;
 pub(crate) mod node;
+mod own_troubles;
 pub(crate) mod runtime;
 pub(crate) mod servers;
 pub(crate) mod several_nodes;

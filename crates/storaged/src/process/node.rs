@@ -29,9 +29,9 @@ use crate::routing::admission::Admission;
 use crate::store::disk::{NodeDisk, blocking};
 use crate::store::disk_space::DiskSpace;
 use crate::store::disk_space::monitor::DiskMonitor;
-use crate::store::engine_threads::store_progress::StoreProgress;
 use crate::store::scrub::{Scrub, repair};
 use daemon::gate::{AuditLog, Gate};
+use daemon::health::{Health, Watched};
 use daemon::security::keep_host_valid;
 use daemon::shutdown::Shutdown;
 use daemon::{DataDirectory, Examiner};
@@ -122,10 +122,14 @@ async fn live(
 
     let users = UserTable::open(directory.clone(), failure.clone())?;
     let gate = Gate::new(users.subscribe(), wire::calls::needs, AuditLog::in_directory(directory.path()));
+    gate.belongs_to(disk.identity.cluster);
     let known = disk.replayed.view.newest().cloned().filter(|_| disk.identity.has_joined());
     let view = watch::Sender::new(known.clone().unwrap_or_else(no_view));
     let viewleaders = ViewleaderAddresses::new(config.leaders.clone());
-    let progress = StoreProgress::default();
+    let health = Health::default();
+    let watched = Watched { data_dir, log: "wal", others: &["identity", "state"], manages_space: true };
+    let _health = AbortOnDropHandle::new(tokio::spawn(health.watch(watched, &config.environment)?));
+    let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let disk_space = Arc::new(watch::Sender::new(DiskSpace::default()));
     let disk_monitor = DiskMonitor::begin(config, disk_space.clone()).await?;
     let (admission, reports) = (Arc::new(Admission::closed()), Arc::new(Reports::default()));
@@ -134,6 +138,7 @@ async fn live(
         viewleaders: viewleaders.subscribe(),
         environment: config.environment.clone(),
         marks: disk.marks.clone(),
+        address: address.clone(),
     };
     let version = env!("CARGO_PKG_VERSION");
     let routes = Routes::default();
@@ -142,9 +147,8 @@ async fn live(
     let redis_port = redis.as_ref().map(RedisPort::number);
     let ports = Ports { grpc, http, host_names: config.host_names(), redis };
     let mut servers =
-        Servers::start(&admission, known_view, gate, (progress.stalled(), examiner), ports, stop.clone())?;
+        Servers::start(&admission, known_view, gate.clone(), (health.clone(), examiner), ports, stop.clone())?;
 
-    let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let known_servers = KnownServers { view: view.subscribe(), viewleaders: viewleaders.subscribe() };
     let detours = Detours::new(routes.clone(), config.environment.connector(), address.clone(), known_servers);
     let _detours = config.detours.then(|| AbortOnDropHandle::new(tokio::spawn(detours.run())));
@@ -158,6 +162,7 @@ async fn live(
         weight: config.weight,
         preferred_primary: config.preferred_primary,
         highest_promised: disk.replayed.highest_promised(),
+        has_crashed: disk.replayed.has_crashed,
     };
     tracing::info!(
         address = description.address,
@@ -182,7 +187,7 @@ async fn live(
         reports: reports.clone(),
         storage_report: storage_report.clone(),
         disk_space,
-        store_stalled: progress.stalled(),
+        health: health.clone(),
         events,
         last_silence: None,
     };
@@ -202,6 +207,7 @@ async fn live(
             return not_accepted.map_or(Ok(()), |outcome| outcome.map(|_| ()));
         }
     };
+    gate.belongs_to(identity.cluster);
     let joined = disk.join(&directory, &identity, first_view).await?;
     view.send_replace(joined.view.clone());
     let members = view.subscribe();
@@ -217,7 +223,7 @@ async fn live(
         routes,
         reports,
         storage_report,
-        progress,
+        health,
         disk_monitor,
         failure,
         heard,

@@ -14,6 +14,7 @@ use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::{ShardHandle, ShardInput, Shards};
 use crate::mail::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
+use crate::process::own_troubles;
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::forwarding;
 use crate::shard::{RecoveredReplica, Shard, ShardContext};
@@ -31,6 +32,7 @@ use crate::store::memory_account::MemoryAccount;
 use crate::store::scrub::worker::ScrubWorker;
 use crate::store::scrub::{self, Scrub};
 use client::NodeStreams;
+use daemon::health::Health;
 use engine::Engine;
 use replcore::{Replica, ReplicaMeta, Settings};
 use std::collections::BTreeMap;
@@ -69,12 +71,13 @@ impl NodeRuntime {
         routes: Routes,
         reports: Arc<Reports>,
         storage_report: Arc<StorageReport>,
-        progress: StoreProgress,
+        health: Health,
         disk_monitor: DiskMonitor,
         failure: Arc<NodeFailure>,
         events: mpsc::Receiver<ViewleaderEvent>,
     ) -> Result<NodeRuntime, Error> {
         let JoinedDisk { identity, history, marks, view, partitions, log, engine } = joined;
+        let progress = StoreProgress::new(health.clone());
         let (applier, applier_thread) = Applier::spawn(engine.clone(), failure.clone(), progress.clone())?;
         let (snapshot_reader, snapshot_thread) = SnapshotReader::spawn(engine.clone(), failure.clone())?;
         let (scan_reader, scan_thread) = ScanReader::spawn(engine.clone(), failure.clone())?;
@@ -134,7 +137,7 @@ impl NodeRuntime {
             reports: reports.clone(),
             view: durable_view.subscribe(),
             connector: connector.clone(),
-            routes,
+            routes: routes.clone(),
             calendar: config.environment.calendar(),
             history,
             marks,
@@ -193,6 +196,7 @@ impl NodeRuntime {
         };
         let mut helpers = JoinSet::new();
         helpers.spawn(peers.clone().watch_peers());
+        helpers.spawn(peers.clone().probe_peers());
         helpers.spawn(peers.follow_view());
         helpers.spawn(installer.run(events, rewrite_queue));
         helpers.spawn(forwarding);
@@ -201,7 +205,8 @@ impl NodeRuntime {
         helpers.spawn(scrub_worker.run());
         helpers.spawn(compactor.run(engine.clone(), shards.clone(), disk_monitor.space()));
         helpers.spawn(progress.watch());
-        helpers.spawn(disk_monitor.run());
+        helpers.spawn(disk_monitor.run(health.clone()));
+        helpers.spawn(own_troubles::watch(health, config.environment.calendar(), routes));
         admission.open(Arc::new(node));
         let engine_threads = [applier_thread, snapshot_thread, scan_thread];
         Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, scrub, log, engine })

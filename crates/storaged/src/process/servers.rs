@@ -17,13 +17,14 @@ use daemon::browser_guard::HostNames;
 use daemon::connections;
 use daemon::gate::{Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
+use daemon::health::{Health, Source};
 use daemon::relay::RelayService;
 use door::{ClusterClient, Door};
 use redis_front::RedisPort;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -64,7 +65,7 @@ impl Servers {
         admission: &Arc<Admission>,
         known_view: KnownView,
         gate: Gate,
-        (store_stalled, examiner): (watch::Receiver<bool>, Examiner),
+        (node_health, examiner): (Health, Examiner),
         ports: Ports,
         stop: CancellationToken,
     ) -> Result<Servers, Error> {
@@ -126,7 +127,7 @@ impl Servers {
                 .await
                 .map_err(|error| Error::Serve { address, reason: connection::root_cause(&error) })
         });
-        let readiness = readiness(admission.clone(), store_stalled);
+        let readiness = readiness(admission.clone(), node_health);
         let version = env!("CARGO_PKG_VERSION");
         let admin = Admin {
             program: "storaged",
@@ -172,7 +173,7 @@ impl Servers {
     }
 }
 
-fn readiness(admission: Arc<Admission>, store_stalled: watch::Receiver<bool>) -> Readiness {
+fn readiness(admission: Arc<Admission>, health: Health) -> Readiness {
     Arc::new(move || {
         let (accepted, has_map) = match admission.node() {
             None => (Some("no viewleader has accepted this start of the node yet".to_owned()), None),
@@ -182,12 +183,14 @@ fn readiness(admission: Arc<Admission>, store_stalled: watch::Receiver<bool>) ->
         let is_behind = admission.node().is_some_and(|node| !node.reports.has_caught_up(node.shards.count()));
         let behind = is_behind.then(|| "some replicas have not caught up since the start".to_owned());
         let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
-        let stalled = store_stalled.borrow().then(|| "a call to the state store hangs".to_owned());
+        let stalled = health.has(Source::StateStore).then(|| "a call to the state store hangs".to_owned());
+        let sickness = health.disabling().or_else(|| admission.node()?.reports.symptoms.own_sickness());
         vec![
             Check { name: "accepted", failing: accepted },
             Check { name: "partition-map", failing: has_map },
             Check { name: "caught-up", failing: behind },
             Check { name: "state-store", failing: stalled },
+            Check { name: "health", failing: sickness },
             Check { name: "not-stopping", failing: stopping },
         ]
     })

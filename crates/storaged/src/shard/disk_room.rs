@@ -39,6 +39,10 @@ impl DiskRoom {
         self.space.here
     }
 
+    pub(super) fn is_lost(&self) -> bool {
+        self.space.is_lost
+    }
+
     fn has_room(&self, view: &View, node: NodeId) -> bool {
         let is_alive = node == self.own || view.nodes.get(&node).is_some_and(|info| info.alive);
         is_alive && !self.space.is_low(node, self.own)
@@ -61,7 +65,8 @@ impl DiskRoom {
             return None;
         }
         if self.space.here == Room::NoneLeft {
-            return Some(ErrorCode::DiskFull);
+            // Another node takes over from a sick one.
+            return Some(if self.space.is_lost { ErrorCode::Unavailable } else { ErrorCode::DiskFull });
         }
         let partitions = policy::stores_values_in(operation, view).into_iter();
         let mut refusals = partitions.filter_map(|partition| {

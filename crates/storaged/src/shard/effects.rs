@@ -67,13 +67,16 @@ impl Shard {
     /// The replica begins or ceases to serve as primary.
     fn on_serving(&mut self, slot: usize, partition: PartitionId, term: Option<Term>) {
         tracing::debug!(%partition, ?term, "serving");
-        let mut behind = Vec::new();
+        let mut followers = FollowerReport::default();
         if let Some(hosted) = self.replicas.get_mut(slot) {
-            behind = hosted.replica.lagging_followers();
+            if term.is_some() {
+                followers = FollowerReport { filled: None, ..FollowerReport::of(&hosted.replica) };
+            }
             hosted.serving = term;
-            hosted.reported = FollowerReport { behind: behind.clone(), filled: None };
+            hosted.reported.clone_from(&followers);
         }
-        self.context.reports.serving(partition, term, behind);
+        self.context.reports.symptoms.set_lagging(partition, &followers.confirmed, std::time::Instant::now());
+        self.context.reports.serving(partition, term, followers.behind);
         if term.is_none() {
             self.feeds.end(slot, ErrorCode::NotPrimary);
             self.timers.end(slot);

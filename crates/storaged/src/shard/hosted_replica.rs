@@ -3,7 +3,7 @@
 use crate::basics::clock::{Clock, Moment};
 use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{MemoryUse, Replica, StampClock, StampWindow};
-use types::{ErrorCode, NodeId, Stamp, Term, Time};
+use types::{ErrorCode, NodeId, Seq, Stamp, Term, Time};
 use wire::requests::ClientOperation;
 
 #[derive(Debug)]
@@ -29,8 +29,18 @@ pub(crate) struct HostedReplica {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct FollowerReport {
     pub(crate) behind: Vec<NodeId>,
+    /// Those of them that vote, and how far each has confirmed the log.
+    pub(crate) confirmed: Vec<(NodeId, Seq)>,
     /// The learner that has caught up.
     pub(crate) filled: Option<NodeId>,
+}
+
+impl FollowerReport {
+    pub(super) fn of(replica: &Replica) -> FollowerReport {
+        let behind = replica.lagging_followers();
+        let confirmed = behind.iter().filter_map(|node| Some((*node, replica.confirmed_by(*node)?))).collect();
+        FollowerReport { behind, confirmed, filled: replica.caught_up_learner() }
+    }
 }
 
 impl HostedReplica {

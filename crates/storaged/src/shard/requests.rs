@@ -18,6 +18,8 @@ use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
+const DIRECTORY_LOST: &str =
+    "the node's data directory was deleted, moved or unmounted; nothing was done, see dhtctl status";
 const NEVER_ISSUED: &str = "this fencing token was never issued by this cluster; acquire the lock, and use its token";
 
 enum Verdict {
@@ -91,7 +93,7 @@ impl Shard {
             return Verdict::Refuse(ErrorCode::Overloaded, None);
         }
         if let Some(code) = self.disk.refusal(&self.context.view, hosted, &request.operation) {
-            return Verdict::Refuse(code, None);
+            return Verdict::Refuse(code, self.disk.is_lost().then_some(DIRECTORY_LOST));
         }
         match hosted.place_in_time(&mut request.operation, &self.context.clock, self.now) {
             Ok(forget_before) => Verdict::Go(forget_before),

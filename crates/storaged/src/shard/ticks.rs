@@ -104,11 +104,11 @@ impl Shard {
         if hosted.serving.is_none() {
             return;
         }
-        let now =
-            FollowerReport { behind: hosted.replica.lagging_followers(), filled: hosted.replica.caught_up_learner() };
+        let now = FollowerReport::of(&hosted.replica);
         if now != hosted.reported {
             hosted.reported.clone_from(&now);
             let partition = hosted.replica.partition();
+            self.context.reports.symptoms.set_lagging(partition, &now.confirmed, std::time::Instant::now());
             self.context.reports.followers(partition, now.behind, now.filled);
         }
     }

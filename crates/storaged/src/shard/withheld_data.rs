@@ -2,12 +2,16 @@
 //! data had been lost on the way, so the sender repeats it.
 
 use replcore::{Body, Message};
+use types::Batch;
 
-/// Without new entries. The commit index stays, because only committed changes can be given to the engine.
+/// Without new entries, except the empty ones that begin a term: a new primary serves no reads before. The commit index stays,
+/// because only committed changes can be given to the engine.
 pub(super) fn without_entries(message: Message) -> Message {
     match message.body {
-        Body::Prepare { prev, committed, held_by_all, .. } => {
-            Message { body: Body::Prepare { prev, entries: Vec::new(), committed, held_by_all }, ..message }
+        Body::Prepare { prev, mut entries, committed, held_by_all } => {
+            let empty = Batch::default().encode();
+            entries.truncate(entries.iter().take_while(|entry| entry.payload == empty).count());
+            Message { body: Body::Prepare { prev, entries, committed, held_by_all }, ..message }
         }
         _ => message,
     }
@@ -32,7 +36,9 @@ mod tests {
         let (prev, committed) = (EntryId { term: Term(2), seq: Seq(3) }, Seq(3));
         let prepare =
             |entries| Message { term: Term(2), body: Body::Prepare { prev, entries, committed, held_by_all: Seq(1) } };
-        assert_eq!(without_entries(prepare(vec![entry])), prepare(Vec::new()));
+        assert_eq!(without_entries(prepare(vec![entry.clone()])), prepare(Vec::new()));
+        let start = Entry { payload: Batch::default().encode(), ..entry };
+        assert_eq!(without_entries(prepare(vec![start.clone(), entry, start.clone()])), prepare(vec![start]));
         let other = Message { term: Term(2), body: Body::Prepared { seq: Seq(4) } };
         assert_eq!(without_entries(other.clone()), other);
         assert_eq!(without_chunk(other.clone()), Some(other));

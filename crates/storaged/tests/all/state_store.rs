@@ -17,7 +17,7 @@ use wire::v1::response::Result as Outcome;
 
 /// Guards against a node whose state store hangs and that goes on claiming to be healthy, so that nobody takes over.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_store_hangs_sends_no_heartbeats() {
+async fn a_node_whose_store_hangs_says_so() {
     let leaders = FakeLeaders::new(1, 4);
     let (address, _stop) = leaders.serve().await;
     let directory = tempfile::tempdir().unwrap();
@@ -32,11 +32,16 @@ async fn a_node_whose_store_hangs_sends_no_heartbeats() {
     let mut kv = Asker::new(&node_address);
     let _counted_without_it = kv.sizes().await;
 
-    let is_heartbeat = |said: &Up| matches!(said, Up::Heartbeat(v1::Heartbeat { .. }));
-    let silence = async { while leaders.hears_within(Duration::from_millis(700), is_heartbeat).await {} };
-    tokio::time::timeout(Duration::from_secs(15), silence).await.expect("the node claims to be healthy");
+    let is_disabled = |said: &Up| match said {
+        Up::Heartbeat(heartbeat) => {
+            Some(types::health::disabling(&wire::health::troubles_from_wire(heartbeat.troubles.clone())).is_some())
+        }
+        _ => None,
+    };
+    let patience = Duration::from_secs(15);
+    assert!(leaders.hears_within(patience, |said| is_disabled(said) == Some(true)).await, "it claims to be healthy");
     engine.end_hanging();
-    assert!(leaders.hears_within(Duration::from_secs(10), is_heartbeat).await, "the node is healthy again");
+    assert!(leaders.hears_within(patience, |said| is_disabled(said) == Some(false)).await, "it is healthy again");
     assert_eq!(kv.sizes().await.iter().map(|size| size.keys).sum::<u64>(), 1);
     node.stop().await;
 }

@@ -1,5 +1,7 @@
 //! What a verdict is based on.
 
+use crate::Sickness;
+use types::health::{Severity, Trouble};
 use types::{Duty, NodeId, StartedBy};
 
 /// The state of the cluster, as far as a [`verdict`](super::verdict()) needs it.
@@ -23,8 +25,16 @@ pub struct Facts {
     pub is_paused: bool,
     /// How long a node must be dead before its replicas are rebuilt on other nodes.
     pub replace_after_ms: u64,
-    /// Everything that no case explains better, one line each.
-    pub alarms: Vec<String>,
+    /// A restore has begun, and not ended.
+    pub restore: Option<Restore>,
+    /// Everything that no case explains better, each as a whole line. Notices don't change the verdict.
+    pub troubles: Vec<Trouble>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Restore {
+    Running,
+    Interrupted,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -36,7 +46,12 @@ pub struct Viewleader {
     pub address: String,
     /// `host:port` of HTTP; empty if unknown.
     pub http_address: String,
+    /// Whether it answers and works.
     pub is_reachable: bool,
+    /// Why it doesn't work although it answers, in its own words.
+    pub disabled: Option<String>,
+    /// A server of another cluster answers at its address.
+    pub has_stranger: bool,
     pub started_by: StartedBy,
     /// The other flags of the command that has started it.
     pub flags: Vec<String>,
@@ -56,6 +71,9 @@ pub struct Node {
     pub http_address: String,
     pub zone: String,
     pub alive: bool,
+    /// Whether the present leader has had a heartbeat from it.
+    pub has_reported: bool,
+    pub sickness: Option<Sickness>,
     pub duty: Duty,
     /// `None` if it is alive, or died before the present leader was elected.
     pub dead_for_ms: Option<u64>,
@@ -76,7 +94,10 @@ pub struct Node {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Partitions {
     pub all: usize,
+    /// Most replicas are dead, damaged, or on nodes whose sickness [puts them out](Sickness::puts_out).
     pub without_majority: usize,
+    /// No primary has reported to the present leader that it serves them.
+    pub unreported: usize,
     /// Most replicas are alive, but none has served as the primary for some time.
     pub without_primary: usize,
     /// Most replicas have nearly full disks.
@@ -86,8 +107,23 @@ pub struct Partitions {
 }
 
 impl Facts {
+    /// Without the sick nodes that only count as dead.
     pub(super) fn dead(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| !node.alive)
+        self.nodes.iter().filter(|node| !node.alive && !node.sickness.as_ref().is_some_and(Sickness::puts_out))
+    }
+
+    /// The nodes whose sickness is of this kind.
+    pub(super) fn sick(&self, is_meant: fn(&Sickness) -> bool) -> impl Iterator<Item = (&Node, &Sickness)> {
+        self.nodes.iter().filter_map(move |node| Some((node, node.sickness.as_ref().filter(|it| is_meant(it))?)))
+    }
+
+    pub(super) fn first_trouble(&self, least: Severity) -> Option<&str> {
+        self.troubles.iter().find(|trouble| trouble.severity >= least).map(|trouble| trouble.what.as_str())
+    }
+
+    /// Whether the leader has not heard enough to judge the cluster.
+    pub fn awaits_reports(&self) -> bool {
+        self.partitions.unreported > 0 || self.nodes.iter().any(|node| node.alive && !node.has_reported)
     }
 
     pub(super) fn missing_viewleaders(&self) -> impl Iterator<Item = &Viewleader> {

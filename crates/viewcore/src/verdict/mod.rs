@@ -5,52 +5,41 @@
 
 mod commands;
 mod facts;
+mod sentence;
+mod sick_servers;
 
-pub use facts::{Facts, Node, Partitions, Viewleader};
+pub use facts::{Facts, Node, Partitions, Restore, Viewleader};
+pub use sentence::{Level, Verdict};
 
-use crate::words::{duration, list, number, partitions};
+use crate::words::{duration, number, partitions};
 use commands::{another_node, elsewhere, host, restart_node, restart_viewleader};
+use sentence::{named, next_failure, next_viewleader_failure, said};
+use sick_servers::{node_behind, node_sick, sick_majority, viewleader_sick};
 use types::Duty;
-
-/// How bad it is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Level {
-    Fine,
-    /// Users notice nothing yet, but somebody should do something, or know about it.
-    Care,
-    /// Users notice it.
-    Bad,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Verdict {
-    pub level: Level,
-    pub sentence: String,
-    /// What it means for users.
-    pub meaning: String,
-    /// What to do.
-    pub advice: String,
-    /// The command that does it; empty if there is none.
-    pub command: String,
-    /// What happens then, or what else can be done; may be empty.
-    pub afterwards: String,
-}
+use types::health::Severity;
 
 type Case = fn(&Facts) -> Option<Verdict>;
 
 const CASES: &[Case] = &[
+    sick_majority,
     majority_lost,
     no_primary,
     no_viewleader_majority,
     changes_halted,
     waiting_for_nodes,
     no_room,
+    restore_unfinished,
+    users_notice,
+    node_sick,
     node_dead,
+    viewleader_sick,
     viewleader_missing,
     disk_nearly_full,
+    node_behind,
     moves_paused,
     too_few_nodes,
     other_alarm,
+    reports_missing,
 ];
 
 /// The most important thing to know about the cluster.
@@ -66,21 +55,6 @@ pub fn odd_clock(server: &str, address: &str, ahead_ms: i64) -> String {
     format!(
         "the clock of {server} ({address}) is {by} {way} the other servers: synchronise it, for example with chrony"
     )
-}
-
-fn said(level: Level, sentence: impl Into<String>, meaning: impl Into<String>) -> Verdict {
-    let (sentence, meaning) = (sentence.into(), meaning.into());
-    Verdict { level, sentence, meaning, advice: String::new(), command: String::new(), afterwards: String::new() }
-}
-
-impl Verdict {
-    fn advise(self, advice: impl Into<String>, command: impl Into<String>) -> Verdict {
-        Verdict { advice: advice.into(), command: command.into(), ..self }
-    }
-
-    fn then(self, afterwards: impl Into<String>) -> Verdict {
-        Verdict { afterwards: afterwards.into(), ..self }
-    }
 }
 
 fn majority_lost(facts: &Facts) -> Option<Verdict> {
@@ -130,16 +104,19 @@ fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
     let missing: Vec<&Viewleader> = facts.missing_viewleaders().collect();
     let (all, there) = (facts.viewleaders.len(), facts.viewleaders.len() - missing.len());
     if there > all / 2 {
-        let meaning = "Reads and writes go on. Locks, leases and failovers wait for the new leader.";
+        let meaning = "Reads and writes don't need one. Locks, leases and failovers wait for the new leader.";
         let verdict = said(Level::Care, "The viewleaders are electing a leader.", meaning);
         return Some(verdict.advise("Nothing to do. It takes about a second.", ""));
     }
-    let meaning = "Reads and writes go on. But if a storage node fails now, no other takes over, and locks and leases \
-                   can't change.";
+    let meaning = "Reads and writes don't need them, but nobody watches the storage nodes now. If one fails, no other takes \
+                   over, and locks and leases can't change.";
     let verdict = said(Level::Bad, "The viewleaders have no majority.", meaning);
     let first = missing.first()?;
     let needed = all / 2 + 1;
     let verdict = verdict.then(format!("{needed} of {all} viewleaders are enough."));
+    if let Some(why) = sick_servers::why_missing(first) {
+        return Some(verdict.advise(why, ""));
+    }
     let start = format!("Start {} again{}", first.name(), host(facts, &first.address));
     Some(match restart_viewleader(facts, first) {
         Some(command) => verdict.advise(format!("{start}:"), command),
@@ -178,6 +155,21 @@ fn no_room(facts: &Facts) -> Option<Verdict> {
     })
 }
 
+fn restore_unfinished(facts: &Facts) -> Option<Verdict> {
+    let meaning = "The cluster has only a part of the backup's keys. Keep clients away.";
+    Some(match facts.restore? {
+        Restore::Running => said(Level::Care, "A restore is running.", meaning).advise("Wait for its end.", ""),
+        Restore::Interrupted => said(Level::Bad, "A restore is unfinished.", meaning)
+            .advise("Run it again with the same backup:", "dhtctl restore DIRECTORY")
+            .then("To live without the rest: dhtctl restore --give-up"),
+    })
+}
+
+fn users_notice(facts: &Facts) -> Option<Verdict> {
+    let verdict = said(Level::Bad, "Some requests fail.", facts.first_trouble(Severity::Failure)?);
+    Some(verdict.advise("For details, and everything else:", "dhtctl status"))
+}
+
 fn node_dead(facts: &Facts) -> Option<Verdict> {
     let first = facts.dead().min_by_key(|node| (node.is_replaced, node.dead_for_ms))?;
     let (names, are) = named(facts.dead());
@@ -192,11 +184,7 @@ fn node_dead(facts: &Facts) -> Option<Verdict> {
         let verdict = said(Level::Care, format!("{names} {are} being replaced."), complete);
         return Some(verdict.advise("Nothing to do. To watch it in a terminal:", "dhtctl rebalance status --watch"));
     }
-    let next = match facts.tolerates {
-        0 if incomplete == all => "If another node fails now, reads and writes stop.",
-        0 => "If another node fails now, some keys can't be read or written.",
-        _ => "Another node could fail as well.",
-    };
+    let next = next_failure(facts);
     let verdict =
         said(Level::Care, format!("{names} {are} dead. Nothing is lost."), format!("Users notice nothing. {next}"));
     if facts.has_spare_nodes() && !first.is_replaced {
@@ -216,11 +204,7 @@ fn node_dead(facts: &Facts) -> Option<Verdict> {
 
 fn viewleader_missing(facts: &Facts) -> Option<Verdict> {
     let first = facts.missing_viewleaders().next()?;
-    let (all, missing) = (facts.viewleaders.len(), facts.missing_viewleaders().count());
-    let next = match all - missing - 1 > all / 2 {
-        true => "Another viewleader could fail as well.",
-        false => "If another one fails now, locks and leases can't change, and failed nodes aren't replaced.",
-    };
+    let next = next_viewleader_failure(facts);
     let verdict =
         said(Level::Care, format!("Viewleader {} is missing.", first.name()), format!("Users notice nothing. {next}"));
     let start = format!("Start it again{}", host(facts, &first.address));
@@ -262,9 +246,18 @@ fn too_few_nodes(facts: &Facts) -> Option<Verdict> {
 }
 
 fn other_alarm(facts: &Facts) -> Option<Verdict> {
-    let alarm = facts.alarms.first()?;
+    let alarm = facts.first_trouble(Severity::Warning)?;
     let verdict = said(Level::Care, "Something needs attention.", alarm);
     Some(verdict.advise("For details, and everything else:", "dhtctl status"))
+}
+
+fn reports_missing(facts: &Facts) -> Option<Verdict> {
+    let meaning = match named(facts.nodes.iter().filter(|node| node.alive && !node.has_reported)) {
+        (names, _) if !names.is_empty() => format!("The leader is new, and has not heard from {names} yet."),
+        _ => format!("No primary has reported for {} yet.", partitions(facts.partitions.unreported)),
+    };
+    let verdict = said(Level::Care, "Waiting for the storage nodes to report.", meaning);
+    facts.awaits_reports().then(|| verdict.advise("Nothing to do. It takes a moment if they are running.", ""))
 }
 
 fn all_right(facts: &Facts) -> Verdict {
@@ -302,13 +295,4 @@ fn all_right(facts: &Facts) -> Verdict {
         None => "But no server may fail: there is no spare one.".to_owned(),
     };
     said(Level::Fine, "Everything is all right.", meaning).advise(advice, "").then(afterwards)
-}
-
-/// The most nodes that a sentence names.
-const NAMED_MAX: usize = 4;
-
-/// `n1, n2 and n3`, and whether they are one or several.
-fn named<'a>(nodes: impl Iterator<Item = &'a Node>) -> (String, &'static str) {
-    let names: Vec<String> = nodes.map(|node| node.id.to_string()).collect();
-    (list(&names, NAMED_MAX, "nodes"), if names.len() == 1 { "is" } else { "are" })
 }

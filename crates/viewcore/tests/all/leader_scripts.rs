@@ -4,16 +4,17 @@
 //! difference.
 
 use goldenscript::Command as Line;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write;
+use types::health::Severity;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Duty, Epoch, Incarnation, NodeId, Operation, PartitionCount, PartitionId, Term,
 };
 use viewcore::heartbeats::NodeReport;
 use viewcore::{
     Bootstrap, ClusterState, Command, Done, Effect, Event, Heartbeat, Leader, LeaderSettings, Outcome, Refusal,
-    Registration, Serving, Step, partition_health,
+    Registration, Serving, Step, Symptoms, partition_health,
 };
 
 /// A group of one member that commits at once. The leader's proposals are applied before the next line of the script.
@@ -26,6 +27,7 @@ struct World {
     low_space: BTreeSet<NodeId>,
     /// Nodes that were started with `--preferred-primary`.
     preferred: BTreeSet<NodeId>,
+    symptoms: BTreeMap<NodeId, Symptoms>,
 }
 
 fn list(text: &str) -> Result<BTreeSet<NodeId>, Box<dyn Error>> {
@@ -47,6 +49,7 @@ impl World {
             now_ms: 0,
             low_space: BTreeSet::new(),
             preferred: BTreeSet::new(),
+            symptoms: BTreeMap::new(),
         }
     }
 
@@ -119,7 +122,8 @@ impl World {
         let low_space = self.low_space.contains(&node);
         let is_preferred = self.preferred.contains(&node);
         let report = NodeReport { epoch: self.state.epoch(), low_space, is_preferred, ..NodeReport::default() };
-        Heartbeat { report, serving, ..Heartbeat::default() }
+        let symptoms = self.symptoms.get(&node).cloned().unwrap_or_default();
+        Heartbeat { report, serving, symptoms, ..Heartbeat::default() }
     }
 
     fn registration(line: &Line) -> Result<(Registration, DirectoryKey), Box<dyn Error>> {
@@ -239,6 +243,44 @@ impl goldenscript::Runner for World {
             "preferred" => {
                 self.preferred = list(args.next_pos().unwrap_or_default())?;
                 args.reject_next()?;
+            }
+            // symptoms N [disabled=WHY] [unreachable=N/N] [stuck=N/N]: what the node's next heartbeats say.
+            "symptoms" => {
+                let node = NodeId(args.next_pos().ok_or("no node")?.parse()?);
+                let symptoms = Symptoms {
+                    troubles: Vec::from_iter(args.take_key("disabled").map(|why| Severity::Disabling.because(why))),
+                    unreachable_peers: list(args.take_key("unreachable").unwrap_or_default())?,
+                    stuck_followers: list(args.take_key("stuck").unwrap_or_default())?,
+                };
+                args.reject_next()?;
+                self.symptoms.insert(node, symptoms);
+            }
+            // crashed N: the node has registered after a crash.
+            "crashed" => self.step(Event::Crashed(NodeId(args.next_pos().ok_or("no node")?.parse()?)), &mut out),
+            // return N: the running node wants a new session.
+            "return" => {
+                let node = NodeId(args.next_pos().ok_or("no node")?.parse()?);
+                let troubles = self.heartbeat(node, vec![]).symptoms.troubles;
+                let _ = match self.leader.as_mut().ok_or("no leader")?.judge_return(
+                    self.now_ms,
+                    node,
+                    troubles,
+                    &self.state,
+                ) {
+                    Some(sickness) => writeln!(out, "{node} stays out: {sickness}"),
+                    None => writeln!(out, "{node} may register"),
+                };
+            }
+            // sick: what the leader tells operators.
+            "sick" => {
+                let leader = self.leader.as_ref().ok_or("no leader")?;
+                for (node, sickness) in leader.sicknesses().all(&self.state, self.now_ms) {
+                    let _ = writeln!(out, "{node}: {sickness}");
+                }
+                for (from, to) in leader.sicknesses().bad_links(&self.state, self.now_ms) {
+                    let _ = writeln!(out, "{from} can't reach {to}");
+                }
+                let _ = writeln!(out, "{} may fail", leader.tolerates(self.now_ms, &self.state));
             }
             // sleep MS: the leader's process is suspended for this long.
             "sleep" => {
@@ -421,4 +463,11 @@ fn low_space() {
 #[test]
 fn late_session() {
     run("late_session");
+}
+
+/// P37 (sick servers). Guards against counting on a node that only sends heartbeats, against giving up one that is needed, and
+/// against blaming one that was only paused.
+#[test]
+fn sickness() {
+    run("sickness");
 }

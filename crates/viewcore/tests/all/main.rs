@@ -14,5 +14,6 @@ mod random_commands;
 mod rebalance_progress;
 mod refounding;
 mod support;
+mod tasks;
 mod verdict;
 mod view_rules;

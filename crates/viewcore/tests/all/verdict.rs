@@ -1,8 +1,9 @@
 //! What operators are told first: each case with its sentence and its command.
 
+use types::health::Severity;
 use types::{Duty, NodeId, StartedBy};
-use viewcore::verdict::{Facts, Level, Node, Partitions, Viewleader};
-use viewcore::{Verdict, verdict};
+use viewcore::verdict::{Facts, Level, Node, Partitions, Restore, Viewleader};
+use viewcore::{Sickness, Verdict, verdict};
 
 /// Three viewleaders and three storage nodes on six machines, run by systemd. Everything is all right.
 fn healthy() -> Facts {
@@ -13,7 +14,7 @@ fn healthy() -> Facts {
         http_address: format!("10.0.{id}.1:39080"),
         is_reachable: true,
         started_by: StartedBy::Systemd,
-        flags: Vec::new(),
+        ..Viewleader::default()
     };
     Facts {
         viewleaders: (1..=3).map(viewleader).collect(),
@@ -35,6 +36,7 @@ fn node(id: u64) -> Node {
         address: format!("10.0.{id}.2:38000"),
         http_address: format!("10.0.{id}.2:13800"),
         alive: true,
+        has_reported: true,
         replicas: 256,
         started_by: StartedBy::Systemd,
         ..Node::default()
@@ -66,6 +68,8 @@ fn with_dead(nodes: impl IntoIterator<Item = u64>) -> Facts {
 #[test]
 fn the_worst_problem_comes_first_with_its_command() {
     use Level::{Bad, Care, Fine};
+    let troubled = |severity: Severity| after(|facts| facts.troubles = vec![severity.because("look")]);
+    let hangs = || Some(Sickness::Disabled("its disk hangs".into()));
     let cases: Vec<(Facts, Level, &str, &str)> = vec![
         (healthy(), Fine, "Everything is all right.", ""),
         (with_dead([3]), Care, "n3 is dead. Nothing is lost.", "sudo systemctl restart storaged"),
@@ -96,7 +100,7 @@ fn the_worst_problem_comes_first_with_its_command() {
                 facts.partitions.without_majority = 256;
                 // These are true as well, and less important.
                 facts.is_paused = true;
-                facts.alarms = vec!["a transaction waits for n2".into()];
+                facts.troubles = vec![Severity::Warning.because("a transaction waits for n2")];
             }),
             Bad,
             "No key can be read or written.",
@@ -167,7 +171,43 @@ fn the_worst_problem_comes_first_with_its_command() {
             "There are too few storage nodes.",
             "sudo systemctl start storaged",
         ),
-        (after(|facts| facts.alarms = vec!["look".into()]), Care, "Something needs attention.", "dhtctl status"),
+        (troubled(Severity::Failure), Bad, "Some requests fail.", "dhtctl status"),
+        (troubled(Severity::Warning), Care, "Something needs attention.", "dhtctl status"),
+        (troubled(Severity::Notice), Fine, "Everything is all right.", ""),
+        (
+            after(|facts| facts.nodes[2] = Node { sickness: hangs(), ..dead(3) }),
+            Care,
+            "n3 is sick. Nothing is lost.",
+            "",
+        ),
+        (after(|facts| facts.nodes[2].sickness = Some(Sickness::Crashing)), Care, "n3 is sick. Nothing is lost.", ""),
+        (after(|facts| facts.nodes[2].sickness = Some(Sickness::Behind)), Care, "n3 is behind.", ""),
+        (
+            after(|facts| {
+                (facts.nodes[1], facts.nodes[2].sickness) = (dead(2), hangs());
+                facts.partitions.without_majority = 256;
+            }),
+            Bad,
+            "Writes fail, because n3 is sick.",
+            "",
+        ),
+        (
+            after(|facts| {
+                (facts.viewleaders[1].is_reachable, facts.viewleaders[1].disabled) = (false, Some("hangs".into()))
+            }),
+            Care,
+            "Viewleader v2 is sick.",
+            "dhtctl leaders remove 2",
+        ),
+        (after(|facts| facts.restore = Some(Restore::Running)), Care, "A restore is running.", ""),
+        (
+            after(|facts| facts.restore = Some(Restore::Interrupted)),
+            Bad,
+            "A restore is unfinished.",
+            "dhtctl restore DIRECTORY",
+        ),
+        (after(|facts| facts.nodes[0].has_reported = false), Care, "Waiting for the storage nodes to report.", ""),
+        (after(|facts| facts.partitions.unreported = 1), Care, "Waiting for the storage nodes to report.", ""),
     ];
     for (facts, level, sentence, command) in cases {
         let verdict = verdict(&facts);

@@ -33,7 +33,7 @@ pub(super) async fn run_elections(group: Group) {
         let quorums = quorums(&group);
         let own = group.identity.member();
         let leads = group.raft.metrics().borrow().state == ServerState::Leader;
-        let pause = if leads || !quorums.iter().any(|voters| voters.contains(&own)) {
+        let pause = if leads || group.check_works().is_err() || !quorums.iter().any(|voters| voters.contains(&own)) {
             IDLE_PAUSE
         } else if let Some(left) = required_silence.checked_sub(state.silence).filter(|left| !left.is_zero()) {
             left

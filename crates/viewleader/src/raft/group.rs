@@ -1,7 +1,7 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
-use super::group_types::{Membership, Raft};
-use super::heartbeats::ENTRIES_TIMEOUT;
+use super::group_types::Raft;
+use super::leadership::{self, Leadership, NewerLeader};
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
 use super::member_list::MemberList;
@@ -15,23 +15,24 @@ use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use crate::{Error, Network};
 use daemon::DataDirectory;
+use daemon::health::Health;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{Config, ServerState, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use types::ClusterId;
 use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{ClusterState, Command, Outcome};
 
 /// How long a candidate waits for votes.
 const VOTE_TIMEOUT_MS: u64 = 250;
-/// After this time without answers from a majority, a leader counts as deposed, and storage nodes should look for
-/// another one.
-const QUORUM_SILENCE_MAX_MS: u64 = 2000;
+/// How long a member may take to receive entries and write them to its disk.
+const ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Log entries between two snapshots. In a large cluster, one change of the view takes hundreds of kilobytes.
 const SNAPSHOT_INTERVAL: u64 = 1000;
 /// Log entries that are kept after a snapshot, for members that are slightly behind.
@@ -52,15 +53,7 @@ pub(crate) struct GroupOptions {
     pub(crate) name: String,
     pub(crate) log_files: Arc<dyn wal::Files>,
     pub(crate) network: Arc<dyn Network>,
-}
-
-/// The leadership of the group, as this member knows it.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Leadership {
-    pub(crate) raft_term: u64,
-    /// Whether this member leads and gets answers from a majority.
-    pub(crate) leads: bool,
-    pub(crate) leader_address: Option<String>,
+    pub(crate) health: Health,
 }
 
 /// Why this member did not carry out a proposal or a read.
@@ -100,6 +93,8 @@ pub(crate) struct Group {
     users: watch::Receiver<Arc<Users>>,
     lock_table: LockTable,
     leadership: watch::Receiver<Leadership>,
+    health: Health,
+    newer_leader: NewerLeader,
     barriers: mpsc::Sender<oneshot::Sender<Result<(), NotDone>>>,
     log_failure: watch::Receiver<Option<String>>,
 }
@@ -107,7 +102,7 @@ pub(crate) struct Group {
 impl Group {
     /// Opens the log and the last snapshot, and starts openraft.
     pub(super) async fn open(options: GroupOptions) -> Result<Group, Error> {
-        let GroupOptions { directory, identity, name, log_files, network } = options;
+        let GroupOptions { directory, identity, name, log_files, network, health } = options;
         let (failed, log_failure) = watch::channel(None);
         let on_failure = move |error: wal::WalError| drop(failed.send_replace(Some(error.to_string())));
         let (log, state_machine) =
@@ -140,8 +135,8 @@ impl Group {
             .map_err(|error| Error::Raft(error.to_string()))?;
         let (barriers, waiting) = mpsc::channel(BARRIERS_WAITING_MAX);
         tokio::spawn(run_barriers(raft.clone(), waiting));
-        let (publish, leadership) = watch::channel(Leadership::default());
-        tokio::spawn(follow_leadership(raft.clone(), identity.clone(), publish));
+        let newer_leader = NewerLeader::default();
+        let leadership = leadership::follow(raft.clone(), identity.clone(), health.clone(), newer_leader.clone());
         // A member that joined later has a new ID from the group, so no other directory can be known for it.
         let may_vote = Arc::new(AtomicBool::new(identity.founders().is_empty()));
         Ok(Group {
@@ -158,6 +153,8 @@ impl Group {
             users,
             lock_table,
             leadership,
+            health,
+            newer_leader,
             barriers,
             log_failure,
         })
@@ -191,6 +188,20 @@ impl Group {
         self.leadership.clone()
     }
 
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// P37 (sick servers): a disabled member takes no part in the group.
+    pub(super) fn check_works(&self) -> Result<(), NotDone> {
+        if self.health.disabling().is_some() { Err(NotDone::NotLeader) } else { Ok(()) }
+    }
+
+    /// [`ClusterId::NONE`] until it is known.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.identity.cluster()
+    }
+
     /// The gRPC service for the other members.
     pub(crate) fn service(&self) -> PeerService {
         PeerService {
@@ -201,6 +212,8 @@ impl Group {
             member_list: self.member_list.clone(),
             may_vote: self.may_vote.clone(),
             snapshot: self.snapshot.clone(),
+            health: self.health.clone(),
+            newer_leader: self.newer_leader.clone(),
         }
     }
 
@@ -209,6 +222,7 @@ impl Group {
     /// # Errors
     /// [`NotDone`]. If the leadership was lost meanwhile, the command may still take effect.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, NotDone> {
+        self.check_works()?;
         // An entry that the other members can't receive would stop the group for good.
         let encoded_bytes = codec::encoded_bytes(&command).map_err(|error| NotDone::Stopped(error.to_string()))?;
         if encoded_bytes > COMMAND_BYTES_MAX {
@@ -228,6 +242,7 @@ impl Group {
     /// # Errors
     /// [`NotDone`].
     pub(crate) async fn read_barrier(&self) -> Result<(), NotDone> {
+        self.check_works()?;
         let (answer, answered) = oneshot::channel();
         let stopped = || NotDone::Stopped("reads are not possible any more".into());
         self.barriers.send(answer).await.map_err(|_| stopped())?;
@@ -236,7 +251,7 @@ impl Group {
 
     /// The addresses of all members, as far as this one knows.
     pub(crate) fn addresses(&self) -> BTreeMap<MemberId, String> {
-        let known = addresses(&self.raft.metrics().borrow().membership_config, &self.identity);
+        let known = leadership::addresses(&self.raft.metrics().borrow().membership_config, &self.identity);
         if known.is_empty() { self.identity.members() } else { known }
     }
 
@@ -336,33 +351,4 @@ async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
         Err(RaftError::APIError(_)) => Err(NotDone::NotLeader),
         Err(error) => Err(NotDone::Stopped(error.to_string())),
     }
-}
-
-async fn follow_leadership(raft: Raft, identity: Identity, publish: watch::Sender<Leadership>) {
-    let mut metrics = raft.metrics();
-    loop {
-        let now = {
-            let metrics = metrics.borrow_and_update();
-            let has_quorum = metrics.millis_since_quorum_ack.is_none_or(|silence| silence < QUORUM_SILENCE_MAX_MS);
-            let known = addresses(&metrics.membership_config, &identity);
-            let address = |leader: MemberId| known.get(&leader).cloned().or_else(|| identity.members().remove(&leader));
-            Leadership {
-                raft_term: metrics.current_term,
-                leads: metrics.state == ServerState::Leader && has_quorum,
-                leader_address: metrics.current_leader.and_then(address),
-            }
-        };
-        publish.send_if_modified(|before| {
-            let changed = *before != now;
-            *before = now;
-            changed
-        });
-        if metrics.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-fn addresses(membership: &Membership, identity: &Identity) -> BTreeMap<MemberId, String> {
-    membership.nodes().map(|(id, node)| (*id, identity.moved_to(*id).unwrap_or_else(|| node.address.clone()))).collect()
 }

@@ -9,6 +9,7 @@ use openraft::ChangeMembers;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use types::ClusterId;
+use viewcore::Refusal;
 
 /// How often the leader looks for learners that could vote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,10 +36,20 @@ async fn promote_one(group: &Group) -> Result<(), NotChanged> {
     let Ok(_one_at_a_time) = group.changing_members.try_lock() else { return Ok(()) };
     let (_, list) = group.settled_members().await?;
     let moved = new_addresses::corrections(group, &list);
-    if !moved.is_empty() {
-        tracing::info!(?moved, "recording new addresses of viewleaders");
+    if moved.is_new_place {
+        let commands = group.state().borrow().forgetting_addresses();
+        for command in commands {
+            match group.propose(command).await.map_err(|_| NotChanged::NotLeader)? {
+                // The nodes' addresses must be gone before the members' are right.
+                Err(Refusal::Halted(_)) => return Ok(()),
+                outcome => tracing::debug!(?outcome, "forgot the address of a storage node"),
+            }
+        }
+    }
+    if !moved.members.is_empty() {
+        tracing::info!(moved = ?moved.members, "recording new addresses of viewleaders");
         // Every message names its sender and receiver, so a wrong address can't make one member vote for two.
-        return group.change_members(ChangeMembers::SetNodes(moved)).await.map(drop);
+        return group.change_members(ChangeMembers::SetNodes(moved.members)).await.map(drop);
     }
     for (learner, node) in list.learners() {
         if !has_caught_up(group, learner) || !group.answers(&list, learner).await {

@@ -8,6 +8,7 @@
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`bootstrap`]: how a new group begins.
 //! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
+//! - [`leadership`]: who leads, even if the disk of this member hangs.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
 //! - [`last_member`]: how the last one continues if the others are lost for good.
 //! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
@@ -21,6 +22,7 @@ mod group;
 mod group_types;
 mod heartbeats;
 mod last_member;
+mod leadership;
 mod lock_table;
 mod log_store;
 mod member_list;
@@ -45,11 +47,13 @@ pub(crate) use last_member::NUMBERS_LOST_MAX;
 pub use last_member::{LastMember, Remains};
 pub use new_group::NewGroup;
 
-pub(crate) use group::{Group, GroupOptions, Leadership, MemberStatus, NotDone};
+pub(crate) use group::{Group, GroupOptions, MemberStatus, NotDone};
+pub(crate) use leadership::Leadership;
 pub(crate) use lock_table::LockTable;
 pub(crate) use member_list::MemberList;
 pub(crate) use member_upkeep::ended;
 pub(crate) use membership_change::NotChanged;
+pub(crate) use storage::LOG_DIRECTORY;
 
 use crate::Error;
 
@@ -59,6 +63,6 @@ pub(crate) async fn start(options: GroupOptions) -> Result<Group, Error> {
     tokio::spawn(member_upkeep::promote_learners(group.clone()));
     tokio::spawn(new_addresses::announce(group.clone()));
     tokio::spawn(elections::run_elections(group.clone()));
-    tokio::spawn(heartbeats::send_heartbeats(group.raft.clone()));
+    tokio::spawn(heartbeats::send_heartbeats(group.clone()));
     Ok(group)
 }

@@ -3,6 +3,10 @@
 //! The addresses in the group's log can't change without a majority, and there is none until the members have found each other.
 //! So a member that has moved tells its ID and its address to all addresses on its new list, and gets theirs in return. Each
 //! member writes down what it hears, and prefers it to the log. The leader then corrects the log, for members that join later.
+//!
+//! P39 (an address is no identity): a group that has moved may be a copy, and the original may still run at the old addresses. So
+//! a member forgets the addresses that are not on its new list. If most members have moved, the group also forgets those of the
+//! storage nodes. Until that is done, a member that has moved shows nobody the view.
 
 use super::Group;
 use super::member_list::{MemberList, MemberNode};
@@ -10,6 +14,7 @@ use crate::identity::MemberId;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use types::view::is_unknown_address;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
@@ -27,8 +32,7 @@ pub(super) async fn announce(group: Group) {
         if unheard.is_empty() {
             return;
         }
-        let listed = Some(identity.moved_peers()).filter(|listed| !listed.is_empty());
-        let mut asked = listed.unwrap_or_else(|| unheard.into_values().collect());
+        let mut asked = identity.moved_peers();
         asked.retain(|address| !known.values().any(|known| known == address));
         let answers = join_all(asked.iter().map(|address| group.peer_clients.tell_address(address, ANSWER_TIMEOUT)));
         for (address, answer) in asked.iter().zip(answers.await) {
@@ -42,10 +46,29 @@ pub(super) async fn announce(group: Group) {
 }
 
 /// The members whose addresses in the log are outdated, with the right ones.
-pub(super) fn corrections(group: &Group, list: &MemberList) -> BTreeMap<MemberId, MemberNode> {
+pub(super) struct Corrections {
+    pub(super) members: BTreeMap<MemberId, MemberNode>,
+    /// Whether most members have moved.
+    pub(super) is_new_place: bool,
+}
+
+pub(super) fn corrections(group: &Group, list: &MemberList) -> Corrections {
     let correction = |(member, node): (&MemberId, &MemberNode)| {
         let address = group.identity.moved_to(*member).filter(|address| *address != node.address)?;
         Some((*member, MemberNode { address, ..node.clone() }))
     };
-    list.members.iter().filter_map(correction).collect()
+    let mut members: BTreeMap<_, _> = list.members.iter().filter_map(correction).collect();
+    let has_moved = |voter: &&MemberId| members.get(voter).is_some_and(|node| !is_unknown_address(&node.address));
+    let is_new_place = list.voters.iter().filter(has_moved).count() > list.voters.len() / 2;
+    members.retain(|_, node| is_new_place || !is_unknown_address(&node.address));
+    Corrections { members, is_new_place }
+}
+
+impl Group {
+    /// Whether this member has moved, and has not applied that yet. Its view may name the servers of the original.
+    pub(crate) fn is_moving(&self) -> bool {
+        let own = self.identity.member();
+        let is_recorded = || self.member_list.borrow().members.get(&own).is_some_and(|it| it.address == self.address());
+        self.identity.moved_to(own).is_some() && !is_recorded()
+    }
 }

@@ -1,7 +1,6 @@
 //! Sends messages to the other members.
 
 use super::group_types::GroupTypes;
-use super::heartbeats::HEARTBEAT_TIMEOUT;
 use super::member_list::MemberNode;
 use super::messages::{ANY_MEMBER, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
 use crate::identity::{DirectoryId, Identity, MemberId};
@@ -18,11 +17,16 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Code;
+use types::ClusterId;
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::status_text;
+use wire::convert::cluster_from_wire;
+use wire::strangers;
 use wire::v1::RaftBody;
 use wire::v1::raft_client::RaftClient;
 
+/// How long a member may take to answer a heartbeat. Reads are confirmed with heartbeats, too.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause before an unreachable member is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -135,6 +139,11 @@ impl PeerClient {
             _ => {}
         }
         let reply: RaftBody = reply?.into_inner();
+        // P39 (an address is no identity): a stranger may have the expected member ID.
+        let (ours, theirs) = (identity.cluster(), cluster_from_wire(&reply.cluster).unwrap_or_default());
+        if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
+            return Err(strangers::refusal(theirs).into());
+        }
         let reply: Envelope<A> = Envelope::from_wire(&reply)?;
         if ![reply.from, ANY_MEMBER].contains(&self.target) || reply.to != identity.member() {
             return Err(NoAnswer::Refused(format!("member {} answered instead of {}", reply.from, self.target)));
@@ -146,6 +155,11 @@ impl PeerClient {
     pub(super) async fn hello(&mut self, timeout: Duration) -> Result<(DirectoryId, HelloReply), NoAnswer> {
         let peers = self.clients.identity.founders().to_vec();
         let reply: Envelope<HelloReply> = self.ask(Method::Hello, Hello { peers }, timeout).await?;
+        // A server that is just founding another cluster has no cluster ID yet.
+        let identity = &self.clients.identity;
+        if identity.has_begun() && identity.met(self.target).is_some_and(|met| met != reply.directory) {
+            return Err(NoAnswer::Refused("it has another data directory".to_owned()));
+        }
         Ok((reply.directory, reply.content))
     }
 

@@ -2,6 +2,7 @@
 
 use super::codec::CodecError;
 use super::group_types::{GroupTypes, Raft};
+use super::leadership::NewerLeader;
 use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
@@ -12,12 +13,14 @@ use super::snapshot_assembly::{ChunkRefused, SnapshotAssembly};
 use crate::Error;
 use crate::identity::{DirectoryId, Identity, MemberId};
 use daemon::gate::Visitor;
+use daemon::health::Health;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tonic::{Request, Response, Status};
 use types::{Caller, ClusterId};
@@ -25,6 +28,9 @@ use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
 use wire::v1::RaftBody;
 use wire::v1::raft_server::Raft as RaftMethods;
+
+/// openraft is waiting for the disk if it takes longer to look at a message. The sender of a heartbeat waits twice as long.
+const BLOCKED_AFTER: Duration = Duration::from_millis(150);
 
 #[derive(Clone)]
 pub(crate) struct PeerService {
@@ -36,6 +42,8 @@ pub(crate) struct PeerService {
     pub(super) may_vote: Arc<AtomicBool>,
     /// The snapshot that is arriving.
     pub(super) snapshot: Arc<Mutex<SnapshotAssembly>>,
+    pub(super) health: Health,
+    pub(super) newer_leader: NewerLeader,
 }
 
 impl PeerService {
@@ -96,6 +104,10 @@ impl PeerService {
         let body = request.get_ref();
         if !self.may_vote.load(Ordering::Acquire) {
             return Err(Status::unavailable("this member is still asking the others whether it may take part"));
+        }
+        // P37 (sick servers): a restart may forget what this member confirms now, or its disk hangs and messages would pile up.
+        if let Some(why) = self.health.disabling() {
+            return Err(Status::unavailable(why));
         }
         let (envelope, content) = Envelope::from_wire(body).map_err(|error| malformed(&error))?.split();
         check_caller(request, envelope.from)?;
@@ -171,7 +183,15 @@ fn refused(why: &impl ToString) -> Status {
 impl RaftMethods for PeerService {
     async fn append_entries(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
         let (envelope, mut content): (_, AppendEntriesRequest<GroupTypes>) = self.open(&request)?;
-        self.known().await?.check_append(envelope.from, &content).map_err(|error| refused(&error))?;
+        let mut known = std::pin::pin!(self.known());
+        let known = match tokio::time::timeout(BLOCKED_AFTER, &mut known).await {
+            Ok(known) => known,
+            Err(_) => {
+                self.newer_leader.send_replace(Some((content.vote.leader_id.term, envelope.from)));
+                known.await
+            }
+        };
+        known?.check_append(envelope.from, &content).map_err(|error| refused(&error))?;
         content.leader_commit = commit_within(&content, |index| self.log.id_at(index));
         let answer = self.raft.append_entries(content).await;
         self.note_begun()?;

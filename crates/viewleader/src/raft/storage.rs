@@ -12,7 +12,7 @@ use std::sync::Arc;
 use wal::{Files, WalError};
 
 /// The name of the log's directory within the data directory.
-pub(super) const LOG_DIRECTORY: &str = "log";
+pub(crate) const LOG_DIRECTORY: &str = "log";
 
 /// The last three arguments are those of [`LogStore::open`].
 ///

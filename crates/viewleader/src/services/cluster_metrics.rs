@@ -3,14 +3,18 @@
 //! Only the leader knows the state of nodes and partitions. The other members show zeros, so that sums are right.
 
 use super::LeadersService;
+use super::facts::Assessment;
 use super::status::known_members;
-use crate::leader_task::{LeaderMemory, view_changes};
+use crate::leader_task::view_changes;
 use daemon::admin::{show_counter, show_gauge};
 use metrics::{describe_counter, describe_gauge, gauge};
 use std::collections::BTreeMap;
 use tls::Certificate;
 use types::PartitionId;
-use viewcore::{Cause, ClusterState, partition_health, rebalance_progress};
+use types::health::{Program, Severity, Task};
+use viewcore::partition_health::PartitionHealth;
+use viewcore::verdict::{Level, Restore};
+use viewcore::{Cause, ClusterState, verdict};
 
 /// A partition is counted in the worst state that applies to it. These are the others, the worst first.
 const PARTITION_STATES: [&str; 5] = ["without_quorum", "not_serving", "under_replicated", "catching_up", "healthy"];
@@ -19,8 +23,9 @@ impl LeadersService {
     /// Brings the metrics up to date.
     pub(crate) async fn refresh_metrics(&self) {
         let memory = self.leader_memory_now().await;
-        let state = self.group.state().borrow().clone();
-        let reachable = known_members(&self.introductions).iter().filter(|member| member.role != "unreachable").count();
+        let Assessment { state, health, facts, programs, tasks } =
+            self.assess(memory.as_ref(), &known_members(&self.introductions));
+        let reachable = facts.viewleaders.iter().filter(|member| member.is_reachable).count();
         gauge!("viewleader_reachable_members").set(reachable as f64);
         gauge!("viewleader_members").set(self.introductions.members().len() as f64);
         if let Some(signer) = state.security.signer()
@@ -37,7 +42,7 @@ impl LeadersService {
         };
         gauge!("viewleader_locks").set(locks as f64);
         gauge!("viewleader_leases").set(leases as f64);
-        for (partition_state, count) in partitions(&state, memory.as_ref()) {
+        for (partition_state, count) in partitions(&state, memory.is_some().then_some(health)) {
             gauge!("viewleader_partitions", "state" => partition_state).set(count as f64);
         }
         let count =
@@ -48,16 +53,32 @@ impl LeadersService {
         let (underway, planned) = moves.map_or((0, 0), |moves| (moves.underway.len(), moves.planned.len()));
         gauge!("viewleader_moves", "state" => "underway").set(underway as f64);
         gauge!("viewleader_moves", "state" => "planned").set(planned as f64);
-        let tolerates = memory.as_ref().map_or(0, |_| rebalance_progress::tolerates_now(&state));
-        gauge!("viewleader_tolerated_node_failures").set(f64::from(tolerates));
+        gauge!("viewleader_tolerated_node_failures").set(f64::from(facts.tolerates));
+        let level = memory.as_ref().map(|_| verdict(&facts).level);
+        for shown in Level::ALL {
+            gauge!("viewleader_verdict", "level" => shown.name()).set(f64::from(level == Some(shown)));
+        }
+        let fronts = programs.iter().filter(|program| memory.is_some() && program.kind == Program::FRONT);
+        gauge!("viewleader_fronts").set(fronts.count() as f64);
+        let sick = facts.nodes.iter().filter(|node| node.sickness.is_some());
+        let sick = sick.map(|node| ("viewleader_sick_node", vec![("node", node.id.to_string())]));
+        let troubled = tasks.iter().filter(|_| memory.is_some()).filter_map(|task| {
+            let unfinished = (facts.restore == Some(Restore::Interrupted) && task.kind == Task::RESTORE)
+                .then_some(Severity::Failure);
+            let severity = task.trouble.as_ref().map(|trouble| trouble.severity).or(unfinished)?.name().to_owned();
+            Some((
+                "viewleader_task_trouble",
+                vec![("kind", task.kind.clone()), ("name", task.name.clone()), ("severity", severity)],
+            ))
+        });
+        self.raised.set(sick.chain(troubled).collect());
     }
 }
 
 /// The number of partitions in each state.
-fn partitions(state: &ClusterState, memory: Option<&LeaderMemory>) -> BTreeMap<&'static str, usize> {
+fn partitions(state: &ClusterState, health: Option<PartitionHealth>) -> BTreeMap<&'static str, usize> {
     let mut counts: BTreeMap<&str, usize> = PARTITION_STATES.into_iter().map(|state| (state, 0)).collect();
-    let Some(memory) = memory else { return counts };
-    let health = partition_health::check(state, memory.leader.heartbeats());
+    let Some(health) = health else { return counts };
     let healthy: Vec<PartitionId> = state.configurations().map(|(partition, _)| partition).collect();
     let lists = [health.without_quorum, health.not_serving, health.under_replicated, health.catching_up, healthy];
     let mut states: BTreeMap<PartitionId, &str> = BTreeMap::new();
@@ -89,6 +110,10 @@ pub(crate) fn show_metrics() {
         "viewleader_tolerated_node_failures",
         "Storage nodes that may fail at the same time now, without making a key unavailable"
     );
+    describe_gauge!("viewleader_verdict", "1 for the level of what dhtctl status says first");
+    describe_gauge!("viewleader_sick_node", "1 while this storage node is alive, but can't be relied on");
+    describe_gauge!("viewleader_fronts", "etcd fronts that report to the viewleaders");
+    describe_gauge!("viewleader_task_trouble", "1 while something is wrong with this namespace or restore");
     describe_gauge!("viewleader_locks", "Locks that are held");
     describe_gauge!("viewleader_leases", "Leases that have not ended");
     describe_gauge!("viewleader_authority_expiry_timestamp_seconds", "When the cluster's authority expires");

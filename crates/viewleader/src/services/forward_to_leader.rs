@@ -14,6 +14,7 @@ use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::status_text;
 use wire::convert::error;
 use wire::sender::signed;
+use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -71,7 +72,7 @@ impl LeadersService {
             Leader::At(address) => address,
         };
         // The leader checks again whether the sender may ask this.
-        let mut forwarded = signed(&sender, message);
+        let mut forwarded = for_cluster(self.group.cluster(), signed(&sender, message));
         forwarded.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
         forwarded.set_timeout(FORWARD_TIMEOUT);
         let answer = match self.channels.channel(&address) {
@@ -93,8 +94,11 @@ impl LeadersService {
                 match known.filter(|leader| leader != self.group.address()) {
                     Some(_) if was_forwarded => return Leader::Unknown,
                     Some(leader) => return Leader::At(leader),
-                    None if self.group.read_barrier().await.is_ok() => return Leader::Here,
-                    None => {}
+                    None => tokio::select! {
+                        confirmed = self.group.read_barrier() => if confirmed.is_ok() { return Leader::Here },
+                        // The confirmation never comes if the disk hangs.
+                        Ok(()) = leadership.changed() => continue,
+                    },
                 }
                 // An error means that this member is stopping.
                 if let Ok(Err(_)) = timeout(CONFIRM_PAUSE, leadership.changed()).await {

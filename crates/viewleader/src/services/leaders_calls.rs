@@ -24,6 +24,7 @@ impl Leaders for LeadersService {
     }
 
     async fn last_mark(&self, request: Request<v1::LastMarkRequest>) -> Result<Response<v1::LastMarkReply>, Status> {
+        self.check_not_moving()?;
         Ok(Response::new(self.answer_last_mark(NodeId(request.get_ref().node))))
     }
 
@@ -35,6 +36,7 @@ impl Leaders for LeadersService {
         &self,
         request: Request<v1::WatchViewRequest>,
     ) -> Result<Response<Self::WatchViewStream>, Status> {
+        self.check_not_moving()?;
         Ok(Response::new(self.watch(request.get_ref().have_epoch, Visitor::of(&request)?)))
     }
 
@@ -104,6 +106,18 @@ impl Leaders for LeadersService {
             visitor.log_reported_denial(&who, from.parse().ok(), &what);
         }
         Ok(Response::new(v1::AuditReply::default()))
+    }
+
+    async fn report(&self, request: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
+        let reply = self.at_leader(
+            request,
+            |program| async {
+                self.introductions.tasks().report(program.into());
+                Ok(v1::ReportReply::default())
+            },
+            |mut leader, request| async move { leader.report(request).await },
+        );
+        Ok(Response::new(reply.await.unwrap_or_else(|error| v1::ReportReply { error: Some(error) })))
     }
 
     async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {

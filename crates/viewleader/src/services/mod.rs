@@ -4,7 +4,7 @@
 //! - [`node_session`]: a storage node's session with the leader: registration, heartbeats and reports up, views down.
 //! - [`views`]: the view and its changes.
 //! - [`status`]: the state of the cluster, for operators.
-//! - [`overview`]: the same for the web console. [`facts`] collects what is wrong for both.
+//! - [`overview`]: the same for the web console. [`facts`] and [`alarms`] collect what is wrong for both.
 //! - [`operations`]: operators' orders about storage nodes, and the progress of moves.
 //! - [`members`]: adding and removing viewleaders.
 //! - [`certificates`]: join tokens, certificates and the authority. [`trust_steps`] replaces the authority while the cluster serves.
@@ -17,6 +17,7 @@
 //! many changes there were. A session whose node does not read ends.
 
 mod activation_batcher;
+mod alarms;
 mod certificates;
 mod cluster_metrics;
 mod coordination;
@@ -30,6 +31,7 @@ mod node_session;
 mod operations;
 mod overview;
 mod partition_sizes;
+mod raised_gauges;
 mod status;
 mod trust_generations;
 mod trust_steps;
@@ -91,6 +93,7 @@ pub(crate) struct LeadersService {
     marks: KnownMarks,
     gate: Gate,
     examiner: Examiner,
+    raised: raised_gauges::Raised,
     stopping: CancellationToken,
 }
 
@@ -125,6 +128,7 @@ impl LeadersService {
             introductions,
             generations: TrustGenerations::default(),
             marks,
+            raised: raised_gauges::Raised::default(),
             gate,
             stopping,
         })

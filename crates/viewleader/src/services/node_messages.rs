@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use types::limits::REPLICATION_MAX;
 use types::{BootNonce, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term};
+use viewcore::cluster_state::NODES_MAX as CLUSTER_NODES_MAX;
 use viewcore::heartbeats::{NodeReport, PartitionSize};
 use viewcore::traffic::NodeTraffic;
-use viewcore::{Heartbeat, Registration, Serving};
+use viewcore::{Heartbeat, Registration, Serving, Symptoms};
 use wire::convert::{Malformed, cluster_from_wire};
 use wire::v1;
 
@@ -82,6 +83,11 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         serving: serving.collect::<Result<_, Malformed>>()?,
         sizes: sizes.collect::<Result<_, Malformed>>()?,
         slow_transactions,
+        symptoms: Symptoms {
+            troubles: wire::health::troubles_from_wire(heartbeat.troubles),
+            unreachable_peers: heartbeat.unreachable_peers.into_iter().take(CLUSTER_NODES_MAX).map(NodeId).collect(),
+            stuck_followers: heartbeat.stuck_followers.into_iter().take(CLUSTER_NODES_MAX).map(NodeId).collect(),
+        },
         served_for_ms: heartbeat.served_for_ms.into(),
         unanswered_ms: heartbeat.unanswered_ms.into(),
         traffic: heartbeat.traffic.map(traffic),

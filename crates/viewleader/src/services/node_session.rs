@@ -28,10 +28,14 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
-use types::{Caller, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, Term, View};
+use types::health::Trouble;
+use types::{
+    Caller, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, LeaseId, LogMark, NodeId, PartitionId, Term, View,
+};
 use viewcore::leader::NewStart;
 use viewcore::{ClusterState, Command, Done, Event, Refusal, Registration};
 use wire::convert::{Malformed, cluster_to_wire, error, required, start_from_wire};
+use wire::health::troubles_from_wire;
 use wire::v1;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::node_message::Message as FromNode;
@@ -79,6 +83,15 @@ impl End {
     fn not_leader(leader_address: Option<String>) -> End {
         End::Last(ToNode::NotLeader(v1::NotLeader { leader_address: leader_address.unwrap_or_default() }))
     }
+}
+
+/// What a node says when it registers.
+struct Applicant {
+    registration: Registration,
+    key: DirectoryKey,
+    started_by: Start,
+    troubles: Vec<Trouble>,
+    has_crashed: bool,
 }
 
 impl LeadersService {
@@ -152,16 +165,23 @@ impl LeadersService {
                 self.environment.calendar(),
             )
         };
-        let clock_question = register.clock_question;
+        let (clock_question, has_crashed) = (register.clock_question, register.crashed);
+        let troubles = troubles_from_wire(register.troubles.clone());
         let started_by = start_from_wire(register.started_by.clone().unwrap_or_default());
         let registration = node_messages::registration(register)?;
         if let Err(refusal) = registration.check() {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
             return Err(End::refused(refusal.code(), refusal.to_string()));
         }
+        // P39 (an address is no identity): before the node is sent on to the leader of this cluster.
+        let (ours, theirs) = (self.group.cluster(), registration.cluster);
+        if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
+            let refusal = Refusal::WrongCluster { ours, theirs };
+            return Err(End::refused(refusal.code(), refusal.to_string()));
+        }
         let leader = self.leadership().await.ok_or_else(|| End::not_leader(None))?;
-        let (mut session, registered) =
-            self.register(registration, key, started_by, leader, issuance, out.clone()).await?;
+        let applicant = Applicant { registration, key, started_by, troubles, has_crashed };
+        let (mut session, registered) = self.register(applicant, leader, issuance, out.clone()).await?;
         let clock_answer = self.environment.calendar().answer(clock_question, &registered.member_addresses);
         let ended = match session.send(ToNode::Registered(v1::Registered { clock_answer, ..registered })).await {
             Ok(()) => session.run(&mut inbound, &self.stopping).await,
@@ -175,9 +195,7 @@ impl LeadersService {
 
     async fn register(
         &self,
-        registration: Registration,
-        key: DirectoryKey,
-        started_by: Start,
+        Applicant { registration, key, started_by, troubles, has_crashed }: Applicant,
         leader: LeaderHandle,
         issuance: impl FnOnce(watch::Receiver<Arc<ClusterState>>, NodeId) -> Issuance,
         out: Out,
@@ -193,8 +211,10 @@ impl LeadersService {
         let command = Command::RegisterWithKey(registration.clone(), key);
         // Any other reason to refuse it comes first.
         let would_succeed = || ClusterState::clone(&state.borrow()).apply(&command).is_ok();
-        if let Some(node) = registration.node.filter(|_| restarted && would_succeed()) {
-            check_last_start_has_ended(&leader, node, &registration).await?;
+        match registration.node.filter(|_| would_succeed()) {
+            Some(node) if restarted => check_last_start_has_ended(&leader, node, &registration).await?,
+            Some(node) => check_not_sick(&leader, node, troubles).await?,
+            None => {}
         }
         let (node, accepted_at) = match propose_command(&self.group, command, REGISTRATION_WAIT_MAX).await {
             Ok(Ok(Done::Registered { node, accepted_at })) => (node, accepted_at),
@@ -219,6 +239,10 @@ impl LeadersService {
             LeaderInput::SessionBegan { node, restarted, started_by, session: number, superseded: superseded.clone() };
         if leader.inputs.send(began).await.is_err() {
             return Err(End::not_leader(None));
+        }
+        if restarted && has_crashed {
+            let crashed = LeaderInput::Event(Event::Crashed(node));
+            leader.inputs.send(crashed).await.map_err(|_| End::not_leader(None))?;
         }
         let (users, version_offset, view) = {
             let state = state.borrow_and_update();
@@ -263,6 +287,14 @@ impl LeadersService {
         };
         Ok((session, registered))
     }
+}
+
+/// P37 (sick servers). The refusal is short, so it reaches a node that loses large packets.
+async fn check_not_sick(leader: &LeaderHandle, node: NodeId, troubles: Vec<Trouble>) -> Result<(), End> {
+    let (answer, judged) = oneshot::channel();
+    leader.inputs.send(LeaderInput::Return { node, troubles, answer }).await.map_err(|_| End::not_leader(None))?;
+    let sickness = judged.await.map_err(|_| End::not_leader(None))?;
+    sickness.map_or(Ok(()), |sickness| Err(End::Last(ToNode::KeptOut(sickness.to_string()))))
 }
 
 /// P32 (stale copies).
@@ -430,7 +462,13 @@ impl Session {
                     let table = self.group.lock_table().read();
                     (table.locks().tokens_issued().0, table.retired_tokens().0)
                 };
-                let low_space = self.leader.low_space.borrow().iter().map(|node| node.0).collect();
+                let (low_space, sickness) = {
+                    let news = self.leader.news.borrow();
+                    (
+                        news.low_space.iter().map(|node| node.0).collect(),
+                        news.sick.get(&self.node).map(ToString::to_string),
+                    )
+                };
                 let clock_question = self.calendar.ask_again(&mut self.clock_question);
                 let reply = v1::HeartbeatReply {
                     member_addresses,
@@ -440,6 +478,7 @@ impl Session {
                     token_answer: if is_settled { token_question } else { 0 },
                     clock_question,
                     clock_answer,
+                    sickness: sickness.unwrap_or_default(),
                 };
                 self.send(ToNode::Heartbeat(reply)).await?;
             }

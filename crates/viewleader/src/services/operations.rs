@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Request;
 use types::access::{Permissions, UserChange};
+use types::health::Task;
 use types::{Caller, Duty, ErrorCode, NodeId, Operation};
 use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
 use wire::convert::error;
@@ -84,7 +85,12 @@ impl LeadersService {
             Command::OffsetVersions(after) => Some(coordination::Request::RetireLeases(after)),
             _ => None,
         };
+        let ends_restore = matches!(command, Command::AddUsers(_));
         let outcome = propose(&self.group, command, OPERATE_WAIT_MAX).await?;
+        if ends_restore {
+            // P38 (tasks): the users may have locked the restore out, so that it can't say this itself.
+            self.introductions.tasks().finish(&Task::new(Task::RESTORE, ""));
+        }
         if let Some(skip) = skip {
             propose(&self.group, Command::Coordinate(vec![skip]), OPERATE_WAIT_MAX).await?;
         }

@@ -5,7 +5,7 @@
 //!
 //! [`HistoryKeeper`]: crate::history_keeper::HistoryKeeper
 
-use super::facts::arriving;
+use super::facts::{Assessment, alarms_and_notices};
 use super::status::known_members;
 use super::{LeadersService, no_leader, partition_sizes};
 use crate::leader_task::LeaderMemory;
@@ -13,10 +13,13 @@ use crate::raft::LockTable;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
+use types::health::Program;
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Duty, LeaseId, PartitionId};
 use viewcore::coordination::Lock;
+use viewcore::verdict::Facts;
 use viewcore::{ClusterState, partition_health, rebalance_progress, verdict};
+use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::console_client::ConsoleClient;
 use wire::v1::console_server::Console;
@@ -47,17 +50,14 @@ impl LeadersService {
     async fn ask_for_overview(&self, leader: &str) -> Option<Overview> {
         let client = ConsoleClient::new(self.channels.channel(leader).ok()?);
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let asking = client.overview(v1::OverviewRequest {});
+        let asking = client.overview(for_cluster(self.group.cluster(), Request::new(v1::OverviewRequest {})));
         let reply = tokio::time::timeout(ANSWER_TIMEOUT, asking).await.ok()?.ok()?.into_inner();
         serde_json::from_slice(&reply.json).ok()
     }
 
     fn own_overview(&self, memory: Option<&LeaderMemory>) -> Overview {
-        let state = self.group.state().borrow().clone();
-        let none = viewcore::Heartbeats::default();
-        let health = partition_health::check(&state, memory.map_or(&none, |memory| memory.leader.heartbeats()));
-        let members = known_members(&self.introductions);
-        let facts = self.facts(&state, memory, &members, &health, self.alarms(&state, memory));
+        let Assessment { state, facts, programs, .. } = self.assess(memory, &known_members(&self.introductions));
+        let (alarms, notices) = alarms_and_notices(&facts);
         let now_ms = self.history.now_ms();
         let overview = json!({
             "time": now_ms,
@@ -66,7 +66,10 @@ impl LeadersService {
             "epoch": state.epoch().0,
             "replication": facts.replication,
             "hash_tags": state.view().is_some_and(|view| view.partition_count.has_hash_tags()),
-            "nodes": nodes(&state, memory, now_ms),
+            "nodes": nodes(&state, memory, &facts, now_ms),
+            "alarms": alarms,
+            "notices": notices,
+            "fronts": programs.iter().filter(|program| program.kind == Program::FRONT).map(front).collect::<Vec<_>>(),
             "stuck": self.stuck(&state, memory),
             "history": self.history_json(),
             "traffic": memory.map(traffic).unwrap_or_default(),
@@ -152,12 +155,10 @@ fn verdict_json(verdict: &viewcore::Verdict) -> Value {
 }
 
 /// Without a leader, nobody knows sizes and requests: they are null.
-fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, now_ms: u64) -> Vec<Value> {
+fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now_ms: u64) -> Vec<Value> {
     let loads = partition_health::loads(state);
-    let arriving = arriving(state, memory);
     let stored = memory.map(|memory| partition_sizes::reported(state, memory));
-    let low_space = memory.map(|memory| memory.leader.heartbeats().low_space()).unwrap_or_default();
-    let node = |info: &types::NodeInfo| {
+    let node = |(info, known): (&types::NodeInfo, &verdict::Node)| {
         let load = loads.get(&info.id).copied().unwrap_or_default();
         let size = stored.as_ref().map(|stored| stored.get(&info.id).copied().unwrap_or_default());
         let silent_ms = memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms));
@@ -169,15 +170,19 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, now_ms: u64) -> Ve
         };
         json!({
             "id": info.id.0, "address": info.address, "zone": info.zone, "weight": info.weight, "alive": info.alive,
-            "duty": duty, "low_space": low_space.contains(&info.id),
+            "duty": duty, "low_space": known.low_space, "sickness": known.sickness.as_ref().map(ToString::to_string),
             "silent_since": silent_ms.filter(|_| !info.alive).map(|silent_ms| rounded(now_ms.saturating_sub(silent_ms))),
             "partitions": load.replicas, "primaries": if info.alive { load.primaries } else { 0 },
-            "arriving": arriving.get(&info.id).copied().unwrap_or(0),
+            "arriving": known.arriving,
             "keys": size.map(|size| size.keys), "bytes": size.map(|size| size.bytes),
             "requests": memory.map(|memory| memory.traffic.requests(info.id)),
         })
     };
-    state.nodes().map(node).collect()
+    state.nodes().zip(&facts.nodes).map(node).collect()
+}
+
+fn front(front: &Program) -> Value {
+    json!({ "address": front.address, "namespaces": front.tasks.iter().map(|task| &task.name).collect::<Vec<_>>() })
 }
 
 fn traffic(memory: &LeaderMemory) -> Vec<Value> {
@@ -197,8 +202,8 @@ fn rounded(ms: u64) -> u64 {
 
 #[tonic::async_trait]
 impl Console for LeadersService {
-    async fn introduce(&self, _: Request<v1::IntroduceRequest>) -> Result<Response<v1::Introduction>, Status> {
-        Ok(Response::new(self.introductions.own()))
+    async fn introduce(&self, request: Request<v1::IntroduceRequest>) -> Result<Response<v1::Introduction>, Status> {
+        Ok(Response::new(self.introductions.answer(request.into_inner())))
     }
 
     async fn overview(&self, _: Request<v1::OverviewRequest>) -> Result<Response<v1::OverviewReply>, Status> {

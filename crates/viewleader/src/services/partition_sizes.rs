@@ -9,9 +9,10 @@ use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
-use types::{NodeId, NodeInfo, PartitionId};
+use types::{ClusterId, NodeId, NodeInfo, PartitionId};
 use viewcore::ClusterState;
 use viewcore::heartbeats::PartitionSize;
+use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 
@@ -25,7 +26,14 @@ pub(super) async fn by_node(
     state: &ClusterState,
     memory: &LeaderMemory,
 ) -> BTreeMap<NodeId, PartitionSize> {
-    let answers = join_all(state.nodes().filter(|node| node.alive).map(|node| ask(network, node))).await;
+    let sick = memory.leader.sicknesses().grave(memory.now_ms);
+    let answers = join_all(
+        state
+            .nodes()
+            .filter(|node| node.alive && !sick.contains(&node.id))
+            .map(|node| ask(network, state.cluster(), node)),
+    )
+    .await;
     sum(state, memory, &answers.into_iter().flatten().flatten().collect())
 }
 
@@ -52,9 +60,10 @@ fn sum(
 }
 
 /// Sizes of the partitions that the node serves. `None` if it does not answer.
-async fn ask(network: &dyn Network, node: &NodeInfo) -> Option<Vec<(PartitionId, PartitionSize)>> {
+async fn ask(network: &dyn Network, cluster: ClusterId, node: &NodeInfo) -> Option<Vec<(PartitionId, PartitionSize)>> {
     let mut client = KvClient::new(network.node_channel(&node.address).ok()?);
-    let reply = timeout(ANSWER_TIMEOUT, client.sizes(v1::SizesRequest { spares_busy_node: true })).await.ok()?.ok()?;
+    let request = for_cluster(cluster, tonic::Request::new(v1::SizesRequest { spares_busy_node: true }));
+    let reply = timeout(ANSWER_TIMEOUT, client.sizes(request)).await.ok()?.ok()?;
     let size =
         |size: v1::PartitionSize| (PartitionId(size.partition), PartitionSize { keys: size.keys, bytes: size.bytes });
     Some(reply.into_inner().sizes.into_iter().map(size).collect())

@@ -12,8 +12,14 @@ use wire::v1;
 
 /// Updates that wait for one watcher. Further changes are combined into the next update.
 const UPDATES_WAITING_MAX: usize = 2;
+const MOVING: &str = "this viewleader has a new address, and waits for a majority of the others";
 
 impl LeadersService {
+    /// P39 (an address is no identity): nobody may learn the addresses in the view before the move is recorded.
+    pub(super) fn check_not_moving(&self) -> Result<(), Status> {
+        if self.group.is_moving() { Err(Status::unavailable(MOVING)) } else { Ok(()) }
+    }
+
     pub(super) async fn answer_view(&self, request: Request<v1::GetViewRequest>) -> v1::GetViewReply {
         if !request.get_ref().linearizable {
             return self.known_view(request.get_ref());
@@ -41,6 +47,9 @@ impl LeadersService {
         match state.view() {
             Some(view) => {
                 reply.cluster = cluster_to_wire(view.cluster);
+                if self.check_not_moving().is_err() {
+                    return v1::GetViewReply { error: Some(error(ErrorCode::NoLeader, MOVING)), ..reply };
+                }
                 reply.epoch = view.epoch.0;
                 let have = self.recent_views.find(asked.have_epoch);
                 reply.update = (view.epoch.0 > asked.have_epoch).then(|| view_update(have.as_deref(), view));

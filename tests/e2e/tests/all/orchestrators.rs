@@ -91,7 +91,7 @@ async fn documented_metrics_exist_from_the_start() -> Result<()> {
         let rows =
             own.flat_map(|section| section.lines()).map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
         let rows = rows.filter(|row| row.len() > 3 && ["gauge", "counter", "histogram", "summary"].contains(&row[2]));
-        let always = rows.filter(|row| !row[3].contains("with encryption"));
+        let always = rows.filter(|row| !row[3].contains("with encryption") && !row[3].starts_with("only while"));
         let names: Vec<&str> = always.flat_map(|row| row[1].split('`').skip(1).step_by(2)).collect();
         let missing: Vec<_> = names.iter().filter(|name| !page.contains(&format!("# TYPE {name} "))).collect();
         ensure!(names.len() > 20 && missing.is_empty(), "{role:?} lacks {missing:?}");

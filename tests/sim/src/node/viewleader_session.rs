@@ -8,12 +8,15 @@ use crate::network::Endpoint;
 use replcore::{Event, Replica};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use types::health::Severity;
 use types::witnesses::watched_by;
 use types::{BootNonce, ClusterId, Epoch, Incarnation, NodeId, PartitionId, View};
 use viewcore::heartbeats::{NodeReport, Serving};
-use viewcore::{Heartbeat, Refusal, Registration};
+use viewcore::{Heartbeat, Refusal, Registration, Symptoms};
 
 const REGISTER_EVERY: Micros = 80 * MS;
+/// A node whose disk is slower than this says that it hangs.
+const HANGS_AFTER: Micros = 200 * MS;
 
 impl Node {
     /// Connects to peers that have started again.
@@ -67,7 +70,11 @@ impl Node {
         let epoch = ctx.disks[self.machine].view.as_ref().map_or(Epoch(0), |view| view.epoch);
         let report = NodeReport { epoch, is_preferred: self.machine < ctx.plan.preferred, ..NodeReport::default() };
         let silent_peers = silent_peers(ctx, self.machine, id);
-        let heartbeat = Heartbeat { report, serving, silent_peers, ..Heartbeat::default() };
+        // P37 (sick servers).
+        let troubles =
+            Vec::from_iter((self.slow_disk > HANGS_AFTER).then(|| Severity::Disabling.because("its disk hangs")));
+        let symptoms = Symptoms { troubles, unreachable_peers: silent_peers.clone(), ..Symptoms::default() };
+        let heartbeat = Heartbeat { report, serving, silent_peers, symptoms, ..Heartbeat::default() };
         let what = ToViewleaders::Heartbeat { node: self.machine, start: process.start, id, heartbeat };
         ctx.send(Endpoint::Node(self.machine), Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
     }

@@ -24,6 +24,7 @@ impl<S: NamedService> NamedService for Guarded<S> {
 
 impl<S> Guarded<S> {
     fn admit(&self, request: &http::Request<Body>) -> Result<(Visitor, Needs), Status> {
+        self.0.check_cluster(request.headers())?;
         let visitor = self.0.visitor(request.extensions(), request.headers());
         let mut visitor = visitor.map_err(|denied| Status::permission_denied(denied.to_string()))?;
         let needs = self.0.admit(request.uri().path(), &mut visitor)?;

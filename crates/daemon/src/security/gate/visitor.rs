@@ -4,12 +4,12 @@ use super::headers;
 use crate::network::connections::ConnectionHandle;
 use crate::observation::audit::AuditLog;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::{Request, Status};
-use types::Caller;
 use types::access::{ANYONE, Action, Denied, Identity, Needs, Sender, Token, Users};
+use types::{Caller, ClusterId};
 
 /// What all visitors of a server have in common. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -17,6 +17,7 @@ pub struct Gate {
     users: watch::Receiver<Arc<Users>>,
     needs: fn(&str) -> Option<Needs>,
     audit: AuditLog,
+    cluster: Arc<OnceLock<ClusterId>>,
 }
 
 /// Who sends the requests of a connection or a stream.
@@ -36,7 +37,18 @@ pub struct Visitor {
 impl Gate {
     /// `needs` tells what the call with a path needs, or `None` if there is no such call.
     pub fn new(users: watch::Receiver<Arc<Users>>, needs: fn(&str) -> Option<Needs>, audit: AuditLog) -> Gate {
-        Gate { users, needs, audit }
+        Gate { users, needs, audit, cluster: Arc::default() }
+    }
+
+    /// P39 (an address is no identity): from now on, calls for other clusters are refused.
+    pub fn belongs_to(&self, cluster: ClusterId) {
+        if cluster != ClusterId::NONE {
+            self.cluster.get_or_init(|| cluster);
+        }
+    }
+
+    pub(super) fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Status> {
+        self.cluster.get().map_or(Ok(()), |own| wire::strangers::check(headers, *own))
     }
 
     /// Where this gate reports denials.

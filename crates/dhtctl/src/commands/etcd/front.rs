@@ -89,11 +89,12 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: EtcdFlags) -> Result<Exit,
         tls: CertificateFiles { own: flags.cert_file.zip(flags.key_file), authority: flags.trusted_ca_file },
         is_insecure: flags.insecure,
     };
-    tokio::select! {
-        served = Front::bind(config).await?.serve(leaders) => served?,
-        stopped = daemon::shutdown::requested(flags.exit_with_parent) => {
-            stopped.map_err(|error| Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account")))?;
-        }
-    }
+    let (front, mut signal) = (Front::bind(config).await?, Ok(()));
+    front
+        .serve(leaders, async { signal = daemon::shutdown::requested(flags.exit_with_parent).await.map(drop) })
+        .await?;
+    signal.map_err(|error| {
+        Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"))
+    })?;
     Ok(Exit::Done)
 }

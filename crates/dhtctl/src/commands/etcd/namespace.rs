@@ -4,11 +4,13 @@ use crate::connection::client_errors::namespace_failure as failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted, print};
 use clap::{Args, Subcommand};
+use client::Reporter;
 use daemon::{Exit, Failure, input};
 use etcd_front::{Name, Namespaces, Settings, Source, Summary};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use tls::CertificateFiles;
+use types::health::Task;
 
 #[derive(Clone, Debug, Subcommand)]
 #[command(rename_all = "kebab-case")]
@@ -161,7 +163,13 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
             Err(Failure::usage(format!("this deletes all keys of {name} for good; add --yes to confirm")))
         }
         NamespaceAction::Remove(RemoveFlags { name, cluster, .. }) => {
-            connect(&cluster).await?.remove(&name).await.map_err(failure)?;
+            let removed = connect(&cluster).await?.remove(&name).await;
+            if matches!(removed, Ok(()) | Err(etcd_front::Error::Missing(_))) {
+                // Viewleaders of an earlier version refuse it, but they don't miss the namespace's fronts either.
+                let task = Task::new(Task::NAMESPACE, name.to_string()).done();
+                let _refused = Reporter::new(globals.leaders(&cluster)?, "", "").leave(vec![task]).await;
+            }
+            removed.map_err(failure)?;
             print(globals.output, || format!("removed {name}"), || json!({ "removed": name.to_string() }), Vec::new)
         }
     }

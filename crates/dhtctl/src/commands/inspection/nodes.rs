@@ -3,19 +3,19 @@
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, print};
-use client::{NodeStatus, VerifiedAt};
+use client::{NodeStatus, StatusDetails};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 use types::{Duty, NodeInfo, View};
 
 pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let (status, verified) = Admin::new(globals, flags)?.status_with_verifications().await?;
+    let (status, details) = Admin::new(globals, flags)?.status_in_detail().await?;
     let nodes = status.nodes;
     print(
         globals.output,
-        || nodes_table(&nodes, &verified),
-        || nodes.iter().map(|node| node_json(node, &verified)).collect(),
+        || nodes_table(&nodes, &details),
+        || nodes.iter().map(|node| node_json(node, &details)).collect(),
         || nodes.iter().map(|node| node.info.address.clone()).collect(),
     )
 }
@@ -34,10 +34,11 @@ pub(crate) fn alive_or_dead(alive: bool) -> &'static str {
     if alive { "alive" } else { "dead" }
 }
 
-fn node_state(node: &NodeInfo) -> String {
+fn node_state(node: &NodeInfo, is_sick: bool) -> String {
+    let life = if is_sick { "sick" } else { alive_or_dead(node.alive) };
     match node.duty {
-        Duty::Active => alive_or_dead(node.alive).to_owned(),
-        duty => format!("{}, {}", alive_or_dead(node.alive), duty_name(duty)),
+        Duty::Active => life.to_owned(),
+        duty => format!("{life}, {}", duty_name(duty)),
     }
 }
 
@@ -50,20 +51,20 @@ pub(crate) fn duty_name(duty: Duty) -> &'static str {
     }
 }
 
-pub(crate) fn nodes_table(nodes: &[NodeStatus], verified: &VerifiedAt) -> String {
+pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> String {
     let row = |node: &NodeStatus| {
         vec![
             node.info.id.to_string(),
             node.info.address.clone(),
             if node.info.zone.is_empty() { "–".to_owned() } else { node.info.zone.clone() },
-            node_state(&node.info),
+            node_state(&node.info, details.sick.contains_key(&node.info.id)),
             node.heartbeat_age_ms.map_or("–".to_owned(), |age| format!("{age} ms ago")),
             node.partitions.to_string(),
             node.primaries.to_string(),
             node.keys.to_string(),
             output::bytes(node.bytes),
             node.epoch.0.to_string(),
-            verified.get(&node.info.id).copied().map_or("–".to_owned(), ago),
+            details.verified_at.get(&node.info.id).copied().map_or("–".to_owned(), ago),
         ]
     };
     if nodes.is_empty() {
@@ -97,7 +98,7 @@ fn ago(at_ms: u64) -> String {
     }
 }
 
-pub(crate) fn node_json(node: &NodeStatus, verified: &VerifiedAt) -> Value {
+pub(crate) fn node_json(node: &NodeStatus, details: &StatusDetails) -> Value {
     json!({
         "node": node.info.id.0,
         "address": node.info.address,
@@ -105,6 +106,7 @@ pub(crate) fn node_json(node: &NodeStatus, verified: &VerifiedAt) -> Value {
         "zone": node.info.zone,
         "weight": node.info.weight,
         "alive": node.info.alive,
+        "sickness": details.sick.get(&node.info.id),
         "duty": duty_name(node.info.duty),
         "heartbeat_age_ms": node.heartbeat_age_ms,
         "partitions": node.partitions,
@@ -112,12 +114,12 @@ pub(crate) fn node_json(node: &NodeStatus, verified: &VerifiedAt) -> Value {
         "keys": node.keys,
         "bytes": node.bytes,
         "epoch": node.epoch.0,
-        "verified_at_ms": verified.get(&node.info.id),
+        "verified_at_ms": details.verified_at.get(&node.info.id),
     })
 }
 
 fn servers_text(view: &View) -> String {
-    let row = |node: &NodeInfo| vec![node.id.to_string(), node.address.clone(), node_state(node)];
+    let row = |node: &NodeInfo| vec![node.id.to_string(), node.address.clone(), node_state(node, false)];
     let rows: Vec<_> = view.nodes.values().map(row).collect();
     format!("epoch {}\n\n{}", view.epoch.0, output::table(&["node", "address", "state"], &rows))
 }
@@ -175,8 +177,8 @@ pub(crate) mod tests {
     #[test]
     fn a_draining_node_is_marked() {
         let leaving = node_status(NodeInfo { duty: Duty::Draining, ..node(1, true) });
-        let table = nodes_table(std::slice::from_ref(&leaving), &VerifiedAt::new());
+        let table = nodes_table(std::slice::from_ref(&leaving), &StatusDetails::default());
         assert!(table.contains("  alive, draining  "), "{table}");
-        assert_eq!(node_json(&leaving, &VerifiedAt::new())["duty"], "draining");
+        assert_eq!(node_json(&leaving, &StatusDetails::default())["duty"], "draining");
     }
 }

@@ -6,34 +6,36 @@ use crate::commands::inspection::nodes::{node_json, nodes_table};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
-use client::{ClusterStatus, MemberStatus, Moves, Verdict, VerifiedAt};
+use client::{ClusterStatus, MemberStatus, Moves, StatusDetails, Verdict};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use types::PartitionId;
+use types::health::Program;
+
+const NAMESPACES_SHOWN_MAX: usize = 6;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
-    let (status, verified, moves, failure) =
-        match tokio::try_join!(admin.status_with_verifications(), admin.moves(None)) {
-            Ok(((status, verified), moves)) => (status, verified, moves, None),
-            // Without a majority, a viewleader still knows which others are missing.
-            Err(failure) => match admin.status_without_majority().await {
-                Ok(mut status) => {
-                    // Who led before may not have noticed yet that it is alone.
-                    for member in status.members.iter_mut().filter(|member| member.role == "leader") {
-                        member.role = "candidate".to_owned();
-                    }
-                    (status, VerifiedAt::new(), Moves::default(), Some(failure))
+    let (status, details, moves, failure) = match tokio::try_join!(admin.status_in_detail(), admin.moves(None)) {
+        Ok(((status, details), moves)) => (status, details, moves, None),
+        // Without a majority, a viewleader still knows which others are missing.
+        Err(failure) => match admin.status_without_majority().await {
+            Ok(mut status) => {
+                // Who led before may not have noticed yet that it is alone.
+                for member in status.members.iter_mut().filter(|member| member.role == "leader") {
+                    member.role = "candidate".to_owned();
                 }
-                Err(_) => return Err(failure),
-            },
-        };
+                (status, StatusDetails::default(), Moves::default(), Some(failure))
+            }
+            Err(_) => return Err(failure),
+        },
+    };
     let scheme = if admin.authority().is_some() { "https" } else { "http" };
     print(
         globals.output,
-        || status_text(&status, &verified, &moves, scheme),
-        || status_json(&status, &verified, &moves),
-        || vec![health(&status).to_owned()],
+        || status_text(&status, &details, &moves, scheme),
+        || status_json(&status, &details, &moves),
+        || vec![health(&status, &details).to_owned()],
     )?;
     if admin.authority().is_some()
         && let Ok(directory) = globals.identity_directory_of(flags)
@@ -49,8 +51,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
 }
 
 /// The most serious problem, in one word.
-pub(crate) fn health(status: &ClusterStatus) -> &'static str {
-    if !status.members.iter().any(|member| member.role == "leader") {
+pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'static str {
+    if !has_leader(status) {
         "leaderless"
     } else if !status.has_map {
         "waiting"
@@ -58,19 +60,26 @@ pub(crate) fn health(status: &ClusterStatus) -> &'static str {
         "unavailable"
     } else if !status.under_replicated.is_empty() {
         "under-replicated"
-    } else if !status.not_serving.is_empty() {
+    } else if !details.sick.is_empty() {
+        "sick"
+    } else if !status.not_serving.is_empty() || details.awaits_reports {
         "settling"
     } else {
         "healthy"
     }
 }
 
+fn has_leader(status: &ClusterStatus) -> bool {
+    status.members.iter().any(|member| member.role == "leader")
+}
+
 /// Whether nothing is missing, so that any one server can be restarted: all viewleaders vote, and every replica is up to
 /// date. Upgrades wait for this between two servers.
-fn is_whole(status: &ClusterStatus) -> bool {
+fn is_whole(status: &ClusterStatus, details: &StatusDetails) -> bool {
     let problems = [&status.without_quorum, &status.not_serving, &status.under_replicated, &status.catching_up];
     let all_vote = status.members.iter().all(|member| matches!(member.role.as_str(), "leader" | "follower"));
-    status.has_map && all_vote && problems.iter().all(|partitions| partitions.is_empty())
+    let all_work = details.sick.is_empty() && !details.awaits_reports;
+    status.has_map && all_vote && all_work && problems.iter().all(|partitions| partitions.is_empty())
 }
 
 /// The same words as in the web console.
@@ -86,23 +95,47 @@ fn console_text(members: &[MemberStatus], scheme: &str) -> String {
     member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
 }
 
-fn status_text(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves, scheme: &str) -> String {
+fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, scheme: &str) -> String {
     let mut text = format!(
-        "{}cluster {}, epoch {}: {}{}\n\nviewleaders\n{}\n\nstorage nodes\n{}\n\npartitions\n{}",
+        "{}cluster {}, epoch {}: {}{}\n\nviewleaders\n{}\n\nstorage nodes{}\n{}\n\npartitions\n{}",
         status.verdict.as_ref().map(verdict_text).unwrap_or_default(),
         status.cluster,
         status.epoch.0,
-        health(status),
+        health(status, details),
         console_text(&status.members, scheme),
         members_table(&status.members),
-        nodes_table(&status.nodes, verified),
+        if has_leader(status) { "" } else { ", as last known" },
+        nodes_table(&status.nodes, details),
         partitions_summary(status, moves),
     );
-    if !status.alarms.is_empty() {
-        text.push_str("\n\nalarms");
-        status.alarms.iter().for_each(|alarm| text.push_str(&format!("\n  {alarm}")));
+    let fronts: Vec<Vec<String>> =
+        fronts(details).map(|front| vec![front.address.clone(), namespaces_text(front)]).collect();
+    if !fronts.is_empty() {
+        text.push_str(&format!("\n\netcd fronts\n{}", output::table(&["address", "namespaces"], &fronts)));
+    }
+    for (title, lines) in [("alarms", &status.alarms), ("notices", &details.notices)] {
+        if !lines.is_empty() {
+            text.push_str(&format!("\n\n{title}\n  {}", lines.join("\n  ")));
+        }
     }
     text
+}
+
+fn fronts(details: &StatusDetails) -> impl Iterator<Item = &Program> {
+    details.programs.iter().filter(|program| program.kind == Program::FRONT)
+}
+
+fn namespaces(front: &Program) -> Vec<&str> {
+    front.tasks.iter().map(|task| task.name.as_str()).collect()
+}
+
+fn namespaces_text(front: &Program) -> String {
+    match namespaces(front) {
+        names if names.len() <= NAMESPACES_SHOWN_MAX => names.join(", "),
+        names => {
+            format!("{} and {} more", names[..NAMESPACES_SHOWN_MAX].join(", "), names.len() - NAMESPACES_SHOWN_MAX)
+        }
+    }
 }
 
 fn partitions_summary(status: &ClusterStatus, moves: &Moves) -> String {
@@ -112,6 +145,9 @@ fn partitions_summary(status: &ClusterStatus, moves: &Moves) -> String {
     }
     let (partitions, replicas) = (status.partition_count as usize, status.replication as usize);
     let mut lines = vec![format!("  {}, {} each", counted(partitions, "partition"), counted(replicas, "replica"))];
+    if !has_leader(status) {
+        return format!("{}\n  their state is unknown without a leader", lines[0]);
+    }
     for (problem, list) in [
         ("UNAVAILABLE, no quorum", &status.without_quorum),
         ("not serving yet", &status.not_serving),
@@ -141,14 +177,14 @@ fn moves_summary(moves: &Moves) -> Option<String> {
     Some(format!("  moving: {underway} under way{blocked}, {planned} planned{paused}; see dhtctl rebalance status"))
 }
 
-fn status_json(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves) -> Value {
+fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -> Value {
     let numbers = |list: &[PartitionId]| list.iter().map(|p| p.0).collect::<Vec<_>>();
     json!({
         "cluster": status.cluster.to_string(),
         "epoch": status.epoch.0,
-        "health": health(status),
+        "health": health(status, details),
         "leaders": status.members.iter().map(member_json).collect::<Vec<_>>(),
-        "nodes": status.nodes.iter().map(|node| node_json(node, verified)).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(|node| node_json(node, details)).collect::<Vec<_>>(),
         "partition_count": status.partition_count,
         "replication": status.replication,
         "expected_nodes": status.expected_nodes,
@@ -157,12 +193,14 @@ fn status_json(status: &ClusterStatus, verified: &VerifiedAt, moves: &Moves) -> 
         "not_serving": numbers(&status.not_serving),
         "under_replicated": numbers(&status.under_replicated),
         "catching_up": numbers(&status.catching_up),
-        "whole": is_whole(status),
+        "whole": is_whole(status, details),
         "moves": {
             "underway": moves.underway.len(), "planned": moves.planned.len(),
             "paused": moves.paused, "complete": moves.complete,
         },
         "alarms": status.alarms,
+        "notices": details.notices,
+        "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
         "verdict": status.verdict.as_ref().map(|verdict| json!({
             "level": verdict.level, "sentence": verdict.sentence, "meaning": verdict.meaning, "advice": verdict.advice,
             "command": verdict.command, "afterwards": verdict.afterwards,
@@ -216,7 +254,7 @@ pub(crate) mod tests {
     #[test]
     fn status_shows_every_problem() {
         assert_eq!(
-            status_text(&status(), &VerifiedAt::new(), &Moves::default(), "http"),
+            status_text(&status(), &StatusDetails::default(), &Moves::default(), "http"),
             "\
 n2 is dead. Nothing is lost.
 Users notice nothing.
@@ -248,7 +286,7 @@ alarms
     #[test]
     fn before_partitions_are_assigned_status_says_what_is_missing() {
         let early = ClusterStatus { has_map: false, nodes: vec![], under_replicated: vec![], ..status() };
-        let text = status_text(&early, &VerifiedAt::new(), &Moves::default(), "http");
+        let text = status_text(&early, &StatusDetails::default(), &Moves::default(), "http");
         assert!(text.contains(": waiting\n"), "{text}");
         assert!(text.contains("none yet; start one with: dhtctl storaged"), "{text}");
         assert!(text.contains("0 of 2 storage nodes have registered"), "{text}");
@@ -257,7 +295,7 @@ alarms
     /// Guards against changes that break scripts.
     #[test]
     fn json_keeps_its_fields() {
-        let json = status_json(&status(), &VerifiedAt::new(), &Moves::default());
+        let json = status_json(&status(), &StatusDetails::default(), &Moves::default());
         assert_eq!(json["health"], "under-replicated");
         assert_eq!(json["under_replicated"], json!([0, 1]));
         assert_eq!(json["leaders"][0]["role"], "leader");
@@ -270,7 +308,7 @@ alarms
     #[test]
     fn a_cluster_is_whole_only_if_nothing_is_missing() {
         let whole = ClusterStatus { under_replicated: vec![], ..status() };
-        assert!(is_whole(&whole));
+        assert!(is_whole(&whole, &StatusDetails::default()));
         let catching_up = ClusterStatus { catching_up: vec![PartitionId(1)], ..whole.clone() };
         assert!(partitions_summary(&catching_up, &Moves::default()).ends_with("\n  still catching up: 1 (p1)"));
         let mut silent = whole.clone();
@@ -283,7 +321,11 @@ alarms
             ClusterStatus { has_map: false, ..whole },
         ];
         for status in not_whole {
-            assert_eq!(status_json(&status, &VerifiedAt::new(), &Moves::default())["whole"], false, "{status:?}");
+            assert_eq!(
+                status_json(&status, &StatusDetails::default(), &Moves::default())["whole"],
+                false,
+                "{status:?}"
+            );
         }
     }
 

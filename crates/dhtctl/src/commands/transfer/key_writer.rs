@@ -21,10 +21,25 @@ const ROUND_BYTES_MAX: usize = 8 << 20;
 const BATCH_BYTES_MAX: usize = 128 << 10;
 const BATCHES_AT_ONCE: usize = 32;
 
+/// What happens to a key that exists already.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Existing {
+    Overwrite,
+    Keep,
+    /// The writer fails.
+    Refuse,
+}
+
+impl Existing {
+    fn condition(self) -> Condition {
+        if self == Existing::Overwrite { Condition::None } else { Condition::Absent }
+    }
+}
+
 /// Writes keys in any order, but the lines of one key in theirs.
 pub(crate) struct KeyWriter {
     client: Client,
-    condition: Condition,
+    existing: Existing,
     filling: Round,
     /// At most one. It returns how many lines it had, and the number of the last one.
     running: JoinSet<Result<(u64, u64), Failure>>,
@@ -41,9 +56,8 @@ struct Round {
 }
 
 impl KeyWriter {
-    /// Each key is written if this condition holds. If it doesn't, the writer fails.
-    pub(crate) fn new(client: Client, condition: Condition) -> KeyWriter {
-        KeyWriter { client, condition, filling: Round::default(), running: JoinSet::new(), written: 0, through: 0 }
+    pub(crate) fn new(client: Client, existing: Existing) -> KeyWriter {
+        KeyWriter { client, existing, filling: Round::default(), running: JoinSet::new(), written: 0, through: 0 }
     }
 
     /// How many lines are written, at least.
@@ -103,15 +117,15 @@ impl KeyWriter {
             (self.written, self.through) = (self.written + lines, last);
         }
         if self.filling.lines > 0 {
-            self.running.spawn(std::mem::take(&mut self.filling).write(self.client.clone(), self.condition.clone()));
+            self.running.spawn(std::mem::take(&mut self.filling).write(self.client.clone(), self.existing));
         }
         Ok(())
     }
 }
 
 impl Round {
-    async fn write(self, client: Client, condition: Condition) -> Result<(u64, u64), Failure> {
-        let writes = self.partitions.into_values().map(|lines| write_in_order(&client, lines, &condition));
+    async fn write(self, client: Client, existing: Existing) -> Result<(u64, u64), Failure> {
+        let writes = self.partitions.into_values().map(|lines| write_in_order(&client, lines, existing));
         stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect::<()>().await?;
         Ok((self.lines, self.last))
     }
@@ -122,15 +136,15 @@ fn bytes_of(line: &KeyLine) -> usize {
 }
 
 /// The lines belong to one partition.
-async fn write_in_order(client: &Client, lines: Vec<KeyLine>, condition: &Condition) -> Result<(), Failure> {
+async fn write_in_order(client: &Client, lines: Vec<KeyLine>, existing: Existing) -> Result<(), Failure> {
     let mut rest = &lines[..];
     while !rest.is_empty() {
         let steps = next_batch(rest);
         let batch;
         (batch, rest) = rest.split_at(steps.len().max(1));
-        if steps.is_empty() || !write_batch(client, steps, condition).await? {
+        if steps.is_empty() || !write_batch(client, steps, existing).await? {
             for line in batch {
-                write(client, line.clone(), condition.clone()).await?;
+                write(client, line.clone(), existing).await?;
             }
         }
     }
@@ -157,9 +171,9 @@ fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
 }
 
 /// Returns false if the batch is refused. Single writes then succeed, or tell which key is to blame.
-async fn write_batch(client: &Client, then: Vec<TransactionOperation>, condition: &Condition) -> Result<bool, Failure> {
-    let guarded = then.iter().filter(|_| *condition != Condition::None);
-    let conditions = guarded.map(|step| (step.key().clone(), condition.clone())).collect();
+async fn write_batch(client: &Client, then: Vec<TransactionOperation>, existing: Existing) -> Result<bool, Failure> {
+    let guarded = then.iter().filter(|_| existing != Existing::Overwrite);
+    let conditions = guarded.map(|step| (step.key().clone(), existing.condition())).collect();
     let transaction = Transaction { conditions, then, ..Transaction::default() };
     let mut may_be_written = false;
     loop {
@@ -179,14 +193,14 @@ async fn write_batch(client: &Client, then: Vec<TransactionOperation>, condition
     }
 }
 
-async fn write(client: &Client, line: KeyLine, condition: Condition) -> Result<(), Failure> {
+async fn write(client: &Client, line: KeyLine, existing: Existing) -> Result<(), Failure> {
     let KeyLine { key, value, lifetime, .. } = line;
     let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
     let ttl = match lifetime {
         Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
         _ => None,
     };
-    let version = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), condition).await?;
+    let version = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await?;
     match (version, ttl) {
         (Some(version), Some(ttl)) if ttl > TTL_MAX => prolong(client, key, version, ttl).await,
         _ => Ok(()),
@@ -207,18 +221,18 @@ async fn prolong(client: &Client, key: Bytes, version: Seq, ttl: Duration) -> Re
     }
 }
 
-/// Returns the key's version.
+/// Returns the key's version, unless an existing key was kept.
 async fn put(
     client: &Client,
     key: &Bytes,
     value: Bytes,
     ttl: Option<Duration>,
-    condition: Condition,
+    existing: Existing,
 ) -> Result<Option<Seq>, Failure> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
-        let (key, condition) = (key.clone(), condition.clone());
+        let (key, condition) = (key.clone(), existing.condition());
         let outcome = match ttl {
             Some(ttl) => client.put_with_ttl(key, value.clone(), ttl, condition, None).await,
             None => client.put(key, value.clone(), condition).await,
@@ -226,6 +240,7 @@ async fn put(
         match outcome {
             Err(Error::Unknown { .. }) => may_be_written = true,
             Err(error) => return Err(to_failure(error)),
+            Ok(PutOutcome::ConditionFailed(_)) if !may_be_written && existing == Existing::Keep => return Ok(None),
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written => {
                 return Err(Failure::new(Exit::Denied, "the key exists already; somebody else writes to this cluster"));
             }

@@ -26,6 +26,8 @@ pub(crate) struct ReplayedLog {
     partitions: BTreeMap<PartitionId, (Recovery, SegmentIndex)>,
     pub(crate) view: ReplayedView,
     pub(crate) position: LogPosition,
+    /// The last start has not closed the log.
+    pub(crate) has_crashed: bool,
 }
 
 /// One partition as it was before the start.
@@ -166,6 +168,7 @@ pub(crate) fn open_log(
     let mut replayed = ReplayedLog::default();
     let path = directory.path().join("wal");
     let log = Wal::open(files, &path, options, &mut |segment, record| replayed.take(segment, record))?;
+    replayed.has_crashed = !log.recovery().closed_cleanly && !log.recovery().created;
     // P2 (durable before answered): the first failed write or sync ends the node, and nothing is acknowledged after it.
     let lock = directory.clone();
     let writer = Writer::spawn(log, move |error| {

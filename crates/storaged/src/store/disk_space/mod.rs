@@ -31,6 +31,9 @@
 //! The reserve is meant for all of these. If it is used up nevertheless, for example by another program, the node can't
 //! write its log and ends: P2 (durable before answered).
 //!
+//! P37 (sick servers): a node whose data directory is lost has no room left. So it confirms no more writes, and its keys can
+//! still be read for a backup.
+//!
 //! # What is left out
 //!
 //! - Space inside the state store's file. After deletes, engines reuse it, but rarely give it back and do not say how much
@@ -62,6 +65,8 @@ pub(crate) enum Room {
 pub(crate) struct DiskSpace {
     /// On this node's own disk.
     pub(crate) here: Room,
+    /// A restart would not find the data directory. Then no room is left.
+    pub(crate) is_lost: bool,
     /// Nodes with little room, as the viewleaders last said. This node may be among them; `here` is newer.
     pub(crate) low_elsewhere: BTreeSet<NodeId>,
 }

@@ -3,6 +3,7 @@
 use super::{DiskSpace, Room, marks};
 use crate::basics::config::Config;
 use crate::basics::error::Error;
+use daemon::health::{Health, Source};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,11 +51,19 @@ impl DiskMonitor {
     }
 
     /// Works until the node ends.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, health: Health) {
         let mut pause = MEASURE_CLOSELY_EVERY;
         let mut is_known = true;
         loop {
-            tokio::time::sleep(pause).await;
+            let _unchanged = tokio::time::timeout(pause, health.changed()).await;
+            let is_lost = health.has(Source::Directory);
+            self.space.send_if_modified(|space| {
+                space.here = if is_lost { Room::NoneLeft } else { space.here };
+                std::mem::replace(&mut space.is_lost, is_lost) != is_lost
+            });
+            if is_lost {
+                continue;
+            }
             match self.measure().await {
                 Ok(measured) => {
                     pause = self.note(&measured);

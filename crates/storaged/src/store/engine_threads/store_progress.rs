@@ -6,10 +6,11 @@
 //! A slow call is not a hanging one. The time that a call may take grows with its size, and it is counted in checks
 //! made by a task of this process. So the time in which the process is paused or gets no CPU time does not count.
 
+use daemon::health::{Health, Source};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
+use types::health::Severity;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A call that writes little takes milliseconds. A busy disk makes that a second or two.
@@ -20,10 +21,10 @@ const BYTES_PER_SECOND_MIN: usize = 1 << 20;
 const CHECKPOINT_MAX: Duration = Duration::from_secs(60);
 
 /// The call that is under way, if there is one. Clones share it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StoreProgress {
     call: Arc<Mutex<Option<Call>>>,
-    stalled: watch::Sender<bool>,
+    health: Health,
 }
 
 #[derive(Debug)]
@@ -32,13 +33,11 @@ struct Call {
     seen_for: Duration,
 }
 
-impl Default for StoreProgress {
-    fn default() -> StoreProgress {
-        StoreProgress { call: Arc::default(), stalled: watch::Sender::new(false) }
-    }
-}
-
 impl StoreProgress {
+    pub(crate) fn new(health: Health) -> StoreProgress {
+        StoreProgress { call: Arc::default(), health }
+    }
+
     /// Makes a call that writes about so many bytes.
     pub(super) fn write<T>(&self, bytes: usize, call: impl FnOnce() -> T) -> T {
         self.watch_call(SMALL_CALL_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64), call)
@@ -56,9 +55,9 @@ impl StoreProgress {
     }
 
     fn set_call(&self, call: Option<Call>) {
-        *self.call.lock().unwrap_or_else(PoisonError::into_inner) = call;
-        if self.stalled.send_if_modified(std::mem::take) {
-            tracing::warn!("the state store answers again");
+        let ended = std::mem::replace(&mut *self.call.lock().unwrap_or_else(PoisonError::into_inner), call);
+        if ended.is_some_and(|ended| ended.seen_for > ended.may_take) {
+            self.health.set(Source::StateStore, None);
         }
     }
 
@@ -76,18 +75,9 @@ impl StoreProgress {
         let mut call = self.call.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(call) = call.as_mut() else { return };
         call.seen_for += LOOK_EVERY;
-        let stalls = call.seen_for > call.may_take;
-        if stalls && !self.stalled.send_replace(true) {
-            tracing::error!(
-                seconds = call.seen_for.as_secs(),
-                "the state store hangs: this node sends no heartbeats until it answers, so that other nodes take over"
-            );
+        if call.seen_for > call.may_take {
+            self.health.set(Source::StateStore, Some(Severity::Disabling.because("its state store hangs")));
         }
-    }
-
-    /// Whether the store hangs, and when that changes.
-    pub(crate) fn stalled(&self) -> watch::Receiver<bool> {
-        self.stalled.subscribe()
     }
 }
 
@@ -100,7 +90,7 @@ mod tests {
         let progress = StoreProgress::default();
         progress.write(bytes, || {
             let mut looks = 0;
-            while !*progress.stalled().borrow() {
+            while !progress.health.has(Source::StateStore) {
                 progress.look();
                 looks += 1;
             }
@@ -120,8 +110,8 @@ mod tests {
     fn a_store_that_answers_again_is_not_stalled() {
         let progress = StoreProgress::default();
         progress.write(0, || (0..100).for_each(|_| progress.look()));
-        assert!(!*progress.stalled().borrow());
+        assert!(!progress.health.has(Source::StateStore));
         (0..100).for_each(|_| progress.look());
-        assert!(!*progress.stalled().borrow(), "an idle store does not stall");
+        assert!(!progress.health.has(Source::StateStore), "an idle store does not stall");
     }
 }

@@ -400,6 +400,10 @@ impl Leaders for FakeLeaders {
         Err(Status::unimplemented("not asked by nodes"))
     }
 
+    async fn report(&self, _: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
+        Err(Status::unimplemented("report"))
+    }
+
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
         Err(Status::unimplemented("not asked by nodes"))
     }

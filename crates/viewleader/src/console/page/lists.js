@@ -19,6 +19,24 @@ export function showViewleaders({ viewleaders, from }) {
   });
 }
 
+/** What `dhtctl status` lists below its tables. Notices don't change the verdict. */
+export function showAlarms({ alarms = [], notices = [] }) {
+  const lines = [...new Set([...alarms, ...notices])];
+  $("alarms").hidden = !lines.length;
+  rows("alarms", lines, text => text, (text, row) => {
+    row.className = alarms.includes(text) ? "" : "soft";
+    return { text };
+  });
+}
+
+const NAMESPACES_MAX = 6;
+
+export function showFronts({ fronts = [] }) {
+  $("fronts").hidden = !fronts.length;
+  rows("front-rows", fronts.map((front, place) => ({ ...front, place })), front => front.place, ({ address, namespaces }) => ({
+    address, namespaces: namespaces.length > NAMESPACES_MAX ? counted(namespaces.length, "namespace") : namespaces.join(", ") }));
+}
+
 const LINES = [["reads", "reads", number], ["writes", "writes", number], ["p50 latency", "p50_us", latency], ["p99 latency", "p99_us", latency]];
 
 export function showTraffic({ traffic, history, now }) {

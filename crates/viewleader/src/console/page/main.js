@@ -4,7 +4,7 @@ import { cluster, learn } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
-import { showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
+import { showAlarms, showFronts, showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
 import { $, put } from "./rows.js";
@@ -42,7 +42,9 @@ function render() {
   if (epoch && epoch !== $("epoch").textContent && !matchMedia("(prefers-reduced-motion: reduce)").matches)
     $("epoch").animate([{ background: "var(--tick)" }, { background: "transparent" }], 1200);
   if (document.hidden) return;
+  showAlarms(cluster);
   showNodes(cluster);
+  showFronts(cluster);
   showViewleaders(cluster);
   showTraffic(cluster);
   showHistory(cluster);

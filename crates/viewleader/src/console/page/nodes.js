@@ -13,7 +13,7 @@ export function showNodes(cluster) {
   const { nodes, lanes, laneOf } = cluster, many = nodes.length > ROWS_MAX;
   if (!cluster.byId.has(chosen)) chosen = 0;
   const colour = node => `var(--n${lanes[laneOf.get(node.id)].colour})`;
-  const weight = node => 8 * !node.alive + 4 * (node.id === chosen) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
+  const weight = node => 8 * (!node.alive || !!node.sickness) + 4 * (node.id === chosen) + 2 * (node.duty !== "active") + !!(node.arriving || node.low_space);
   const listed = many ? [...nodes].sort((a, b) => weight(b) - weight(a) || b.bytes - a.bytes).slice(0, 4) : nodes;
   const alive = nodes.filter(node => node.alive).length;
   put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${number(alive)} of ${number(nodes.length)} alive`
@@ -22,7 +22,7 @@ export function showNodes(cluster) {
   showCells(many ? nodes : [], colour);
   rows("node-rows", listed, node => node.id, (node, row) => {
     const share = filled(node), bar = row.querySelector(".bar");
-    row.className = !node.alive ? "dead" : node.low_space ? "full" : "";
+    row.className = !node.alive ? "dead" : node.low_space || node.sickness ? "full" : "";
     row.style.setProperty("--colour", colour(node));
     row.querySelector(".node").setAttribute("aria-pressed", node.id === chosen);
     bar.hidden = share === undefined;
@@ -41,6 +41,7 @@ function filled(node) {
 }
 
 function state(node, now) {
+  if (node.sickness) return "sick";
   if (!node.alive) return node.silent_since ? `dead for ${span(now - node.silent_since)}` : "dead";
   if (node.duty === "draining") return node.partitions ? `draining, ${number(node.partitions)} left` : "drained, can be stopped";
   const words = [node.low_space ? "disk nearly full" : node.arriving ? `filling, ${filled(node)} %` : node.duty !== "active" ? node.duty
@@ -58,7 +59,7 @@ function showCells(nodes, colour) {
   $("cells").hidden = !nodes.length;
   rows("cells", cells, node => node.id, (node, cell) => {
     cell.title = `${nodeName(node.id)}, zone ${node.zone || "–"}, ${state(node, shown.now)}, ${size(node.bytes)}`;
-    cell.className = !node.alive ? "gone" : node.low_space || node.duty !== "active" ? "news" : "";
+    cell.className = !node.alive ? "gone" : node.low_space || node.sickness || node.duty !== "active" ? "news" : "";
     cell.tabIndex = node.id === (chosen || cells[0].id) ? 0 : -1;
     cell.style.setProperty("--colour", colour(node));
     cell.style.setProperty("--full", `${Math.round(100 * node.bytes / most)}%`);

@@ -26,14 +26,15 @@ pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the node
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
-    let (status, moves) = fetch(&admin).await?;
+    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves(None))?;
+    let health = health(&status, &details);
     let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if globals.output != Format::Table || !is_live {
         return output::print(
             globals.output,
             || Page::new(&status, &moves).to_text(),
-            || as_json(&status, &moves),
-            || vec![health(&status).to_owned()],
+            || as_json(&status, health, &moves),
+            || vec![health.to_owned()],
         );
     }
     let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
@@ -111,7 +112,7 @@ fn read_events() -> mpsc::Receiver<Event> {
     events
 }
 
-fn as_json(status: &ClusterStatus, moves: &Moves) -> Value {
+fn as_json(status: &ClusterStatus, health: &str, moves: &Moves) -> Value {
     let now = status.traffic.last().copied().unwrap_or_default();
     let node = |node: &client::NodeStatus| {
         json!({
@@ -120,7 +121,7 @@ fn as_json(status: &ClusterStatus, moves: &Moves) -> Value {
         })
     };
     json!({
-        "health": health(status), "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
+        "health": health, "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })

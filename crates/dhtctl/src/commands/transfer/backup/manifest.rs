@@ -73,6 +73,11 @@ impl Manifest {
         crc32c::crc32c(serde_json::to_string(&content).unwrap_or_default().as_bytes())
     }
 
+    /// Tells this backup from all others.
+    pub(crate) fn id(&self) -> String {
+        format!("{}-{:08x}", self.cluster, self.crc32c)
+    }
+
     /// The size of all files.
     pub(crate) fn bytes(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.bytes).sum()

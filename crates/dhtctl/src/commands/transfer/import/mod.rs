@@ -10,7 +10,7 @@ mod sink;
 mod table;
 
 use crate::commands::transfer::key_lines::KeyLine;
-use crate::commands::transfer::key_writer::KeyWriter;
+use crate::commands::transfer::key_writer::{Existing, KeyWriter};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted};
 use crate::terminal::progress::Progress;
@@ -24,7 +24,6 @@ use sink::{Found, Sink};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use tokio::sync::mpsc;
-use types::Condition;
 
 /// Keys that are read ahead.
 const WAITING_MAX: usize = 64;
@@ -70,7 +69,7 @@ fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
 pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exit, Failure> {
     let writer = match flags.dry_run {
         true => None,
-        false => Some(KeyWriter::new(globals.connect(&flags.cluster).await?, Condition::None)),
+        false => Some(KeyWriter::new(globals.connect(&flags.cluster).await?, Existing::Overwrite)),
     };
     let namespaces = match flags.namespaces {
         true => Some(NamespaceImport::new(Namespaces::new(globals.connect(&flags.cluster).await?))),

@@ -1,6 +1,7 @@
 //! `restore`: brings a backup back, into a cluster without keys.
 //!
-//! Nothing is written before every file of the backup was checked.
+//! Nothing is written before every file of the backup was checked. A restore that was interrupted is continued by the next
+//! one: see [`journal`].
 //!
 //! # Fencing tokens
 //!
@@ -11,9 +12,11 @@
 //!
 //! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
 
+mod files;
+mod journal;
+
 use super::backup::manifest::{Manifest, Partition};
-use crate::commands::transfer::key_lines::KeyLine;
-use crate::commands::transfer::key_writer::KeyWriter;
+use crate::commands::transfer::key_writer::{Existing, KeyWriter};
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::{namespace_failure, to_failure};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -24,19 +27,18 @@ use clap::Args;
 use client::{Client, Leaders, ScanOptions};
 use daemon::{Exit, Failure};
 use etcd_front::{Name, Namespaces, Part};
+use files::{PARTITIONS_AT_ONCE, check_files, read_final_lines};
 use futures::stream::{StreamExt, TryStreamExt};
+use journal::Journal;
 use serde_json::json;
-use std::collections::HashMap;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use types::limits::numbers_unused_at;
-use types::{Condition, ErrorCode, FencingToken, Seq};
+use types::{ErrorCode, FencingToken, Seq};
 
-/// Partitions that are restored at the same time.
-const PARTITIONS_AT_ONCE: usize = 8;
 /// Lines that are read ahead in each of them.
 const LINES_WAITING_MAX: usize = 16;
 /// More tokens or versions than a cluster issues between two backups.
@@ -50,23 +52,32 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
     the old one. Don't let clients in before the command has ended.\n\n\
     A key with a TTL gets the time that it had left. Keys that depended on a lease are left out, because it has ended. \
     All fencing tokens of the new cluster are greater than those of the old one, and no old version matches a key.\n\n\
+    If the command is interrupted, run it again with the same backup. It then writes only the keys that don't exist.\n\n\
     The users come last. From then on, commands need a token of the old cluster."
 )]
 pub(crate) struct RestoreFlags {
     /// The directory that dhtctl backup has written.
-    directory: PathBuf,
+    #[arg(required_unless_present = "give_up")]
+    directory: Option<PathBuf>,
     /// Only check that the backup is complete and undamaged.
     #[arg(long)]
     check: bool,
     /// Leave out the users and the settings.
     #[arg(long, conflicts_with = "check")]
     keys_only: bool,
+    /// Accept that an interrupted restore stays incomplete, so that dhtctl status no longer names it.
+    #[arg(long, conflicts_with_all = ["directory", "check", "keys_only"])]
+    give_up: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Exit, Failure> {
-    let RestoreFlags { directory, check, keys_only, cluster } = flags;
+    let RestoreFlags { directory, check, keys_only, cluster, .. } = flags;
+    let Some(directory) = directory else {
+        journal::give_up(globals.leaders(&cluster)?).await?;
+        return output::print(globals.output, || "no restore is unfinished now".to_owned(), || json!({}), Vec::new);
+    };
     let manifest = Manifest::read(&directory)?;
     check_files(&directory, &manifest).await?;
     if check {
@@ -78,44 +89,34 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
             || vec![bytes.to_string()],
         );
     }
-    let client = globals.connect(&cluster).await?;
-    refuse_used_cluster(&client).await?;
-    let retired = retired_tokens(manifest.tokens_issued, SystemTime::now());
-    globals.coordination(&cluster)?.retire_tokens(retired).await.map_err(to_failure)?;
-    let highest = manifest.partitions.iter().map(|partition| partition.through).max().unwrap_or_default();
-    let offset = version_offset(highest, SystemTime::now());
-    begin_versions_after(offset, &globals.leaders(&cluster)?, &client, globals.timeout).await?;
-
-    let progress = Progress::of_bytes(manifest.bytes());
-    let restored = futures::stream::iter(&manifest.partitions)
-        .map(|partition| restore(&client, partition, partition.path(&directory), &progress))
-        .buffer_unordered(PARTITIONS_AT_ONCE)
-        .try_fold(Restored::default(), async |sum, one| {
-            let heads = [sum.heads, one.heads].concat();
-            Ok(Restored { keys: sum.keys + one.keys, of_leases: sum.of_leases + one.of_leases, heads })
-        });
-    let with_namespaces = async {
-        let mut restored = restored.await?;
-        // A front that finds a head expects all other keys of its namespace.
-        for (name, head) in restored.heads.drain(..) {
-            Namespaces::new(client.clone()).restore(&name, head).await.map_err(namespace_failure)?;
-            restored.keys += 1;
-        }
-        Ok(restored)
+    let (client, leaders, admin) =
+        (globals.connect(&cluster).await?, globals.leaders(&cluster)?, Admin::new(globals, &cluster)?);
+    let journal = Journal::open(leaders.clone(), &admin, &manifest).await?;
+    if journal.is_continued {
+        output::note("continuing an unfinished restore; keys that exist stay as they are");
+    } else {
+        refuse_used_cluster(&client).await?;
+        let retired = retired_tokens(manifest.tokens_issued, SystemTime::now());
+        globals.coordination(&cluster)?.retire_tokens(retired).await.map_err(to_failure)?;
+        let highest = manifest.partitions.iter().map(|partition| partition.through).max().unwrap_or_default();
+        begin_versions_after(version_offset(highest, SystemTime::now()), &leaders, &client, globals.timeout).await?;
+    }
+    let all = async {
+        let restored = journal.during(restore_keys(&client, &directory, &manifest, &journal)).await?;
+        let users = match manifest.setup.as_ref().filter(|_| !keys_only) {
+            None => 0,
+            Some(setup) => setup.restore(&admin).await?,
+        };
+        Ok::<_, Failure>((restored, users))
     };
-    let Restored { keys, of_leases, .. } = with_namespaces.await.map_err(|Failure { exit, message }| {
-        Failure::new(exit, format!("{message}; the backup is only partly restored: begin again with a new cluster"))
+    let outcome = all.await;
+    journal.close(outcome.is_ok()).await;
+    let (Restored { keys, of_leases, .. }, users) = outcome.map_err(|Failure { exit, message }| {
+        Failure::new(exit, format!("{message}; the backup is only partly restored: run this command again"))
     })?;
-    drop(progress);
     if of_leases > 0 {
         output::note(&format!("left out {} that depended on leases", counted(of_leases as usize, "key")));
     }
-    let users = match manifest.setup.as_ref().filter(|_| !keys_only) {
-        None => 0,
-        Some(setup) => setup.restore(&Admin::new(globals, &cluster)?).await.map_err(|Failure { exit, message }| {
-            Failure::new(exit, format!("all keys are restored, but perhaps not the settings and the users: {message}"))
-        })?,
-    };
     let and_users =
         if users == 0 { String::new() } else { format!(" and {}, with their old tokens", counted(users, "user")) };
     output::print(
@@ -189,42 +190,6 @@ async fn begin_versions_after(
     Ok(())
 }
 
-async fn check_files(directory: &Path, manifest: &Manifest) -> Result<(), Failure> {
-    let progress = Progress::of_bytes(manifest.bytes());
-    progress.say("checking");
-    let checks = manifest.partitions.iter().map(|partition| {
-        let (partition, path, progress) = (partition.clone(), partition.path(directory), progress.clone());
-        async move {
-            let check = tokio::task::spawn_blocking(move || check_file(&partition, &path, &progress));
-            check.await.map_err(|error| Failure::bug(error.to_string()))?
-        }
-    });
-    futures::stream::iter(checks).buffer_unordered(PARTITIONS_AT_ONCE).try_collect().await
-}
-
-fn check_file(partition: &Partition, path: &Path, progress: &Progress) -> Result<(), Failure> {
-    let (mut bytes, mut checksum, mut buffer) = (0, 0, vec![0; 256 << 10]);
-    let mut file = File::open(path).map_err(|error| damaged(path, &error.to_string()))?;
-    loop {
-        let length = file.read(&mut buffer).map_err(|error| damaged(path, &error.to_string()))?;
-        if length == 0 {
-            break;
-        }
-        bytes += length as u64;
-        checksum = crc32c::crc32c_append(checksum, &buffer[..length]);
-        progress.add(length as u64);
-    }
-    match (bytes, checksum) == (partition.bytes, partition.crc32c) {
-        // A line that this version can't read would end the restore halfway.
-        true => for_each_line(path, Seq(partition.through), |_, _, _| true),
-        false => Err(damaged(path, "its checksum is wrong")),
-    }
-}
-
-fn damaged(path: &Path, why: &str) -> Failure {
-    Failure::unavailable(format!("{} is damaged: {why}; use another backup", path.display()))
-}
-
 #[derive(Default)]
 struct Restored {
     keys: u64,
@@ -233,91 +198,91 @@ struct Restored {
     heads: Vec<(Name, Bytes)>,
 }
 
+async fn restore_keys(
+    client: &Client,
+    directory: &Path,
+    manifest: &Manifest,
+    journal: &Journal,
+) -> Result<Restored, Failure> {
+    let progress = Progress::of_bytes(manifest.bytes());
+    let existing = if journal.is_continued { Existing::Keep } else { Existing::Refuse };
+    let one = async |(index, partition): (usize, &Partition)| {
+        let restored =
+            restore(client, partition, partition.path(directory), (existing, journal.is_done(index)), &progress).await;
+        restored.inspect(|_| journal.set_done(index))
+    };
+    let mut restored = futures::stream::iter(manifest.partitions.iter().enumerate())
+        .map(&one)
+        .buffer_unordered(PARTITIONS_AT_ONCE)
+        .try_fold(Restored::default(), async |sum, one| {
+            let heads = [sum.heads, one.heads].concat();
+            Ok(Restored { keys: sum.keys + one.keys, of_leases: sum.of_leases + one.of_leases, heads })
+        })
+        .await?;
+    // A front that finds a head expects all other keys of its namespace.
+    let namespaces = Namespaces::new(client.clone());
+    for (name, head) in restored.heads.drain(..) {
+        match namespaces.restore(&name, head.clone()).await {
+            Err(etcd_front::Error::Exists(_))
+                if namespaces.stems_from(&name, head).await.map_err(namespace_failure)? => {}
+            Err(etcd_front::Error::Exists(_)) => {
+                let why = format!("the namespace {name} was created meanwhile; stop its fronts, and remove it");
+                return Err(Failure::new(Exit::Denied, why));
+            }
+            outcome => outcome.map_err(namespace_failure)?,
+        }
+    }
+    Ok(restored)
+}
+
+/// If an earlier run has written the partition, it `is_done`. Its keys may have been deleted on purpose since then.
 async fn restore(
     client: &Client,
     partition: &Partition,
     path: PathBuf,
+    (existing, is_done): (Existing, bool),
     progress: &Progress,
 ) -> Result<Restored, Failure> {
     let (sender, mut lines) = mpsc::channel(LINES_WAITING_MAX);
     let (through, shown) = (Seq(partition.through), progress.clone());
     let reading = tokio::task::spawn_blocking(move || read_final_lines(&path, through, &shown, &sender));
-    // Nobody else may write to a cluster that is being restored.
-    let mut writer = KeyWriter::new(client.clone(), Condition::Absent);
-    let (mut of_leases, mut heads) = (0, Vec::new());
+    let (mut writer, mut restored) = (KeyWriter::new(client.clone(), existing), Restored::default());
+    let mut is_in_use = BTreeMap::new();
     while let Some((number, line)) = lines.recv().await {
-        match Name::of_key(&line.key) {
-            _ if line.lease().is_some() => of_leases += 1,
-            Some((name, Part::Head)) => heads.extend(line.value.map(|head| (name, head))),
-            Some((_, Part::Hint)) => {}
-            Some((_, Part::Body)) | None => writer.write(number, line).await?,
+        let is_wanted = match Name::of_key(&line.key) {
+            _ if line.lease().is_some() => {
+                restored.of_leases += 1;
+                continue;
+            }
+            Some((_, Part::Hint)) => continue,
+            Some((name, Part::Head)) => {
+                restored.heads.extend(line.value.clone().map(|head| (name, head)));
+                false
+            }
+            // A namespace's keys belong together: it gets all that it lacks, or none if it has a head.
+            Some((name, Part::Body)) => match is_in_use.entry(name) {
+                Entry::Occupied(known) => !known.get(),
+                Entry::Vacant(new) => {
+                    let exists = Namespaces::new(client.clone()).exists(new.key()).await.map_err(namespace_failure)?;
+                    !*new.insert(exists)
+                }
+            },
+            None => !is_done,
+        };
+        restored.keys += 1;
+        if is_wanted {
+            writer.write(number, line).await?;
         }
     }
     reading.await.map_err(|error| Failure::bug(error.to_string()))??;
     writer.finish().await?;
-    Ok(Restored { keys: writer.written(), of_leases, heads })
-}
-
-/// Sends the last line of each key that counts, with its number, unless the key was deleted.
-fn read_final_lines(
-    path: &Path,
-    through: Seq,
-    progress: &Progress,
-    lines: &mpsc::Sender<(u64, KeyLine)>,
-) -> Result<(), Failure> {
-    let mut last: HashMap<Bytes, u64> = HashMap::new();
-    for_each_line(path, through, |number, line, _| {
-        last.insert(line.key, number);
-        true
-    })?;
-    for_each_line(path, through, |number, line, bytes| {
-        progress.add(bytes as u64);
-        // Fails if the restore has failed elsewhere.
-        line.value.is_none() || last.get(&line.key) != Some(&number) || lines.blocking_send((number, line)).is_ok()
-    })
-}
-
-/// Calls `with` for each line up to a position, until it returns false.
-fn for_each_line(path: &Path, through: Seq, mut with: impl FnMut(u64, KeyLine, usize) -> bool) -> Result<(), Failure> {
-    let mut file =
-        BufReader::with_capacity(256 << 10, File::open(path).map_err(|error| damaged(path, &error.to_string()))?);
-    let mut text = Vec::new();
-    for number in 1.. {
-        text.clear();
-        if file.read_until(b'\n', &mut text).map_err(|error| damaged(path, &error.to_string()))? == 0 {
-            break;
-        }
-        let line = KeyLine::parse(&text).map_err(|why| damaged(path, &format!("line {number}: {why}")))?;
-        if line.version.is_none_or(|version| version <= through) && !with(number, line, text.len()) {
-            break;
-        }
-    }
-    Ok(())
+    Ok(restored)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::Duration;
-
-    /// Guards against a key that comes back as it was before or after the instant of the backup.
-    #[test]
-    fn the_last_line_before_the_instant_counts() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("p0.jsonl");
-        let lines = [
-            r#"{"key":"a","value":"old","version":1}"#,
-            r#"{"key":"b","value":"deleted later","version":2}"#,
-            r#"{"key":"a","value":"new","version":3}"#,
-            r#"{"key":"b","version":4}"#,
-            r#"{"key":"a","value":"too new","version":5}"#,
-        ];
-        std::fs::write(&path, lines.join("\n") + "\n").unwrap();
-        let (sender, mut received) = mpsc::channel(9);
-        read_final_lines(&path, Seq(4), &Progress::hidden(), &sender).unwrap();
-        assert_eq!(received.try_recv().unwrap().1.value.unwrap(), "new");
-        assert!(received.try_recv().is_err());
-    }
 
     /// Guards against a token that the lost cluster has issued too, also if the same backup is restored twice.
     #[test]

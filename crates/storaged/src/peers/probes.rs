@@ -1,0 +1,105 @@
+//! P37 (sick servers): finds out whether the nodes that this one watches can be reached as clients reach them.
+//!
+//! Heartbeats and pings are small, and use connections that are open already. They pass even if a node advertises the wrong
+//! address, a firewall refuses new connections, or its large packets are lost. A probe is a new connection to the advertised
+//! address, with more bytes in each direction than a jumbo frame holds.
+
+use crate::peers::supervisor::PeerStreams;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tls::Identity;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, timeout};
+use tonic::{Code, Request};
+use types::witnesses::witnesses_of;
+use types::{ClusterId, Duty, Incarnation, NodeId, View};
+use wire::strangers::for_cluster;
+use wire::v1::peer_client::PeerClient;
+use wire::{Connector, connection, v1};
+
+static PADDING: [u8; 10 << 10] = [0; _];
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PROBE_EVERY: Duration = Duration::from_secs(3);
+/// While a node doesn't answer. Earlier probes go on meanwhile, because the node may only be busy.
+const HURRIED_PROBE_EVERY: Duration = Duration::from_millis(500);
+const PROBE_MAX: Duration = Duration::from_secs(3);
+/// A stream that is silent for this long may be stuck behind a large packet.
+const STREAM_SILENCE_MAX: Duration = Duration::from_millis(300);
+/// Counted in looks, so that time in which this process doesn't run counts against nobody.
+const UNANSWERED_LOOKS_MAX: u32 = 7;
+
+/// A start of a node at an address. Any change is a new beginning.
+type Target = (NodeId, Incarnation, String);
+
+#[derive(Default)]
+struct Watched {
+    last_probe: Option<Instant>,
+    /// Since the first probe after the last answer.
+    unanswered_looks: Option<u32>,
+}
+
+impl PeerStreams {
+    /// Runs until the node ends.
+    pub(crate) async fn probe_peers(self: Arc<Self>) {
+        let mut view = self.view.clone();
+        view.mark_changed();
+        let (mut watched, mut probes) = (BTreeMap::<Target, Watched>::new(), JoinSet::new());
+        let mut looks = tokio::time::interval(LOOK_EVERY);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            looks.tick().await;
+            if view.has_changed().unwrap_or(false) {
+                let targets = targets(&view.borrow_and_update(), self.identity.node);
+                watched = targets
+                    .into_iter()
+                    .map(|target| watched.remove_entry(&target).unwrap_or((target, Watched::default())))
+                    .collect();
+            }
+            while let Some(ended) = probes.try_join_next() {
+                if let Some(peer) = ended.ok().flatten().and_then(|answered| watched.get_mut(&answered)) {
+                    peer.unanswered_looks = None;
+                }
+            }
+            for (target, peer) in &mut watched {
+                peer.unanswered_looks = peer.unanswered_looks.map(|looks| looks.saturating_add(1));
+                let silence = self.outboxes.get(target.0).and_then(|outbox| outbox.silence());
+                let is_suspect = peer.unanswered_looks.is_some() || silence.is_some_and(|it| it > STREAM_SILENCE_MAX);
+                let pause = if is_suspect { HURRIED_PROBE_EVERY } else { PROBE_EVERY };
+                if peer.last_probe.is_none_or(|last| last.elapsed() >= pause) {
+                    (peer.last_probe, peer.unanswered_looks) =
+                        (Some(Instant::now()), peer.unanswered_looks.or(Some(0)));
+                    let probing =
+                        timeout(PROBE_MAX, probe(self.connector.clone(), self.identity.cluster, target.clone()));
+                    probes.spawn(async { probing.await.ok().flatten() });
+                }
+            }
+            let unreachable = watched.iter().filter(|(_, peer)| peer.unanswered_looks >= Some(UNANSWERED_LOOKS_MAX));
+            self.reports.symptoms.set_unreachable(unreachable.map(|((node, ..), _)| *node).collect());
+        }
+    }
+}
+
+/// The nodes whose witness `own` is. Dead ones are among them: a sick node counts as dead until its witnesses reach it.
+fn targets(view: &View, own: NodeId) -> Vec<Target> {
+    let alive: BTreeSet<NodeId> = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
+    let watched = view
+        .nodes
+        .values()
+        .filter(|node| node.duty != Duty::Removed && witnesses_of(node.id, &alive).any(|it| it == own));
+    watched.map(|node| (node.id, node.incarnation, node.address.clone())).collect()
+}
+
+/// Returns the target if it has answered.
+async fn probe(connector: Connector, cluster: ClusterId, target: Target) -> Option<Target> {
+    let (node, _, address) = &target;
+    let channel =
+        connector.expecting(Identity::Node(*node)).connect(&connection::endpoint(address).ok()?).await.ok()?;
+    let probe = v1::PeerProbe { node: node.0, padding: Bytes::from_static(&PADDING) };
+    match PeerClient::new(channel).probe(for_cluster(cluster, Request::new(probe))).await {
+        Ok(_) => Some(target),
+        // Earlier versions don't know the call.
+        Err(status) => (status.code() == Code::Unimplemented).then_some(target),
+    }
+}

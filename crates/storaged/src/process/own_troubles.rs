@@ -1,0 +1,42 @@
+//! P37 (sick servers): the troubles that only storage nodes can have. [`daemon::health`] watches the rest.
+
+use daemon::Calendar;
+use daemon::health::{Health, Source};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::Time;
+use types::clocks::ODD_MS;
+use types::health::{Severity, Trouble};
+use wire::routes::Routes;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Works until the node ends.
+pub(super) async fn watch(health: Health, calendar: Calendar, routes: Routes) {
+    loop {
+        health.set(Source::Time, doubtful(calendar.time()));
+        health.set(Source::Detours, detour(&routes.relays()));
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// P30 (agreed time). Nobody knows whose clock is wrong, so none is named.
+fn doubtful(time: Time) -> Option<Trouble> {
+    if !time.is_settled {
+        let what = "it can't tell the time, and refuses requests that depend on a TTL; start the missing servers, or compare \
+                    all clocks with a good one";
+        return Some(Severity::Failure.because(what));
+    }
+    let what = "half of the hosts disagree with the others about the time, so keys with a TTL live too long; compare all \
+                clocks with a good one";
+    (time.latest_ms.saturating_sub(time.earliest_ms) > ODD_MS).then(|| Severity::Warning.because(what))
+}
+
+/// If the relay fails, the two can't talk any more.
+fn detour(relays: &BTreeMap<String, String>) -> Option<Trouble> {
+    let (target, relay) = relays.first_key_value()?;
+    Some(
+        Severity::Warning
+            .because(format!("it reaches {target} only through {relay}; repair the network between the two")),
+    )
+}

@@ -1,0 +1,247 @@
+//! P37 (sick servers): which storage nodes are alive, but can't be relied on to confirm a write.
+//!
+//! | Sickness | Who says so | What follows |
+//! | --- | --- | --- |
+//! | disabled | the node itself | it is *out*: treated as dead, and refused when it registers |
+//! | unreachable | most of its witnesses, while the node itself is heard | the same |
+//! | crashing | its registrations | operators are told not to rely on it |
+//! | behind | a primary | the same; it stays in, because it has to catch up |
+//!
+//! A node is never put out if one of its partitions lacks a healthy majority. The little that it still does may be needed.
+//!
+//! No time limit can tell a busy node from an unreachable one. But a busy node is late with its heartbeats, too. So witnesses
+//! count only if the node shows signs of life from the beginning to the end of [`CONFIRMED_AFTER_MS`].
+
+use crate::cluster_state::{self, ClusterState};
+use crate::words::list;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use types::NodeId;
+use types::health::{self, Trouble};
+use types::witnesses::witnesses_of;
+
+const CONFIRMED_AFTER_MS: u64 = 1_500;
+/// A longer pause between two signs of life may explain why the witnesses got no answer.
+const SIGN_PAUSE_MAX_MS: u64 = 1_200;
+/// A node that was not heard for this long is simply dead, and its reports don't count any more.
+const HEARD_MAX_MS: u64 = 5_000;
+/// A single witness is believed to have a bad link after this time.
+const BAD_LINK_AFTER_MS: u64 = 5_000;
+/// This many crashes, each within the second value after the one before, are a loop.
+const CRASHES_MIN: usize = 3;
+const CRASH_PAUSE_MAX_MS: u64 = 60_000;
+/// The loop is over when the node has run for twice as long as between its crashes, and at least for this long.
+const CALM_MIN_MS: u64 = 15_000;
+
+/// Why a node can't be relied on. It is displayed as a line that follows the node's name and a colon.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Sickness {
+    /// In the node's own words.
+    Disabled(String),
+    /// These witnesses get no answer.
+    Unreachable(Vec<NodeId>),
+    Crashing,
+    Behind,
+}
+
+impl Sickness {
+    /// Whether the cluster does without the node if it can.
+    pub fn puts_out(&self) -> bool {
+        matches!(self, Sickness::Disabled(_) | Sickness::Unreachable(_))
+    }
+}
+
+impl fmt::Display for Sickness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Sickness::Disabled(why) => f.write_str(why),
+            Sickness::Unreachable(witnesses) => {
+                let names: Vec<String> = witnesses.iter().map(NodeId::to_string).collect();
+                write!(f, "{} can't reach it at its address, or not with large packets", list(&names, 3, "nodes"))
+            }
+            Sickness::Crashing => f.write_str("it crashes again and again"),
+            Sickness::Behind => f.write_str("it lacks changes, so it can't confirm new ones"),
+        }
+    }
+}
+
+/// What a node says about itself and others in each heartbeat.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Symptoms {
+    pub troubles: Vec<Trouble>,
+    /// The nodes that it watches and that don't answer its probes.
+    pub unreachable_peers: BTreeSet<NodeId>,
+    /// Followers of its partitions that have confirmed nothing for seconds, although they lack committed changes.
+    pub stuck_followers: BTreeSet<NodeId>,
+}
+
+/// What one leader knows about the health of the nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Sicknesses {
+    charts: BTreeMap<NodeId, Chart>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Chart {
+    heard_ms: u64,
+    /// Since when it has shown signs of life without a pause.
+    present_since_ms: u64,
+    troubles: Vec<Trouble>,
+    /// Since when it has complained about each node.
+    complaints_ms: BTreeMap<NodeId, u64>,
+    stuck_followers: BTreeSet<NodeId>,
+    accusation: Option<Accusation>,
+    /// The latest crashes of a possible loop.
+    crashes_ms: Vec<u64>,
+}
+
+/// Most witnesses can't reach a node.
+#[derive(Clone, Debug)]
+struct Accusation {
+    since_ms: u64,
+    by: Vec<NodeId>,
+    is_confirmed: bool,
+}
+
+impl Chart {
+    fn is_heard(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.heard_ms) <= HEARD_MAX_MS
+    }
+
+    fn is_crashing(&self, now_ms: u64) -> bool {
+        let longest_ms = self.crashes_ms.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
+        let last_ms = self.crashes_ms.get(CRASHES_MIN - 1);
+        last_ms.is_some_and(|last_ms| now_ms.saturating_sub(*last_ms) < CALM_MIN_MS.max(2 * longest_ms))
+    }
+
+    /// A sickness that puts the node out.
+    fn grave(&self, now_ms: u64) -> Option<Sickness> {
+        let own = health::disabling(&self.troubles).map(|why| Sickness::Disabled(why.to_owned()));
+        let confirmed = || self.accusation.as_ref().filter(|accusation| accusation.is_confirmed);
+        own.or_else(|| Some(Sickness::Unreachable(confirmed()?.by.clone()))).filter(|_| self.is_heard(now_ms))
+    }
+}
+
+impl Sicknesses {
+    fn sign_of_life(&mut self, node: NodeId, now_ms: u64) -> &mut Chart {
+        let chart = self.charts.entry(node).or_default();
+        if now_ms.saturating_sub(std::mem::replace(&mut chart.heard_ms, now_ms)) > SIGN_PAUSE_MAX_MS {
+            chart.present_since_ms = now_ms;
+        }
+        chart
+    }
+
+    pub(crate) fn heartbeat(&mut self, node: NodeId, symptoms: Symptoms, now_ms: u64) {
+        let chart = self.sign_of_life(node, now_ms);
+        let since = |peer| (peer, chart.complaints_ms.get(&peer).copied().unwrap_or(now_ms));
+        chart.complaints_ms = symptoms.unreachable_peers.into_iter().map(since).collect();
+        (chart.troubles, chart.stuck_followers) = (symptoms.troubles, symptoms.stuck_followers);
+    }
+
+    /// A running node wants a new session. Without one, nobody hears whether its complaints still hold.
+    pub(crate) fn knocked(&mut self, node: NodeId, troubles: Vec<Trouble>, now_ms: u64) {
+        self.heartbeat(node, Symptoms { troubles, ..Symptoms::default() }, now_ms);
+    }
+
+    /// A new process gets a new chance.
+    pub(crate) fn restarted(&mut self, node: NodeId, now_ms: u64) {
+        let chart = self.charts.entry(node).or_default();
+        let crashes_ms = std::mem::take(&mut chart.crashes_ms);
+        *chart = Chart { heard_ms: now_ms, present_since_ms: now_ms, crashes_ms, ..Chart::default() };
+    }
+
+    pub(crate) fn crashed(&mut self, node: NodeId, now_ms: u64) {
+        let crashes_ms = &mut self.charts.entry(node).or_default().crashes_ms;
+        if crashes_ms.last().is_some_and(|last_ms| now_ms.saturating_sub(*last_ms) > CRASH_PAUSE_MAX_MS) {
+            crashes_ms.clear();
+        }
+        crashes_ms.push(now_ms);
+        crashes_ms.drain(..crashes_ms.len().saturating_sub(CRASHES_MIN));
+    }
+
+    /// Counts the witnesses' complaints. `answers` tells which nodes have a working session.
+    pub(crate) fn review(&mut self, state: &ClusterState, answers: impl Fn(NodeId) -> bool, now_ms: u64) {
+        self.charts.retain(|node, _| state.node(*node).is_some());
+        let complained_about = self.charts.values().flat_map(|chart| chart.complaints_ms.keys().copied());
+        let suspects: BTreeSet<NodeId> = complained_about.chain(self.accused()).collect();
+        if suspects.is_empty() {
+            return;
+        }
+        let alive = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
+        for node in suspects {
+            let witnesses: Vec<NodeId> = witnesses_of(node, &alive).filter(|witness| answers(*witness)).collect();
+            let complains =
+                |witness: &NodeId| self.charts.get(witness).is_some_and(|it| it.complaints_ms.contains_key(&node));
+            let by: BTreeSet<NodeId> = witnesses.iter().copied().filter(complains).collect();
+            let Some(chart) = self.charts.get_mut(&node).filter(|_| !witnesses.is_empty()) else { continue };
+            let before = chart.accusation.take();
+            let was_confirmed = before.as_ref().is_some_and(|before| before.is_confirmed);
+            // A witness that has just started has no complaint yet. So a tie doesn't end a confirmed accusation.
+            if 2 * by.len() + usize::from(was_confirmed) > witnesses.len() {
+                let since_ms = before.map_or(now_ms, |before| before.since_ms);
+                let is_confirmed =
+                    was_confirmed || chart.heard_ms >= since_ms.max(chart.present_since_ms) + CONFIRMED_AFTER_MS;
+                chart.accusation = Some(Accusation { since_ms, by: by.into_iter().collect(), is_confirmed });
+            }
+        }
+    }
+
+    /// Nodes that may turn out to be unreachable. They should get no new work meanwhile.
+    pub(crate) fn accused(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.charts.iter().filter(|(_, chart)| chart.accusation.is_some()).map(|(node, _)| *node)
+    }
+
+    /// The nodes whose sickness [puts them out](Sickness::puts_out).
+    pub fn grave(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        self.charts.iter().filter(|(_, chart)| chart.grave(now_ms).is_some()).map(|(node, _)| *node).collect()
+    }
+
+    /// Those of them that the cluster can do without.
+    pub(crate) fn out(&self, state: &ClusterState, now_ms: u64) -> BTreeSet<NodeId> {
+        let grave = self.grave(now_ms);
+        let mut out = grave.clone();
+        for (partition, configuration) in state.configurations().take_while(|_| !grave.is_empty()) {
+            if !cluster_state::can_serve(configuration, |node| {
+                !grave.contains(&node) && state.is_usable(partition, node)
+            }) {
+                out.retain(|node| !configuration.names(*node));
+            }
+        }
+        out
+    }
+
+    /// All sick nodes, each with its worst sickness.
+    pub fn all(&self, state: &ClusterState, now_ms: u64) -> BTreeMap<NodeId, Sickness> {
+        let is_credible = |chart: &&Chart| chart.is_heard(now_ms) && chart.grave(now_ms).is_none();
+        let primaries = self.charts.iter().filter(|(node, chart)| state.is_alive(**node) && is_credible(chart));
+        let behind = primaries.flat_map(|(_, chart)| &chart.stuck_followers).filter(|node| state.is_alive(**node));
+        let mut sick: BTreeMap<NodeId, Sickness> = behind.map(|node| (*node, Sickness::Behind)).collect();
+        for (node, chart) in &self.charts {
+            let crashing = chart.is_crashing(now_ms).then_some(Sickness::Crashing);
+            sick.extend(chart.grave(now_ms).or(crashing).map(|sickness| (*node, sickness)));
+        }
+        sick
+    }
+
+    /// What the running nodes say about themselves.
+    pub fn troubles(&self, now_ms: u64) -> impl Iterator<Item = (NodeId, &Trouble)> {
+        let heard = self.charts.iter().filter(move |(_, chart)| chart.is_heard(now_ms));
+        heard.flat_map(|(node, chart)| chart.troubles.iter().map(|trouble| (*node, trouble)))
+    }
+
+    /// Pairs of otherwise healthy nodes of which the first can't reach the second. If a third one fails, they can't commit.
+    pub fn bad_links(&self, state: &ClusterState, now_ms: u64) -> Vec<(NodeId, NodeId)> {
+        // Since when a node has been healthy.
+        let healthy_ms = |node: NodeId| {
+            let chart = self.charts.get(&node).filter(|chart| state.is_alive(node) && chart.grave(now_ms).is_none())?;
+            (now_ms.saturating_sub(chart.heard_ms) <= SIGN_PAUSE_MAX_MS).then_some(chart.present_since_ms)
+        };
+        let complaints =
+            self.charts.iter().flat_map(|(from, chart)| chart.complaints_ms.iter().map(move |it| (*from, it)));
+        let lasting = complaints.filter_map(|(from, (to, since_ms))| {
+            let since_ms = healthy_ms(from)?.max(healthy_ms(*to)?).max(*since_ms);
+            (now_ms >= since_ms + BAD_LINK_AFTER_MS).then_some((from, *to))
+        });
+        lasting.collect()
+    }
+}

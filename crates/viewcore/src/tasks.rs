@@ -1,0 +1,175 @@
+//! P38 (tasks): programs without a disk, and the work that users expect of them.
+//!
+//! [`Programs`] is who reports to this member now. The [`Roster`] remembers the tasks, so that one without any program is
+//! noticed, even after a restart of all viewleaders.
+//!
+//! The roster is not in the Raft log. Nothing is decided by it, and earlier versions could not read such entries. Each member
+//! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::health::{Program, Severity, Task, Trouble};
+
+/// A program that has not reported for this long is gone.
+pub const SILENCE_MAX_MS: u64 = 8_000;
+/// A member that returns after a longer time may bring back a task that is done.
+const DONE_KEPT_MS: u64 = 30 * 24 * 3_600_000;
+const TASKS_MAX: usize = 16_384;
+const PROGRAMS_MAX: usize = 1_024;
+
+/// All tasks, by kind and name. It is stored and sent as JSON.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Roster(BTreeMap<String, BTreeMap<String, Entry>>);
+
+/// Of two entries for a task, the greater one is the newer.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+struct Entry {
+    changed_ms: u64,
+    stage: Stage,
+    note: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Stage {
+    Open,
+    /// Its last program was stopped on purpose.
+    Left,
+    Done,
+}
+
+impl Roster {
+    fn entries(&self) -> impl Iterator<Item = (&String, &String, &Entry)> {
+        self.0.iter().flat_map(|(kind, named)| named.iter().map(move |(name, entry)| (kind, name, entry)))
+    }
+
+    fn get(&self, kind: &str, name: &str) -> Option<&Entry> {
+        self.0.get(kind)?.get(name)
+    }
+
+    fn put(&mut self, kind: &str, name: &str, entry: Entry) -> bool {
+        let has_room = self.0.values().map(BTreeMap::len).sum::<usize>() < TASKS_MAX;
+        let is_news = self.get(kind, name).map_or(has_room, |known| *known < entry);
+        if is_news {
+            self.0.entry(kind.to_owned()).or_default().insert(name.to_owned(), entry);
+        }
+        is_news
+    }
+
+    fn set(&mut self, task: &Task, stage: Stage, calendar_ms: u64) -> bool {
+        let known = self.get(&task.kind, &task.name);
+        if known.is_some_and(|known| (known.stage, &known.note) == (stage, &task.note)) {
+            return false;
+        }
+        let changed_ms = known.map_or(0, |known| known.changed_ms.saturating_add(1)).max(calendar_ms);
+        self.put(&task.kind, &task.name, Entry { changed_ms, stage, note: task.note.clone() })
+    }
+
+    /// Ends a task if it is known. Returns whether the roster has changed.
+    pub fn finish(&mut self, task: &Task, calendar_ms: u64) -> bool {
+        self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, calendar_ms)
+    }
+
+    /// Takes over what another member knows. Returns whether the roster has changed.
+    pub fn merge(&mut self, other: &Roster, calendar_ms: u64) -> bool {
+        let before = self.clone();
+        for (kind, name, entry) in other.entries() {
+            self.put(kind, name, entry.clone());
+        }
+        let is_needed =
+            |entry: &Entry| entry.stage != Stage::Done || calendar_ms.saturating_sub(entry.changed_ms) < DONE_KEPT_MS;
+        self.0.values_mut().for_each(|named| named.retain(|_, entry| is_needed(entry)));
+        self.0.retain(|_, named| !named.is_empty());
+        *self != before
+    }
+}
+
+/// The programs that have reported lately, and when.
+#[derive(Clone, Debug, Default)]
+pub struct Programs(BTreeMap<u64, (Program, u64)>);
+
+impl Programs {
+    /// Takes a report. `now_ms` never jumps, and `calendar_ms` is the time of day. Returns whether the roster has changed.
+    pub fn report(&mut self, mut program: Program, roster: &mut Roster, now_ms: u64, calendar_ms: u64) -> bool {
+        self.0.retain(|_, (_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
+        // An earlier report may have been overtaken by the last one.
+        if self.0.get(&program.id).is_some_and(|(known, _)| known.is_leaving) {
+            return false;
+        }
+        self.0.remove(&program.id);
+        let mut has_changed = false;
+        for task in &program.tasks {
+            let is_same = |other: &Task| (&other.kind, &other.name) == (&task.kind, &task.name);
+            let is_shared = || self.0.values().any(|(other, _)| !other.is_leaving && other.tasks.iter().any(is_same));
+            has_changed |= match task.is_done {
+                true => roster.finish(task, calendar_ms),
+                false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, calendar_ms),
+                false => roster.set(task, Stage::Open, calendar_ms),
+            };
+        }
+        program.tasks.retain(|task| !task.is_done);
+        if self.0.len() < PROGRAMS_MAX {
+            self.0.insert(program.id, (program, now_ms));
+        }
+        has_changed
+    }
+
+    /// By kind and address.
+    pub fn running(&self, now_ms: u64) -> Vec<&Program> {
+        let heard = self.0.values().filter(|(_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
+        let mut running: Vec<&Program> =
+            heard.map(|(program, _)| program).filter(|program| !program.is_leaving).collect();
+        running.sort_by_key(|program| (&program.kind, &program.address));
+        running
+    }
+
+    /// The tasks that are not done. Each trouble is a whole line for operators. Programs report only to the leader, so their
+    /// absence means something only if it `has_listened` for [`SILENCE_MAX_MS`].
+    pub fn tasks(&self, roster: &Roster, now_ms: u64, has_listened: bool) -> Vec<Task> {
+        let mut reports: BTreeMap<(&str, &str), Vec<Report<'_>>> = BTreeMap::new();
+        for program in self.running(now_ms) {
+            for task in &program.tasks {
+                reports.entry((&task.kind, &task.name)).or_default().push((program, task.trouble.as_ref()));
+            }
+        }
+        let open = roster.entries().filter(|(_, _, entry)| entry.stage != Stage::Done);
+        let task = |(kind, name, entry): (&String, &String, &Entry)| {
+            let trouble = match (kind.as_str(), reports.get(&(kind.as_str(), name.as_str()))) {
+                (Task::RESTORE, _) => None,
+                (_, Some(reports)) => shared_trouble(&format!("{kind} {name}"), reports),
+                (Task::NAMESPACE, None) => without_front(name, entry.stage, has_listened),
+                // A later version knows what that means.
+                (_, None) => None,
+            };
+            Task { note: entry.note.clone(), trouble, ..Task::new(kind, name) }
+        };
+        open.map(task).collect()
+    }
+}
+
+type Report<'a> = (&'a Program, Option<&'a Trouble>);
+
+/// Users notice a disabled program only if all programs of the task are.
+fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
+    let troubles = || reports.iter().filter_map(|(program, trouble)| Some((program, (*trouble)?)));
+    let (program, Trouble { severity, what }) = troubles().max_by_key(|(_, trouble)| trouble.severity)?;
+    let disabled = troubles().filter(|(_, trouble)| trouble.severity == Severity::Disabling).count();
+    Some(match disabled {
+        0 => severity.because(format!("{task}: {what}")),
+        _ if disabled == reports.len() => Severity::Failure.because(format!("{task}: {what}")),
+        _ => Severity::Notice.because(format!("{task}, at the {} {}: {what}", program.kind, program.address)),
+    })
+}
+
+fn without_front(name: &str, stage: Stage, has_listened: bool) -> Option<Trouble> {
+    let advice = format!("start one with `dhtctl etcd --namespace {name}`, or remove the namespace");
+    match stage {
+        Stage::Open if has_listened => {
+            Some(Severity::Failure.because(format!("namespace {name} has lost all its fronts; {advice}")))
+        }
+        Stage::Left => {
+            Some(Severity::Notice.because(format!("namespace {name}: its last front was stopped; {advice}")))
+        }
+        Stage::Open | Stage::Done => None,
+    }
+}

@@ -1,0 +1,83 @@
+//! A verdict, and how its parts are put together.
+
+use super::facts::{Facts, Node};
+use crate::words::list;
+
+/// How bad it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Level {
+    Fine,
+    /// Users notice nothing yet, but somebody should do something, or know about it.
+    Care,
+    /// Users notice it.
+    Bad,
+}
+
+impl Level {
+    pub const ALL: [Level; 3] = [Level::Fine, Level::Care, Level::Bad];
+
+    /// In JSON and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Level::Fine => "fine",
+            Level::Care => "care",
+            Level::Bad => "bad",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verdict {
+    pub level: Level,
+    pub sentence: String,
+    /// What it means for users.
+    pub meaning: String,
+    /// What to do.
+    pub advice: String,
+    /// The command that does it; empty if there is none.
+    pub command: String,
+    /// What happens then, or what else can be done; may be empty.
+    pub afterwards: String,
+}
+
+pub(super) fn said(level: Level, sentence: impl Into<String>, meaning: impl Into<String>) -> Verdict {
+    let (sentence, meaning) = (sentence.into(), meaning.into());
+    Verdict { level, sentence, meaning, advice: String::new(), command: String::new(), afterwards: String::new() }
+}
+
+impl Verdict {
+    pub(super) fn advise(self, advice: impl Into<String>, command: impl Into<String>) -> Verdict {
+        Verdict { advice: advice.into(), command: command.into(), ..self }
+    }
+
+    pub(super) fn then(self, afterwards: impl Into<String>) -> Verdict {
+        Verdict { afterwards: afterwards.into(), ..self }
+    }
+}
+
+/// The most nodes that a sentence names.
+const NAMED_MAX: usize = 4;
+
+/// `n1, n2 and n3`, and whether they are one or several.
+pub(super) fn named<'a>(nodes: impl Iterator<Item = &'a Node>) -> (String, &'static str) {
+    let names: Vec<String> = nodes.map(|node| node.id.to_string()).collect();
+    (list(&names, NAMED_MAX, "nodes"), if names.len() == 1 { "is" } else { "are" })
+}
+
+/// What happens if one more storage node fails.
+pub(super) fn next_failure(facts: &Facts) -> &'static str {
+    match facts.tolerates {
+        0 if facts.partitions.incomplete == facts.partitions.all => "If another node fails now, reads and writes stop.",
+        0 => "If another node fails now, some keys can't be read or written.",
+        _ => "Another node could fail as well.",
+    }
+}
+
+/// What happens if one more viewleader fails.
+pub(super) fn next_viewleader_failure(facts: &Facts) -> &'static str {
+    let (all, missing) = (facts.viewleaders.len(), facts.missing_viewleaders().count());
+    match (all - missing).saturating_sub(1) > all / 2 {
+        true => "Another viewleader could fail as well.",
+        false => "If another one fails now, locks and leases can't change, and failed nodes aren't replaced.",
+    }
+}

@@ -1,0 +1,72 @@
+//! P38 (tasks).
+
+use types::health::{Program, Severity, Task};
+use viewcore::tasks::{Programs, Roster, SILENCE_MAX_MS};
+
+/// One member. Its two clocks show the same.
+#[derive(Clone, Default)]
+struct Member {
+    programs: Programs,
+    roster: Roster,
+}
+
+impl Member {
+    fn hear(&mut self, program: Program, now_ms: u64) {
+        self.programs.report(program, &mut self.roster, now_ms, now_ms);
+    }
+
+    /// For each task that is not done.
+    fn troubles(&self, now_ms: u64) -> Vec<Option<Severity>> {
+        let tasks = self.programs.tasks(&self.roster, now_ms, true);
+        tasks.into_iter().map(|task| task.trouble.map(|trouble| trouble.severity)).collect()
+    }
+}
+
+fn front(id: u64, trouble: Option<Severity>) -> Program {
+    let task = Task { trouble: trouble.map(|it| it.because("something")), ..Task::new(Task::NAMESPACE, "shop") };
+    Program { id, kind: Program::FRONT.into(), tasks: vec![task], ..Program::default() }
+}
+
+fn leaving(id: u64) -> Program {
+    Program { is_leaving: true, ..front(id, None) }
+}
+
+/// Guards against an alarm while another front serves, and against none when the last one is gone.
+#[test]
+fn users_notice_only_the_last_front() {
+    let mut member = Member::default();
+    member.hear(front(1, None), 0);
+    member.hear(front(2, Some(Severity::Disabling)), 0);
+    assert_eq!(member.troubles(0), [Some(Severity::Notice)]);
+    member.hear(leaving(1), 1);
+    assert_eq!(member.troubles(1), [Some(Severity::Failure)]);
+    member.hear(front(2, None), 2);
+    assert_eq!(member.troubles(2 + SILENCE_MAX_MS), [None]);
+    assert_eq!(member.troubles(3 + SILENCE_MAX_MS), [Some(Severity::Failure)]);
+    assert_eq!(member.programs.tasks(&member.roster, 3 + SILENCE_MAX_MS, false)[0].trouble, None, "the leader is new");
+}
+
+/// Guards against a lasting alarm because a program's last report has overtaken an earlier one.
+#[test]
+fn a_late_report_does_not_undo_the_last_one() {
+    let mut member = Member::default();
+    member.hear(leaving(1), 0);
+    member.hear(front(1, None), 1);
+    assert_eq!(member.troubles(9 * SILENCE_MAX_MS), [Some(Severity::Notice)]);
+}
+
+/// Guards against a task that is forgotten with its leader, and against one that returns with a member that was away.
+#[test]
+fn the_latest_change_wins_whoever_has_heard_it() {
+    let (mut leader, mut away) = (Member::default(), Member::default());
+    leader.hear(front(1, None), 5_000);
+    assert!(away.roster.merge(&leader.roster, 5_000));
+    assert_eq!(away.troubles(5_000), [Some(Severity::Failure)]);
+    // Even if the clock has gone back.
+    assert!(leader.roster.finish(&Task::new(Task::NAMESPACE, "shop"), 10));
+    assert!(!leader.roster.merge(&away.roster, 6_000));
+    assert!(away.roster.merge(&leader.roster, 6_000));
+    assert_eq!((leader.troubles(6_000), away.troubles(6_000)), (vec![], vec![]));
+    assert!(away.roster.merge(&Roster::default(), u64::MAX), "tasks that are done are forgotten some day");
+    assert_eq!(away.roster, Roster::default());
+}

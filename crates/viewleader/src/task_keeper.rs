@@ -1,0 +1,91 @@
+//! P38 (tasks): keeps this member's [`Roster`] in a small file, and the reports of programs in memory.
+//!
+//! Nothing waits for the file. A member that loses it gets the roster back from the others.
+
+use daemon::DataDirectory;
+use daemon::calendar::Calendar;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use types::health::{Program, Task};
+use viewcore::tasks::{Programs, Roster};
+
+const FILE: &str = "tasks";
+
+/// Clones share the tasks.
+#[derive(Clone)]
+pub(crate) struct TaskKeeper {
+    known: Arc<Mutex<(Roster, Programs)>>,
+    changed: Arc<Notify>,
+    calendar: Calendar,
+    began: Instant,
+}
+
+impl TaskKeeper {
+    pub(crate) fn open(directory: &DataDirectory, calendar: Calendar) -> TaskKeeper {
+        let roster = directory.read_small(FILE).map_err(|error| error.to_string()).and_then(|content| {
+            content
+                .map_or(Ok(Roster::default()), |content| serde_json::from_slice(&content).map_err(|it| it.to_string()))
+        });
+        let roster = roster.inspect_err(|why| tracing::warn!(why, "ignored the file `{FILE}`; it is written again"));
+        let known = Arc::new(Mutex::new((roster.unwrap_or_default(), Programs::default())));
+        TaskKeeper { known, changed: Arc::default(), calendar, began: Instant::now() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Roster, Programs)> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// `change` gets the time of day, and returns whether it has changed the roster.
+    fn change(&self, change: impl FnOnce(&mut Roster, &mut Programs, u64) -> bool) {
+        let (roster, programs) = &mut *self.lock();
+        if change(roster, programs, self.calendar.now_ms()) {
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn report(&self, program: Program) {
+        self.change(|roster, programs, calendar_ms| programs.report(program, roster, self.now_ms(), calendar_ms));
+    }
+
+    pub(crate) fn finish(&self, task: &Task) {
+        self.change(|roster, _, calendar_ms| roster.finish(task, calendar_ms));
+    }
+
+    /// Takes the roster of another member, as [`TaskKeeper::to_json`] gives it.
+    pub(crate) fn merge(&self, json: &[u8]) {
+        if let Ok(other) = serde_json::from_slice(json) {
+            self.change(|roster, _, calendar_ms| roster.merge(&other, calendar_ms));
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.lock().0).expect("a roster has only numbers and text")
+    }
+
+    /// The running programs, and the tasks that are not done: see [`Programs::tasks`].
+    pub(crate) fn survey(&self, has_listened: bool) -> (Vec<Program>, Vec<Task>) {
+        let ((roster, programs), now_ms) = (&*self.lock(), self.now_ms());
+        (programs.running(now_ms).into_iter().cloned().collect(), programs.tasks(roster, now_ms, has_listened))
+    }
+
+    /// Saves each change, until `stop`.
+    pub(crate) async fn keep(self, directory: Arc<DataDirectory>, stop: CancellationToken) {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => {}
+                () = stop.cancelled() => return,
+            }
+            let (directory, json) = (directory.clone(), self.to_json());
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || directory.write_small(FILE, &json)).await {
+                tracing::warn!(%error, "after a restart, this member may not know of fronts and restores");
+            }
+        }
+    }
+}
