@@ -175,11 +175,14 @@ impl RunFlags {
     fn possible(&self, kind: FaultKind, secure: bool) -> Result<(), String> {
         let name = kind.name();
         match kind {
-            FaultKind::Slow | FaultKind::Lossy if self.netns => Err(format!("{name} is not possible with --netns")),
+            FaultKind::Slow | FaultKind::Lossy | FaultKind::LargePackets if self.netns => {
+                Err(format!("{name} is not possible with --netns"))
+            }
             FaultKind::Rotate if !secure => Err(format!("{name} needs encryption; leave out --secure=false")),
             FaultKind::LeaderWipe | FaultKind::LeaderFlip if self.viewleaders == 1 => {
                 Err(format!("{name} destroys the files of a viewleader; that needs more than one viewleader"))
             }
+            FaultKind::LeaderDiskHangs if self.viewleaders < 3 => Err(format!("{name} needs three viewleaders")),
             _ => Ok(()),
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct RecoveryProbe {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct ProbeRound {
+pub(crate) struct ProbeRound {
     began: Instant,
     ended: Instant,
 }
@@ -93,7 +93,8 @@ pub(crate) fn key_per_partition(view: &View, prefix: &str) -> Vec<String> {
     keys.into_iter().flatten().collect()
 }
 
-async fn one_round(client: &Client, keys: &[String]) -> ProbeRound {
+/// Ends when every key has been written.
+pub(crate) async fn one_round(client: &Client, keys: &[String]) -> ProbeRound {
     let began = Instant::now();
     let puts = keys.iter().map(|key| async move {
         // The probe repeats a write until it succeeds. It does not matter if it takes effect twice.

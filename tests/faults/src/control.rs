@@ -15,6 +15,8 @@ pub enum Fault {
     FsyncFails,
     /// Every write to the write-ahead log fails because the disk is full, if not 0.
     DiskFull,
+    /// Every write to the write-ahead log waits until this is switched off, if not 0.
+    DiskHangs,
     /// The wall clock is this many milliseconds ahead, or behind where negative.
     ClockMs,
 }
@@ -26,6 +28,7 @@ impl Fault {
             Fault::FsyncDelayMs => "fsync_delay_ms",
             Fault::FsyncFails => "fsync_fails",
             Fault::DiskFull => "disk_full",
+            Fault::DiskHangs => "disk_hangs",
             Fault::ClockMs => "clock_ms",
         }
     }
@@ -64,6 +67,16 @@ impl Control {
         fs::metadata(count_file(&self.path, fault)).map_or(0, |file| file.len())
     }
 
+    fn hang(&self) -> io::Result<()> {
+        if self.value(Fault::DiskHangs).is_some() {
+            self.count(Fault::DiskHangs)?;
+            while self.value(Fault::DiskHangs).is_some() {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+        Ok(())
+    }
+
     /// Delays an fsync, or makes it fail.
     pub(crate) fn before_sync(&self) -> io::Result<()> {
         if let Some(delay_ms) = self.value(Fault::FsyncDelayMs) {
@@ -77,8 +90,9 @@ impl Control {
         Ok(())
     }
 
-    /// Makes a write fail.
+    /// Makes a write wait or fail.
     pub(crate) fn before_write(&self) -> io::Result<()> {
+        self.hang()?;
         if self.value(Fault::DiskFull).is_some() {
             self.count(Fault::DiskFull)?;
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the chaos harness made this disk full"));

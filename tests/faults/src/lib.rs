@@ -1,4 +1,4 @@
-//! Faults that the chaos harness injects into a running server: a slow, full or failing disk, and a wall clock that
+//! Faults that the chaos harness injects into a running server: a slow, hanging, full or failing disk, and a wall clock that
 //! jumps.
 //!
 //! The harness starts servers as processes of its own program, which gives them [`environment`] instead of the real

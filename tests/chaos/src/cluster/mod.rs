@@ -185,8 +185,17 @@ impl TestCluster {
     /// As [`TestCluster::start_at`], with faults that are there from the beginning.
     pub(crate) async fn start_with(&mut self, index: usize, faults: &[(Fault, i64)]) -> Result<(), Error> {
         self.inject(index, faults)?;
+        self.start_logging_to(index, self.open_log(index)?.into()).await
+    }
+
+    pub(crate) fn open_log(&self, index: usize) -> Result<File, Error> {
+        let path = &self.slots[index].log;
+        File::options().create(true).append(true).open(path).map_err(Error::file(path))
+    }
+
+    /// As [`TestCluster::start_at`], with another log.
+    pub(crate) async fn start_logging_to(&mut self, index: usize, log: Stdio) -> Result<(), Error> {
         let slot = &self.slots[index];
-        let log = File::options().create(true).append(true).open(&slot.log).map_err(Error::file(&slot.log))?;
         // This refers to the running program even if its file has been replaced.
         let program = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
         let mut command = self.network.command(index, &program);
@@ -199,7 +208,7 @@ impl TestCluster {
             .env_remove("DHT_CONFIG")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            .stderr(Stdio::from(log))
+            .stderr(log)
             // Ctrl-C should only reach the harness, which ends the servers itself.
             .process_group(0);
         self.processes[index] = Some(match self.disk(index) {

@@ -22,9 +22,11 @@ mod new_authority;
 mod node_wipe;
 mod pause;
 mod power_cut;
+mod promise;
 mod restart;
 mod reverted_disk;
 mod rot;
+mod sick_servers;
 mod viewleader_wipe;
 mod wrong_clocks;
 
@@ -61,6 +63,11 @@ impl FaultKind {
             FaultKind::OwnEnd => kill::after_its_own_end(context).await,
             FaultKind::Slow => bad_links::slow(context).await,
             FaultKind::Lossy => bad_links::lossy(context).await,
+            FaultKind::LargePackets => sick_servers::large_packets(context).await,
+            FaultKind::BlockedLogs => sick_servers::blocked_logs(context).await,
+            FaultKind::Promise => promise::run(context).await,
+            FaultKind::DiskHangs => sick_servers::hanging_disk(context, ServerRole::Storaged).await,
+            FaultKind::LeaderDiskHangs => sick_servers::hanging_disk(context, ServerRole::Viewleader).await,
             FaultKind::FsyncSlow => bad_disk::slow(context, ServerRole::Storaged).await,
             FaultKind::FsyncFails => bad_disk::fails(context, ServerRole::Storaged, Fault::FsyncFails).await,
             FaultKind::DiskFull => bad_disk::fails(context, ServerRole::Storaged, Fault::DiskFull).await,

@@ -15,8 +15,11 @@ pub(crate) enum LinkState {
     Slow(Duration),
     /// Retransmits this percentage of the pieces. Some of the losses break the connection.
     Lossy(u64),
+    /// As [`LinkState::Cut`] for pieces that don't fit into one packet, like a link with a wrong MTU.
+    SmallOnly,
 }
 
+const SMALL_BYTES_MAX: u64 = 1_400;
 /// How long a sender takes to notice a loss and retransmit.
 const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 /// One loss in this many breaks the connection.
@@ -51,10 +54,11 @@ impl Link {
         let now = *state.borrow_and_update();
         match now {
             LinkState::Open => Ok(()),
-            LinkState::Cut => {
+            LinkState::SmallOnly if bytes <= SMALL_BYTES_MAX => Ok(()),
+            LinkState::Cut | LinkState::SmallOnly => {
                 affect();
                 // Fails when the link itself is dropped; nothing is waiting then.
-                let _gone = state.wait_for(|state| *state != LinkState::Cut).await;
+                let _gone = state.wait_for(|state| *state != now).await;
                 Ok(())
             }
             LinkState::Slow(delay) => {

@@ -106,7 +106,7 @@ impl ClusterNetwork {
                 }
                 (ClusterNetwork::Namespaces(namespaces), LinkState::Open) => namespaces.cut(*from, *to, false)?,
                 (ClusterNetwork::Namespaces(namespaces), LinkState::Cut) => namespaces.cut(*from, *to, true)?,
-                (ClusterNetwork::Namespaces(_), LinkState::Slow(_) | LinkState::Lossy(_)) => {
+                (ClusterNetwork::Namespaces(_), LinkState::Slow(_) | LinkState::Lossy(_) | LinkState::SmallOnly) => {
                     return Err(Error::NotLanded("network namespaces do not support slow or lossy links".to_owned()));
                 }
             }

@@ -156,6 +156,39 @@ fn wrong_clocks_old_disks_and_rot_do_no_harm() {
     assert_nothing_is_left(directory.path());
 }
 
+/// Runs one fault that ends with a check of what the status promises.
+fn assert_the_promise_holds(fault: &str) {
+    let directory = temporary_directory();
+    let line = format!("matrix --faults {fault} --nodes 3 --workloads sets --clients 2 --seed 1 --floor 0");
+    let output = dht_chaos(directory.path(), &line).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_eq!(report(directory.path())["faults"].as_array().unwrap().len(), 1, "{}", text(&output));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_whose_disk_hangs_is_not_counted() {
+    assert_the_promise_holds("disk-hangs");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_whose_disk_hangs_lets_go() {
+    assert_the_promise_holds("leader-disk-hangs");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_loses_large_packets_is_not_counted() {
+    assert_the_promise_holds("large-packets");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_blocked_log_stops_no_server() {
+    assert_the_promise_holds("blocked-logs");
+}
+
 /// Guards against a good verdict without enough load.
 #[test]
 #[ignore = "slow"]
