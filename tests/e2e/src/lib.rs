@@ -9,6 +9,7 @@ pub mod other_store;
 pub mod playground;
 mod ports;
 mod server;
+pub mod status;
 pub mod storage_node;
 
 /// Whether to use more time and more data: `RINGLEADER_LONG_TESTS=1`.

@@ -2,12 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::browser::Browser;
-use e2e::dhtctl_commands::json;
-use e2e::{Playground, Process, Role, playground};
+use e2e::status::{ALL_RIGHT, node_name};
+use e2e::{Playground, Role, playground};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-
-const ALL_RIGHT: &str = "Everything is all right.";
 
 /// A page that is open while something happens.
 fn open_console(playground: &Playground) -> Result<Browser> {
@@ -16,13 +14,6 @@ fn open_console(playground: &Playground) -> Result<Browser> {
     browser.open(&format!("http://{}/", viewleader.http))?;
     browser.await_text("#sentence", |text| text == ALL_RIGHT)?;
     Ok(browser)
-}
-
-/// The node's ID as people see it, for example `n3`.
-fn node_name(playground: &Playground, process: &Process) -> Result<String> {
-    let nodes = json(&playground.leaders()?, "nodes")?;
-    let node = nodes.as_array().into_iter().flatten().find(|node| node["address"] == process.grpc.as_str());
-    Ok(format!("n{}", node.context("the node is registered")?["node"]))
 }
 
 /// A server that was started with a command from the page.
@@ -45,7 +36,7 @@ fn a_dead_node_shows_within_two_seconds_and_the_command_brings_it_back() -> Resu
 fn kill_and_restart(playground: &Playground) -> Result<()> {
     let browser = open_console(playground)?;
     let victim = playground.of(Role::Storaged)?.remove(2);
-    let sentence = format!("{} is dead. Nothing is lost.", node_name(playground, &victim)?);
+    let sentence = format!("{} is dead. Nothing is lost.", node_name(&playground.leaders()?, &victim)?);
     playground.kill(&victim)?;
     let mut fastest = browser.await_text("#sentence", |text| text == sentence)?;
     // Other tests may keep the machine busy for a moment.
@@ -90,7 +81,7 @@ fn kill_the_pages_viewleader(playground: &Playground) -> Result<()> {
     let _viewleader = start(command.as_str().unwrap_or_default())?;
     browser.await_text("#sentence", |text| text == ALL_RIGHT)?;
     let victim = playground.of(Role::Storaged)?.remove(0);
-    let name = node_name(playground, &victim)?;
+    let name = node_name(&playground.leaders()?, &victim)?;
     playground.kill(&victim)?;
     browser.await_text("#sentence", |text| text.starts_with(&format!("{name} is dead.")))?;
     Ok(())

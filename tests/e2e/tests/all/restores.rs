@@ -1,10 +1,12 @@
-//! P34 (versions after a restore), and the users and settings of a backup.
+//! P34 (versions after a restore), the users and settings of a backup, and a restore that is interrupted.
 
 use anyhow::{Context, Result, ensure};
 use client::{Client, Options, PutOutcome};
 use e2e::dhtctl_commands::exit_code::DENIED;
-use e2e::dhtctl_commands::{json, run};
+use e2e::dhtctl_commands::{command, feed, json, run, run_refused};
 use e2e::http_client::{ask, open};
+use e2e::playground::await_condition;
+use e2e::status::{ALL_RIGHT, await_verdict};
 use e2e::{Playground, Role, insist};
 use http_body_util::BodyExt;
 use std::time::Duration;
@@ -107,4 +109,34 @@ fn a_restore_brings_users_and_settings_back() -> Result<()> {
     run(&new.leaders()?, &format!("{ann} getr app/k"), 0)?;
     run(&new.leaders()?, &format!("{ann} setr app/k w"), DENIED)?;
     run(&new.leaders()?, "getr app/k", DENIED).map(drop)
+}
+
+#[test]
+fn an_interrupted_restore_is_named_and_can_be_finished() -> Result<()> {
+    const KEYS: usize = 20_000;
+    let variables = [("DHT_PARTITIONS", "16"), ("DHT_REPLICATION", "1")];
+    let start = || Playground::start(&["--leaders", "1", "--storage", "1"], &variables);
+    let (old, new) = (start()?, start()?);
+    let (backup, other) = (old.directory().join("backup"), old.directory().join("other"));
+    run(&old.leaders()?, &format!("backup {}", other.display()), 0)?;
+    let lines: String = (0..KEYS).map(|key| format!("{{\"key\":\"k{key}\",\"value\":\"old\"}}\n")).collect();
+    feed(&old.leaders()?, "import", lines, 0)?;
+    run(&old.leaders()?, &format!("backup {}", backup.display()), 0)?;
+
+    let (leaders, line) = (new.leaders()?, format!("restore {}", backup.display()));
+    let keys = |flags: &str| Ok::<_, anyhow::Error>(String::from_utf8(run(&leaders, flags, 0)?.stdout)?);
+    let mut first = command(&leaders, &line).spawn()?;
+    await_condition("a key is restored", || Ok(!keys("scan --limit 1 --keys-only")?.is_empty()))?;
+    first.kill()?;
+    first.wait()?;
+    await_verdict(&leaders, "A restore is unfinished.")?;
+    ensure!(keys("scan --keys-only")?.lines().count() < KEYS);
+    run_refused(&leaders, &format!("restore {}", other.display()), DENIED, &["another backup"])?;
+
+    (0..20).try_for_each(|key| run(&leaders, &format!("setr k{key} new"), 0).map(drop))?;
+    run(&leaders, &line, 0)?;
+    let all = keys("export")?;
+    ensure!((all.matches("\"new\"").count(), all.matches("\"old\"").count()) == (20, KEYS - 20));
+    await_verdict(&leaders, ALL_RIGHT)?;
+    run_refused(&leaders, &line, DENIED, &["has keys already"])
 }

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod etcdctl;
+mod in_status;
 mod namespaces;
 mod outages;
 mod random_requests;
