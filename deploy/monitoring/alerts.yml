@@ -24,8 +24,40 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} requests per second fail"
           runbook: docs/operations.md#requests-fail-or-are-slow
+      - alert: RingleaderTaskFails
+        expr: max by (cluster, kind, name) (viewleader_task_trouble{severity="failure"}) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} doesn't work; dhtctl status says why"
+          runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
 
       # Nobody notices these yet. Look at them today.
+      - alert: RingleaderNodeSick
+        expr: max by (cluster, node) (viewleader_sick_node) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} is alive, but can't confirm writes; dhtctl status says why"
+          runbook: docs/operations.md#a-server-is-sick
+      - alert: RingleaderServerInTrouble
+        expr: server_troubles{severity!="notice"} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} knows that something is wrong with it; dhtctl status says what"
+          runbook: docs/operations.md#a-server-is-sick
+      - alert: RingleaderNamespaceNeedsCare
+        expr: max by (cluster, name) (viewleader_task_trouble{kind="namespace", severity!="failure"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The namespace {{ $labels.name }} is nearly full, or a front doesn't serve it; dhtctl status says which"
+          runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
+      - alert: RingleaderLogLinesDropped
+        expr: increase(log_lines_dropped_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Nobody reads the log of {{ $labels.instance }}, so it drops lines"
+          runbook: docs/operations.md#nobody-reads-a-log
       - alert: RingleaderNodeDead
         expr: sum by (cluster) (viewleader_nodes{state="dead"}) > 0
         for: 2m

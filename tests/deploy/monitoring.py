@@ -60,9 +60,18 @@ def panels():
             yield panel["title"], target["expr"].replace("$__rate_interval", "10s").replace("$cluster", ".*")
 
 
+def raise_alerts(program, leaders, cluster):
+    """Makes a node sick and damages a namespace. Some metrics exist only then."""
+    directory = Path(next(process["data_dir"] for process in cluster["processes"] if process["role"] == "storaged"))
+    directory.rename(directory.with_suffix(".moved"))
+    subprocess.run([program, "--leaders", leaders, "setr", "_etcd/{default}/head", "x"], check=True, capture_output=True)
+    for alert in ["RingleaderNodeSick", "RingleaderServerInTrouble", "RingleaderTaskFails"]:
+        wait_for(alert, lambda alert=alert: ask(dict(alerts())[alert]))
+
+
 def check(program, work):
     cluster = json.loads((work / "data/cluster.json").read_text())
-    targets = [process["http"] for process in cluster["processes"]]
+    targets = [process["http"] for process in cluster["processes"] if process["role"] != "etcd"]
     for target in targets:
         checked = subprocess.run(
             ["promtool", "check", "metrics"], input=fetch(f"http://{target}/metrics"), text=True, capture_output=True
@@ -90,21 +99,25 @@ def check(program, work):
             "rate of requests",
             lambda: ask("sum(rate(storaged_request_duration_seconds_count[10s])) >= 0 and count(up == 1) == 6"),
         )
-        known = set(json.loads(fetch(f"http://127.0.0.1:{PORT}/api/v1/label/__name__/values"))["data"])
-        documented = (MONITORING.parents[1] / "docs/metrics.md").read_text()
-        base = {re.sub(r"_(bucket|sum|count)$", "", name) for name in known if not name.startswith(("up", "scrape_"))}
-        problems = [f"docs/metrics.md lacks {name}" for name in sorted(base) if f"`{name}`" not in documented]
-        for kind, title, query in [("alert", *alert) for alert in alerts()] + [("panel", *panel) for panel in panels()]:
-            names = set(re.findall(r"\b(?:viewleader|storaged|log_sync|process|build)_\w+", query))
-            # Without encryption, no authority expires.
-            missing = {name for name in names - known if "expiry" not in name}
-            if missing:
-                problems.append(f"{title}: no server has {', '.join(sorted(missing))}")
+        queries = [("alert", *alert) for alert in alerts()] + [("panel", *panel) for panel in panels()]
+        problems = []
+        for kind, title, query in queries:
             found = ask(query)
             if kind == "alert" and found:
                 problems.append(f"{title} fires in a healthy cluster: {found}")
             if kind == "panel" and not found and not query.endswith("> 0"):
                 problems.append(f"{title} shows nothing: {query}")
+        raise_alerts(program, leaders, cluster)
+        known = set(json.loads(fetch(f"http://127.0.0.1:{PORT}/api/v1/label/__name__/values"))["data"])
+        documented = (MONITORING.parents[1] / "docs/metrics.md").read_text()
+        base = {re.sub(r"_(bucket|sum|count)$", "", name) for name in known if not name.startswith(("up", "scrape_"))}
+        problems += [f"docs/metrics.md lacks {name}" for name in sorted(base) if f"`{name}`" not in documented]
+        for _, title, query in queries:
+            names = set(re.findall(r"\b(?:viewleader|storaged|server|log|process|build)_\w+", query))
+            # Without encryption, no authority expires.
+            missing = {name for name in names - known if "expiry" not in name}
+            if missing:
+                problems.append(f"{title}: no server has {', '.join(sorted(missing))}")
         if problems:
             sys.exit("\n".join(problems))
     finally:
@@ -117,7 +130,7 @@ def main():
     subprocess.run(["promtool", "check", "rules", MONITORING / "alerts.yml"], check=True, stdout=subprocess.DEVNULL)
     with tempfile.TemporaryDirectory() as work:
         work = Path(work)
-        command = [program, "playground", "--data-dir", work / "data", "--port-base", str(PORT + 1)]
+        command = [program, "playground", "--etcd", "--data-dir", work / "data", "--port-base", str(PORT + 1)]
         playground = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             wait_for("cluster.json", (work / "data/cluster.json").exists)
