@@ -63,6 +63,7 @@ pub struct LeaderSettings {
 
 /// Something that a leader reacts to.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all events are heartbeats")]
 pub enum Event {
     /// Time has passed. Must be sent about every 50 ms.
     Tick,

@@ -17,9 +17,9 @@ use std::time::Instant;
 /// The exit code is 1 if a bug was not caught by each test that is expected to catch it.
 #[derive(Parser)]
 struct Arguments {
-    /// Run only bugs whose names contain this text.
-    #[arg(long, default_value = "")]
-    only: String,
+    /// Run only bugs whose names contain one of these texts.
+    #[arg(long, value_name = "TEXT,…", value_delimiter = ',', default_value = "")]
+    only: Vec<String>,
     /// Write the table of the README and run nothing.
     #[arg(long)]
     update_readme: bool,
@@ -34,7 +34,8 @@ fn main() -> Result<ExitCode> {
         std::fs::write(path, page)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let bugs: Vec<&Bug> = catalogue.bugs.iter().filter(|bug| bug.name.contains(&arguments.only)).collect();
+    let bugs: Vec<&Bug> =
+        catalogue.bugs.iter().filter(|bug| arguments.only.iter().any(|text| bug.name.contains(text))).collect();
     let target = target_directory()?;
     let copy = target.join("catalogue/source");
     scratch::update(&catalogue, workspace(), &copy)?;

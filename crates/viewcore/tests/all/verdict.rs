@@ -193,7 +193,7 @@ fn the_worst_problem_comes_first_with_its_command() {
         ),
         (
             after(|facts| {
-                (facts.viewleaders[1].is_reachable, facts.viewleaders[1].disabled) = (false, Some("hangs".into()))
+                (facts.viewleaders[1].is_reachable, facts.viewleaders[1].disabled) = (false, Some("hangs".into()));
             }),
             Care,
             "Viewleader v2 is sick.",

@@ -136,7 +136,7 @@ impl Group {
         let (barriers, waiting) = mpsc::channel(BARRIERS_WAITING_MAX);
         tokio::spawn(run_barriers(raft.clone(), waiting));
         let newer_leader = NewerLeader::default();
-        let leadership = leadership::follow(raft.clone(), identity.clone(), health.clone(), newer_leader.clone());
+        let leadership = leadership::follow(&raft, identity.clone(), health.clone(), newer_leader.clone());
         // A member that joined later has a new ID from the group, so no other directory can be known for it.
         let may_vote = Arc::new(AtomicBool::new(identity.founders().is_empty()));
         Ok(Group {

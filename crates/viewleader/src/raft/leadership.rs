@@ -28,7 +28,7 @@ pub(super) type NewerLeader = watch::Sender<Option<(u64, MemberId)>>;
 
 /// Keeps the leadership up to date until openraft stops.
 pub(super) fn follow(
-    raft: Raft,
+    raft: &Raft,
     identity: Identity,
     health: Health,
     newer: NewerLeader,

@@ -32,10 +32,18 @@ pub(super) async fn await_promise(context: &FaultContext<'_>) -> Result<Verdict,
 }
 
 /// While the servers in these slots are sick: either the status warns of it, or its promise must hold. Writes must work in both
-/// cases. Returns what has happened.
+/// cases, and the status must not go on claiming an outage. Returns what has happened.
 pub(super) async fn check(context: &mut FaultContext<'_>, sick: &[usize]) -> Result<String, Error> {
     // A node that was crashing during an earlier fault says nothing about this one.
-    let verdict = listen(context, |verdict| !verdict.meaning.contains("crashes")).await?;
+    let counts = |verdict: &Verdict| !verdict.meaning.contains("crashes");
+    let mut verdict = listen(context, counts).await?;
+    if verdict.level == "bad" {
+        ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
+        verdict = listen(context, counts).await?;
+        if verdict.level == "bad" {
+            return Err(Error::Cluster(format!("all keys were written, but status still says `{}`", verdict.sentence)));
+        }
+    }
     if verdict.level != "fine" {
         ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
         return Ok(format!("status said `{}`", verdict.sentence));

@@ -5,6 +5,7 @@ use e2e::dhtctl_commands::exit_code::{NOT_FOUND, UNAVAILABLE};
 use e2e::dhtctl_commands::{json, run, run_refused};
 use e2e::status::{ALL_RIGHT, await_status, await_verdict};
 use e2e::{Playground, Process, Role, Server, free_address};
+use std::net::TcpListener;
 use std::process::Command;
 
 const PARTITIONS: (&str, &str) = ("DHT_PARTITIONS", "8");
@@ -59,8 +60,14 @@ fn a_copy_of_a_cluster_never_touches_the_original() -> Result<()> {
         let moved = Vec::from_iter((process.role == Role::Viewleader).then_some(("DHT_ADDRESSES_CHANGED", "true")));
         Server::start(process, &of_copy, &moved)
     };
+    let old_addresses = originals.iter().map(|it| TcpListener::bind(&it.grpc)).collect::<Result<Vec<_>, _>>()?;
     let _copy = copies[..5].iter().map(start_copy).collect::<Result<Vec<_>>>()?;
     run(&of_copy, "setr first junk --timeout 30s", 0)?;
+    await_status(&of_copy, "a node is dead", |status| status["health"] == "under-replicated")?;
+    for old in old_addresses {
+        old.set_nonblocking(true)?;
+        ensure!(old.accept().is_err(), "the copy has connected to {}", old.local_addr()?);
+    }
 
     let _original = originals.iter().map(|it| Server::start(it, &leaders, &[])).collect::<Result<Vec<_>>>()?;
     await_verdict(&leaders, ALL_RIGHT)?;

@@ -19,8 +19,8 @@ const PULSE_BYTES: usize = 4096;
 /// A busy disk takes a second or two for a small write.
 const HANGS_AFTER: Duration = Duration::from_secs(4);
 const SLOW_AFTER: Duration = Duration::from_millis(500);
-/// An entry is gone for a moment while it is replaced.
-const MISSES_TO_BE_LOST: u32 = 2;
+/// For how many rounds the directory must be missing, and one of its entries. That is gone for a sync while it is replaced.
+const MISSES_TO_BE_LOST: (u32, u32) = (2, 15);
 
 /// A server's data directory, and what in it must stay.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +108,8 @@ impl Looker {
             lock(&shared).round_began = Some(Instant::now());
             let missing = self.missing();
             misses = if missing.is_some() { misses + 1 } else { 0 };
-            state.lost = missing.filter(|_| misses >= MISSES_TO_BE_LOST).map(|path| {
+            let misses_max = if missing == Some(&self.directory) { MISSES_TO_BE_LOST.0 } else { MISSES_TO_BE_LOST.1 };
+            state.lost = missing.filter(|_| misses >= misses_max).map(|path| {
                 format!("{} was deleted, moved or unmounted, so a restart would lose its data", path.display())
             });
             if round == 0 && misses == 0 {

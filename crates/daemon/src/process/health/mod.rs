@@ -51,7 +51,7 @@ impl Health {
             let is_disabling = |trouble: &&Trouble| has_changed && trouble.severity == Severity::Disabling;
             match (trouble.as_ref().filter(is_disabling), before.as_ref().map(|it| &it.0).filter(is_disabling)) {
                 (Some(now), _) => {
-                    tracing::warn!(why = now.what, "this server can't work; others take over if they can")
+                    tracing::warn!(why = now.what, "this server can't work; others take over if they can");
                 }
                 (None, Some(before)) => tracing::info!(was = before.what, "this server works again"),
                 (None, None) => {}

@@ -74,7 +74,9 @@ impl Journal {
             // The restored users have locked this command out. The viewleaders have ended the task when they added them.
             Ok(()) | Err(client::Error::NotDone { .. } | client::Error::NotAServer { .. }) => {}
             Err(error) if is_complete => {
-                output::note(&format!("dhtctl status will call the restore unfinished until you run it again: {error}"))
+                output::note(&format!(
+                    "dhtctl status will call the restore unfinished until you run it again: {error}"
+                ));
             }
             Err(_) => {}
         }
