@@ -62,8 +62,16 @@ use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 /// A call of [`Engine::apply`] should not have many more changes than this, because readers may have to wait for it.
 pub const CHANGES_PER_CALL: usize = 128;
-/// Nor many more bytes of values. Sled takes a millisecond or two for so many.
+/// Nor many more bytes of values, counted by [`call_bytes`]. Sled takes a millisecond or two for so many.
 pub const BYTES_PER_CALL: usize = 128 << 10;
+/// From this length on, sled's engine keeps a value outside its tree.
+const LONG_VALUE_BYTES: usize = 2 << 10;
+
+/// What a value counts towards [`BYTES_PER_CALL`]. Readers don't wait while long ones are written, and each call may need a sync
+/// for them.
+pub fn call_bytes(value: &[u8]) -> usize {
+    if value.len() < LONG_VALUE_BYTES { value.len() } else { value.len() / 16 }
+}
 
 /// Changes to one keyspace, as part of an [`Engine::apply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -152,7 +160,7 @@ pub trait Engine: Send + Sync {
                 && bytes < BYTES_PER_CALL
                 && let Some((key, record)) = records.next()
             {
-                bytes += record.value.len();
+                bytes += call_bytes(&record.value);
                 changes.push(VersionedChange { key, value: Some(record.value), seq: record.seq });
             }
             let is_last = records.peek().is_none();

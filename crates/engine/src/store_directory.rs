@@ -15,13 +15,14 @@ use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What tells the stores of one engine from others.
 #[derive(Debug)]
 pub(crate) struct StoreFormat {
     pub(crate) engine: EngineKind,
-    /// The first words of the file `format`.
-    pub(crate) name: &'static str,
+    /// The first words of the file `format`, for each version. A store has the first one until it needs more.
+    pub(crate) names: &'static [&'static str],
     /// Files that every complete store has in the engine's folder.
     pub(crate) files: &'static [&'static str],
 }
@@ -31,6 +32,8 @@ pub(crate) struct StoreFormat {
 pub(crate) struct StoreDirectory {
     path: PathBuf,
     format: &'static StoreFormat,
+    /// Which of the format's names the store has.
+    version: AtomicUsize,
     _lock: File,
 }
 
@@ -45,7 +48,7 @@ pub(crate) enum Contents {
 impl StoreDirectory {
     /// Locks `path`. Creates it if it doesn't exist.
     pub(crate) fn lock(path: &Path, format: &'static StoreFormat) -> Result<StoreDirectory, EngineError> {
-        Ok(StoreDirectory { path: path.to_owned(), format, _lock: lock(path)? })
+        Ok(StoreDirectory { path: path.to_owned(), format, version: AtomicUsize::new(0), _lock: lock(path)? })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -61,7 +64,8 @@ impl StoreDirectory {
     pub(crate) fn prepare(&self) -> Result<Contents, EngineError> {
         let path = self.path.join("format");
         match fs::read_to_string(&path) {
-            Ok(found) if found == self.complete_line() => {
+            Ok(found) if self.version_of(found.as_bytes()).is_some() => {
+                self.version.store(self.version_of(found.as_bytes()).unwrap_or(0), Ordering::Relaxed);
                 let mut files = self.format.files.iter().map(|name| self.folder().join(name));
                 if let Some(missing) = files.find(|file| !file.exists()) {
                     return Err(EngineError::corrupt(format!("{} is missing", missing.display())));
@@ -78,7 +82,11 @@ impl StoreDirectory {
             }
             Ok(found) => match engine_of(&found).filter(|engine| *engine != self.format.engine) {
                 Some(stored) => Err(EngineError::OtherEngine { directory: self.path.clone(), stored }),
-                None => Err(EngineError::Version { path, found: found.trim_end().to_owned(), known: self.format.name }),
+                None => Err(EngineError::Version {
+                    path,
+                    found: found.trim_end().to_owned(),
+                    known: self.format.names[self.newest()],
+                }),
             },
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 if EngineKind::ALL.iter().any(|engine| self.path.join(engine.name()).exists()) {
@@ -98,7 +106,16 @@ impl StoreDirectory {
 
     /// Marks the store as complete. From now on a missing file counts as damage.
     pub(crate) fn complete(&self) -> Result<(), EngineError> {
-        self.mark(&self.complete_line())
+        self.mark(&format!("{}\n", self.format.names[0]))
+    }
+
+    /// Call this before anything is written that earlier versions would misread. They refuse the store from then on.
+    pub(crate) fn raise_format(&self) -> Result<(), EngineError> {
+        if self.version.load(Ordering::Relaxed) < self.newest() {
+            self.mark(&format!("{}\n", self.format.names[self.newest()]))?;
+            self.version.store(self.newest(), Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Makes the names of the engine's files durable.
@@ -111,7 +128,9 @@ impl StoreDirectory {
     pub(crate) fn verify_format(&self) -> Result<(), EngineError> {
         let path = self.path.join("format");
         evict_file(&path)?;
-        if fs::read(&path).map_err(EngineError::io("read", &path))? != self.complete_line().as_bytes() {
+        // The format may be raised at this moment.
+        let at_least = Some(self.version.load(Ordering::Relaxed));
+        if self.version_of(&fs::read(&path).map_err(EngineError::io("read", &path))?) < at_least {
             return Err(EngineError::corrupt(format!("{} has changed", path.display())));
         }
         Ok(())
@@ -123,12 +142,17 @@ impl StoreDirectory {
         let _not_remembered = self.write("damaged", what);
     }
 
-    fn complete_line(&self) -> String {
-        format!("{}\n", self.format.name)
+    fn newest(&self) -> usize {
+        self.format.names.len() - 1
+    }
+
+    /// `None` unless this is the line of a complete store.
+    fn version_of(&self, line: &[u8]) -> Option<usize> {
+        self.format.names.iter().position(|name| line.strip_suffix(b"\n") == Some(name.as_bytes()))
     }
 
     fn creating_line(&self) -> String {
-        format!("{} creating\n", self.format.name)
+        format!("{} creating\n", self.format.names[0])
     }
 
     fn make_room(&self) -> Result<(), EngineError> {

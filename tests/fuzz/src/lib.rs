@@ -46,7 +46,7 @@ mod machine;
 mod refusal;
 
 // What the storage engine's decoders need of their crate.
-use engine::{Keyspace, NAME_BYTES_MAX};
+use engine::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 struct EngineError;
 impl EngineError {
     fn corrupt_in(_: Keyspace, _: impl Into<String>) -> EngineError {

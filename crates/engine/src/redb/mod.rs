@@ -46,7 +46,7 @@ use store::{KEYSPACES, PARTS, RECORDS};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 static FORMAT: StoreFormat =
-    StoreFormat { engine: EngineKind::Redb, name: "ringleader engine redb 1", files: &["pages", "checksums"] };
+    StoreFormat { engine: EngineKind::Redb, names: &["ringleader engine redb 1"], files: &["pages", "checksums"] };
 
 /// A store up to this size is checked completely when it is opened, which takes about a second. In a larger one, damage
 /// is found when a page is read.

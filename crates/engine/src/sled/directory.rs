@@ -4,6 +4,7 @@
 //! checkpoint   how far sled's log is durable
 //! replay/      only while the store is being opened
 //! sled/        sled's own files
+//! values/      long values, in format 2
 //! ```
 //!
 //! [`store_directory`](crate::store_directory) explains the others.
@@ -14,8 +15,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-static FORMAT: StoreFormat =
-    StoreFormat { engine: EngineKind::Sled, name: "ringleader engine sled 1", files: &["db", "conf"] };
+static FORMAT: StoreFormat = StoreFormat {
+    engine: EngineKind::Sled,
+    names: &["ringleader engine sled 1", "ringleader engine sled 2"],
+    files: &["db", "conf"],
+};
 
 /// A store's directory. It stays locked as long as this value lives.
 #[derive(Debug)]
@@ -39,6 +43,15 @@ impl Directory {
     /// Sled's only data file.
     pub(super) fn sled_file(&self) -> PathBuf {
         self.sled().join("db")
+    }
+
+    pub(super) fn values(&self) -> PathBuf {
+        self.path().join("values")
+    }
+
+    /// See [`StoreDirectory::raise_format`].
+    pub(super) fn raise_format(&self) -> Result<(), EngineError> {
+        self.0.raise_format()
     }
 
     /// The file that remembers the last checkpoint.

@@ -77,7 +77,7 @@ pub(super) fn read(db: &Db, path: &Path) -> Result<KeyspaceStates, EngineError> 
         }
     }
     let mut from = Bound::Included(layout::RECORDS_BEGIN.to_vec());
-    while let Some(key) = db.range((from, Bound::Unbounded)).keys().next() {
+    while let Some(key) = db.range((from, Bound::Excluded(layout::PLACES_BEGIN.to_vec()))).keys().next() {
         let key = key.map_err(|error| sled_error("read", path, error))?;
         let keyspace = layout::keyspace_of(&key).ok_or_else(|| corrupt("a key that this program never writes"))?;
         keyspaces.entry(keyspace).or_insert(KeyspaceState::HeaderMissing);

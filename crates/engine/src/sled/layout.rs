@@ -5,20 +5,25 @@
 //! headers  = 0, block u32 BE, part u32 BE                       of neighbouring partitions
 //! record   = 1, keyspace, 0, kind u8, name                      in the order of names
 //! chunk    = 1, keyspace, 1, kind u8, name length u16 BE, name, index u32 BE
+//! place    = 2, file u32 BE, offset u32 BE                      of a long value
 //!
 //! every value = crc32c u32 LE of the full key and what follows, then what follows:
 //! headers     = headers, one after the other ([`headers`](super::keyspace_headers))
-//! record      = seq u64, 0, value                               up to CHUNK_BYTES_MAX
-//!             | seq u64, 1, total length u32                    longer: the value is in chunks 0, 1, …
+//! record      = seq u64, 0, value
+//!             | seq u64, 1, total length u32                    the value is in chunks 0, 1, …
+//!             | seq u64, 2, file, offset, length, crc32c u32    the value is in a [file](super::long_values)
 //! chunk       = seq u64, part of the value
+//! place       = length u32, crc32c u32, key of the record
 //! ```
+//!
+//! Only format 1 writes chunks, for values above [`CHUNK_BYTES_MAX`]. They are read and removed like this:
 //!
 //! - A chunk's key contains the length of the name, so the chunks of two names can't have the same key.
 //! - Chunks are stored apart from records, so a scan over records doesn't have to skip them.
 //! - A chunk contains the seq of its record, so parts of two values are never joined.
 
 use super::log_format::SEGMENT_BYTES;
-use crate::{Keyspace, NAME_BYTES_MAX};
+use crate::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
 use types::{Generation, PartitionId, RecordKey, RecordKind, Seq};
 
@@ -41,13 +46,17 @@ const KEYSPACE_PREFIX_BYTES: usize = 1 + 4 + 8;
 const CRC_BYTES: usize = 4;
 const SPACE_HEADERS: u8 = 0;
 const SPACE_RECORDS: u8 = 1;
+const SPACE_PLACES: u8 = 2;
 const TAG_RECORD: u8 = 0;
 const TAG_CHUNK: u8 = 1;
 const FORM_INLINE: u8 = 0;
 const FORM_CHUNKED: u8 = 1;
+const FORM_APART: u8 = 2;
 
 /// Sorts after all headers and before all records and chunks.
 pub(super) const RECORDS_BEGIN: [u8; 1] = [SPACE_RECORDS];
+/// Sorts after those, and before all places.
+pub(super) const PLACES_BEGIN: [u8; 1] = [SPACE_PLACES];
 
 /// The key of one item with headers.
 pub(super) fn headers_key(block: u32, part: u32) -> Vec<u8> {
@@ -97,6 +106,11 @@ pub(super) fn record_key(keyspace: Keyspace, key: &RecordKey) -> Vec<u8> {
     stored
 }
 
+/// Whether a key of a keyspace is that of a record, and not of a chunk.
+pub(super) fn is_record(key: &[u8]) -> bool {
+    key.get(KEYSPACE_PREFIX_BYTES) == Some(&TAG_RECORD)
+}
+
 /// The name in a record's key.
 pub(super) fn record_name(key: &[u8]) -> &[u8] {
     &key[KEYSPACE_PREFIX_BYTES + 2..]
@@ -130,6 +144,26 @@ pub(super) struct StoredRecord<'a> {
 pub(super) enum StoredValue<'a> {
     Inline(&'a [u8]),
     Chunked { value_bytes: usize },
+    Apart(Place),
+}
+
+/// Where a long value is, and how to recognise it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Place {
+    pub(super) file: u32,
+    pub(super) offset: u32,
+    pub(super) bytes: u32,
+    pub(super) checksum: u32,
+}
+
+impl Place {
+    pub(super) fn end(&self) -> u64 {
+        u64::from(self.offset) + u64::from(self.bytes)
+    }
+
+    pub(super) fn holds(&self, value: &[u8]) -> bool {
+        crc32c::crc32c(value) == self.checksum
+    }
 }
 
 impl StoredValue<'_> {
@@ -137,26 +171,20 @@ impl StoredValue<'_> {
         match self {
             StoredValue::Inline(value) => value.len(),
             StoredValue::Chunked { value_bytes } => *value_bytes,
+            StoredValue::Apart(place) => place.bytes as usize,
         }
     }
 }
 
 impl StoredRecord<'_> {
-    /// Encodes a record. If the value is long, its chunks must be stored separately.
+    /// Encodes a record that contains its value.
     pub(super) fn encode(key: &[u8], seq: Seq, value: &[u8]) -> Vec<u8> {
-        let inline = chunks_of(value.len()) == 0;
-        let mut body = Vec::with_capacity(CRC_BYTES + 9 + if inline { value.len() } else { 4 });
-        body.extend_from_slice(&[0; CRC_BYTES]);
-        body.extend_from_slice(&seq.0.to_le_bytes());
-        if inline {
-            body.push(FORM_INLINE);
-            body.extend_from_slice(value);
-        } else {
-            body.push(FORM_CHUNKED);
-            // The length was checked when the record came in.
-            body.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        }
-        sealed(key, body)
+        sealed(key, [&[0; CRC_BYTES][..], &seq.0.to_le_bytes(), &[FORM_INLINE], value].concat())
+    }
+
+    pub(super) fn encode_apart(key: &[u8], seq: Seq, place: Place) -> Vec<u8> {
+        let numbers = [place.file, place.offset, place.bytes, place.checksum].map(u32::to_le_bytes);
+        sealed(key, [&[0; CRC_BYTES][..], &seq.0.to_le_bytes(), &[FORM_APART], numbers.as_flattened()].concat())
     }
 
     pub(super) fn decode<'a>(key: &[u8], stored: &'a [u8]) -> Result<StoredRecord<'a>, &'static str> {
@@ -171,18 +199,47 @@ impl StoredRecord<'_> {
                 }
                 StoredValue::Chunked { value_bytes }
             }
+            FORM_APART => {
+                let mut number = || take(&mut body).map(u32::from_le_bytes);
+                let place = Place { file: number()?, offset: number()?, bytes: number()?, checksum: number()? };
+                StoredValue::Apart(plausible(place)?)
+            }
             _ => return Err("a record in an unknown format"),
         };
         Ok(StoredRecord { seq, content })
     }
 }
 
-pub(super) fn encode_chunk(key: &[u8], seq: Seq, part: &[u8]) -> Vec<u8> {
-    let mut body = Vec::with_capacity(CRC_BYTES + 8 + part.len());
-    body.extend_from_slice(&[0; CRC_BYTES]);
-    body.extend_from_slice(&seq.0.to_le_bytes());
-    body.extend_from_slice(part);
-    sealed(key, body)
+pub(super) fn place_key(file: u32, offset: u32) -> Vec<u8> {
+    [&PLACES_BEGIN[..], &file.to_be_bytes(), &offset.to_be_bytes()].concat()
+}
+
+pub(super) fn encode_place(key: &[u8], place: Place, record_key: &[u8]) -> Vec<u8> {
+    sealed(key, [&[0; CRC_BYTES][..], &place.bytes.to_le_bytes(), &place.checksum.to_le_bytes(), record_key].concat())
+}
+
+/// The place, and the key of its record.
+pub(super) fn decode_place(key: &[u8], stored: &[u8]) -> Result<(Place, Vec<u8>), &'static str> {
+    let (mut body, mut numbers) = (opened(key, stored)?, key.get(PLACES_BEGIN.len()..).unwrap_or_default());
+    let (file, offset) = (u32::from_be_bytes(take(&mut numbers)?), u32::from_be_bytes(take(&mut numbers)?));
+    let (bytes, checksum) = (u32::from_le_bytes(take(&mut body)?), u32::from_le_bytes(take(&mut body)?));
+    Ok((plausible(Place { file, offset, bytes, checksum })?, body.to_vec()))
+}
+
+fn plausible(place: Place) -> Result<Place, &'static str> {
+    if place.bytes as usize <= VALUE_BYTES_MAX { Ok(place) } else { Err("a value is too long") }
+}
+
+/// The items of a long value in format 1.
+#[cfg_attr(not(test), allow(dead_code, reason = "tests and the fuzzer need such items"))]
+pub(super) fn chunked(keyspace: Keyspace, key: &RecordKey, seq: Seq, value: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let item = |key: Vec<u8>, rest: &[u8]| {
+        let stored = sealed(&key, [&[0; CRC_BYTES][..], &seq.0.to_le_bytes(), rest].concat());
+        (key, stored)
+    };
+    let record = item(record_key(keyspace, key), &[&[FORM_CHUNKED][..], &(value.len() as u32).to_le_bytes()].concat());
+    let parts = (0..).zip(value.chunks(CHUNK_BYTES_MAX));
+    parts.map(|(index, part)| item(chunk_key(keyspace, key.kind, &key.name, index), part)).chain([record]).collect()
 }
 
 /// The part of the value in a chunk, which must belong to the record written by `seq`.
@@ -285,8 +342,7 @@ mod tests {
     /// Guards against a chunk of an older value in a newer one.
     #[test]
     fn a_chunk_belongs_to_one_write() {
-        let key = chunk_key(KEYSPACE, RecordKind::User, b"name", 0);
-        let stored = encode_chunk(&key, Seq(4), b"part");
+        let (key, stored) = chunked(KEYSPACE, &RecordKey::user("name".into()), Seq(4), b"part").remove(0);
         assert_eq!(decode_chunk(&key, &stored, Seq(4)), Ok(&b"part"[..]));
         assert!(decode_chunk(&key, &stored, Seq(5)).is_err());
     }

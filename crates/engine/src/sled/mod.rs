@@ -1,7 +1,7 @@
 //! The engine on sled 0.34.7.
 //!
-//! All keyspaces share one tree ([`layout`]). Per partition there is only a header in memory. This version of sled has
-//! some pitfalls, found by reading its source:
+//! All keyspaces share one tree ([`layout`]), and [`long_values`] lie beside it. Per partition there is only a header in memory.
+//! This version of sled has some pitfalls, found by reading its source:
 //!
 //! - On Linux, sled takes `sync_file_range` for an fsync, and reuses segments once it has returned. [`sync_hook`] replaces
 //!   that call, and [`durability`] syncs before sled reuses anything, and at each checkpoint.
@@ -12,14 +12,14 @@
 //! - After a failed write in one of sled's threads, `flush()` may wait forever. Its threads can also deadlock.
 //!   [`watchdog`] notices the error, and gives up after a while.
 //! - Tree nodes longer than a quarter of a segment are written to separate files, which are never fsynced. With larger
-//!   segments and shorter chunks than the default, no node gets that long. [`layout`] proves it.
+//!   segments than the default, and short items, no node gets that long. [`layout`] proves it.
 //! - A crash while opening can leave a `snap.*.generating` file that prevents every later start. It is removed before
 //!   opening.
 //! - `apply_batch` blocks all readers until it is done. A writer without pauses would get the lock again before they
 //!   wake up. So each call ends by letting the waiting readers go first ([`fair_rwlock`]).
 //! - `Config::mode` has no effect.
 //!
-//! A put first reads the record that it replaces. This tells how many chunks to remove, and keeps the counters exact.
+//! A put first reads the record that it replaces. This tells which long value is free now, and keeps the counters exact.
 //! It is free, because the insert needs the same page. And without reads between batches, sled doesn't free its
 //! garbage: 400,000 puts left 500 MiB in memory instead of 50.
 //!
@@ -35,8 +35,7 @@
 //! | resident memory | 33 MiB | 58 MiB |
 //!
 //! A call with 500 changes blocks readers for 7–20 ms, one with 50 changes for up to 2 ms. After rewriting 20,000 keys
-//! two million times, the file has 45 MiB. Writing a value of 100 KB takes 0.5 ms. While many long values are written,
-//! memory exceeds the cache size (170 MiB at 120 MB/s).
+//! two million times, the file has 45 MiB.
 
 mod directory;
 mod durability;
@@ -47,11 +46,13 @@ mod keyspace_headers;
 mod layout;
 mod log_check;
 mod log_format;
+mod long_values;
 mod recovery;
 #[cfg(target_os = "linux")]
 mod sync_hook;
 #[cfg(test)]
 mod tests;
+mod value_files;
 mod verify;
 mod watchdog;
 mod write;
@@ -77,6 +78,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
+use value_files::ValueFiles;
 use watchdog::Watchdog;
 
 /// Sled keeps something in memory for every page, and doesn't say how much. Measured: 500 MiB for a file of 3.9 GiB.
@@ -87,11 +89,13 @@ pub struct SledEngine {
     db: Db,
     durability: Arc<Durability>,
     path: PathBuf,
-    /// Allows one writer at a time. Must be locked before `keyspaces`.
-    writer: Mutex<()>,
+    values: ValueFiles,
+    /// Allows one writer at a time. Must be locked before `keyspaces`. It counts the bytes of long values that have not paid for
+    /// moving old ones yet.
+    writer: Mutex<u64>,
     /// Makes the calls that may hang.
     watchdog: Watchdog,
-    /// Locked for writing while a batch is written. Readers hold it too, so a record and its chunks always match.
+    /// Locked for writing while a batch is written. Readers hold it too, so a record and its value always match.
     keyspaces: FairRwLock<KeyspaceStates>,
     /// The first failed write. After that, every call returns the error.
     failure: StoreFailure,
@@ -140,12 +144,14 @@ impl SledEngine {
         assert!(!durability::IS_HOOKED || durability.has_marker(), "the linker has ignored sync_hook.rs");
         directory.sync()?;
         let watchdog = Watchdog::start("sled-write").map_err(EngineError::io("start a thread for", &path))?;
+        let places = long_values::places(&db, &path, layout::PLACES_BEGIN.to_vec());
         let engine = SledEngine {
+            values: ValueFiles::open(directory.values(), places.map(|item| item.map(|(place, _)| place)))?,
             keyspaces: FairRwLock::new(keyspace_headers::read(&db, &path)?),
             db,
             durability,
             path,
-            writer: Mutex::new(()),
+            writer: Mutex::new(0),
             watchdog,
             failure: StoreFailure::default(),
             cache_bytes: options.cache_bytes,
@@ -178,7 +184,7 @@ impl SledEngine {
         }
     }
 
-    /// Finds a record without its chunks. Nothing changes while `read` runs.
+    /// Finds a record, but not its long value. Nothing changes while `read` runs.
     fn find<T>(
         &self,
         keyspace: Keyspace,
@@ -237,6 +243,10 @@ impl SledEngine {
             StoredValue::Chunked { value_bytes } => layout::join_chunks(keyspace, key, seq, *value_bytes, |chunk| {
                 self.db.get(chunk).map_err(|error| self.read_error(keyspace, error))
             })?,
+            StoredValue::Apart(place) => self.values.read(*place)?.ok_or_else(|| {
+                let what = format!("its value in {} is damaged", self.values.path(place.file).display());
+                corrupt_record(keyspace, key, &what)
+            })?,
         };
         Ok(Record { seq, value })
     }
@@ -288,13 +298,20 @@ impl Engine for SledEngine {
 
     fn checkpoint(&self) -> Result<(), EngineError> {
         self.usable()?;
+        let empty_files = self.values.empty();
         watchdog::flush(&self.db).map_err(|error| self.fail("write", error))?;
         let written_lsn = self.db.context.pagecache.log.stable_offset();
-        self.durability.sync_through(written_lsn).map_err(|error| self.fail("sync", error.into()))
+        self.durability.sync_through(written_lsn).map_err(|error| self.fail("sync", error.into()))?;
+        empty_files.into_iter().try_for_each(|file| self.values.remove(file))
     }
 
     fn verify_step(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
-        self.verify_segment(position)
+        self.usable()?;
+        match position.len() {
+            // The index of a segment.
+            0..=4 => self.verify_segment(position),
+            _ => self.verify_long_values(position),
+        }
     }
 
     fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
@@ -315,9 +332,9 @@ impl Engine for SledEngine {
             KeyspaceState::Sound(header) if !header.deleting => Some((*keyspace, header.counts)),
             _ => None,
         });
-        let disk_bytes = self.durability.file().metadata().map_or(0, |metadata| metadata.len());
-        let index_bytes = disk_bytes / DISK_BYTES_PER_INDEX_BYTE;
-        let memory_bytes = self.cache_bytes.min(disk_bytes) + index_bytes;
+        let tree_bytes = self.durability.file().metadata().map_or(0, |metadata| metadata.len());
+        let (disk_bytes, index_bytes) = (tree_bytes + self.values.disk_bytes(), tree_bytes / DISK_BYTES_PER_INDEX_BYTE);
+        let memory_bytes = self.cache_bytes.min(tree_bytes) + index_bytes;
         Statistics { keyspaces: keyspaces.collect(), disk_bytes, memory_bytes, index_bytes }
     }
 }

@@ -65,7 +65,8 @@ fn damage_affects_only_its_keyspace() {
         engine.db.insert(stored_key, stored).unwrap();
     };
     damage(layout::record_key(GOING, &key(2)));
-    damage(layout::chunk_key(GOING, RecordKind::User, b"key 3", 1));
+    let values = File::options().write(true).open(engine.values.path(1)).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&values, b"x", 30_000).unwrap();
     let corrupt = |result: Result<(), EngineError>| match result {
         Err(EngineError::Corrupt { keyspace: Some(GOING), what }) => what,
         other => panic!("not reported as damage of {GOING}: {other:?}"),
@@ -97,10 +98,10 @@ fn records_without_a_header_are_damage() {
     assert_eq!(engine.keyspaces().unwrap(), []);
 }
 
-/// Replaces a megabyte of values.
+/// Replaces a megabyte of values in the tree.
 fn rewrite(engine: &SledEngine, seq: u64) {
-    let mut batch = ApplyBatch { through: EntryId { term: Term(1), seq: Seq(seq) }, ..batch(STAYING, 100) };
-    batch.changes.iter_mut().for_each(|change| change.seq = Seq(seq));
+    let mut batch = ApplyBatch { through: EntryId { term: Term(1), seq: Seq(seq) }, ..batch(STAYING, 500) };
+    batch.changes.iter_mut().for_each(|change| (change.seq, change.value) = (Seq(seq), Some(vec![1; 2_000].into())));
     engine.apply(&[batch]).unwrap();
     watchdog::flush(&engine.db).unwrap();
 }
@@ -148,4 +149,117 @@ fn the_new_snapshot_is_in_place_before_segments_are_erased() {
     assert_eq!(engine.directory.snapshots().unwrap(), snapshots, "sled has written another snapshot");
     assert_eq!(engine.applied(STAYING).unwrap().seq, Seq(20));
     assert!(erased_segments(&path) > 0, "there was nothing to erase");
+}
+
+fn put(engine: &SledEngine, seq: u64, values: impl Iterator<Item = (u64, Option<Bytes>)>) {
+    let changes = values.map(|(number, value)| VersionedChange { key: key(number), value, seq: Seq(seq) }).collect();
+    engine
+        .apply(&[ApplyBatch { keyspace: STAYING, through: EntryId { term: Term(1), seq: Seq(seq) }, changes }])
+        .unwrap();
+}
+
+fn long(number: u64) -> Option<Bytes> {
+    Some(number.to_le_bytes().repeat(8 << 10).into())
+}
+
+fn value(engine: &SledEngine, number: u64) -> Option<Bytes> {
+    engine.get(STAYING, &key(number)).unwrap().map(|record| record.value)
+}
+
+/// Guards against one value in each file that keeps all files, and against losing it when it is moved.
+#[test]
+fn rewritten_long_values_give_their_space_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut engine = open(directory.path());
+    for seq in 1..=120 {
+        put(&engine, seq, (1_000..1_015).chain([seq]).map(|number| (number, long(number + seq))));
+        if seq % 50 == 0 {
+            drop(engine);
+            engine = open(directory.path());
+        }
+    }
+    engine.checkpoint().unwrap();
+    assert!(engine.values.disk_bytes() < 64 << 20, "{} of 120 MiB are left", engine.values.disk_bytes() >> 20);
+    assert!((1..=120).all(
+        |seq| engine.get(STAYING, &key(seq)).unwrap() == long(2 * seq).map(|value| Record { seq: Seq(seq), value })
+    ));
+    engine.delete(STAYING).unwrap();
+    engine.checkpoint().unwrap();
+    assert_eq!(std::fs::read_dir(engine.directory.values()).unwrap().count(), 1);
+}
+
+/// Guards against removing a file that the tree of the last checkpoint still needs.
+#[test]
+fn an_empty_file_stays_until_the_next_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    put(&engine, 1, (0..200).map(|number| (number, long(number))));
+    engine.checkpoint().unwrap();
+    put(&engine, 2, (0..200).map(|number| (number, long(number + 1))));
+    assert!(engine.values.path(1).exists());
+    engine.checkpoint().unwrap();
+    assert!(!engine.values.path(1).exists() && value(&engine, 7) == long(8));
+}
+
+/// Guards against new values at the places of lost ones.
+#[test]
+fn a_file_that_is_missing_or_cut_is_damage() {
+    for loses_all in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = open(directory.path());
+        put(&engine, 1, (0..2).map(|number| (number, long(7))));
+        engine.checkpoint().unwrap();
+        let path = engine.values.path(1);
+        drop(engine);
+        if loses_all { std::fs::remove_file(path) } else { std::fs::write(path, long(7).unwrap()) }.unwrap();
+        let engine = open(directory.path());
+        put(&engine, 2, (2..4).map(|number| (number, long(7))));
+        assert!(matches!(engine.get(STAYING, &key(1)), Err(EngineError::Corrupt { keyspace: Some(STAYING), .. })));
+        assert!(engine.verify_step(&layout::place_key(0, 0)).is_err_and(|error| error.is_damage()));
+        assert_eq!(value(&engine, 3), long(7));
+    }
+}
+
+/// Guards against chunks that can't be read or stay for good, and against locking earlier versions out without need.
+#[test]
+fn format_1_lasts_until_a_long_value_is_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let format = || std::fs::read_to_string(directory.path().join("format")).unwrap();
+    let engine = open(directory.path());
+    put(&engine, 1, (0..2).map(|number| (number, Some("short".into()))));
+    for (key, stored) in (0..2).flat_map(|number| layout::chunked(STAYING, &key(number), Seq(1), &long(5).unwrap())) {
+        engine.db.insert(key, stored).unwrap();
+    }
+    assert_eq!((value(&engine, 1), format()), (long(5), "ringleader engine sled 1\n".to_owned()));
+    put(&engine, 2, [(0, None), (1, long(6))].into_iter());
+    assert_eq!((value(&engine, 1), format()), (long(6), "ringleader engine sled 2\n".to_owned()));
+    assert_eq!(engine.db.scan_prefix(layout::keyspace_prefix(STAYING)).count(), 1);
+}
+
+/// Guards against the loss of all replicas when a write meets a damaged page before a verification does.
+#[test]
+fn a_store_that_has_failed_on_rot_is_rebuilt() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("state");
+    let engine = open(&store);
+    engine.apply(&[batch(GOING, 4), batch(STAYING, 4)]).unwrap();
+    // The middle of this value shares no page with anything that a start brings into the cache.
+    for (key, stored) in
+        layout::chunked(STAYING, &key(0), Seq(0), format!("{0}<middle>{0}", "v".repeat(1_000_000)).as_bytes())
+    {
+        engine.db.insert(key, stored).unwrap();
+    }
+    engine.checkpoint().unwrap();
+    drop(engine);
+    let engine = open(&store);
+    let content = std::fs::read(&engine.path).unwrap();
+    for (at, _) in (0..).zip(content.windows(8)).filter(|(_, found)| found == b"<middle>") {
+        std::os::unix::fs::FileExt::write_all_at(engine.durability.file(), b"x", at).unwrap();
+    }
+    assert!(engine.apply(&[batch(STAYING, 5)]).is_err());
+    assert!(matches!(engine.keyspaces(), Err(EngineError::Corrupt { keyspace: None, .. })));
+    assert_eq!(engine.rebuild().unwrap(), [STAYING]);
+    drop(engine);
+    let engine = crate::open(&store, None, &EngineOptions::default()).unwrap();
+    assert_eq!(engine.scan(GOING, RecordKind::User, None, 10, usize::MAX).unwrap().len(), 4);
 }

@@ -1,13 +1,14 @@
 //! Checks sled's files on the disk while sled uses them.
 //!
-//! A step checks one segment. Messages that later ones have replaced count too, because the next start may replay them.
+//! A step checks one segment. Messages that later ones have replaced count too, because the next start may replay them. The
+//! long values follow after the last segment.
 //!
 //! Not noticed: a segment that is zero from end to end, which is how free segments look.
 
 use super::durable_marker::MarkerFile;
 use super::log_check::{corrupt, newest_snapshot};
 use super::log_format::{LogSegmentHeader, MESSAGE_HEADER_BYTES_MAX, SEGMENT_BYTES, SegmentEnd, walk};
-use super::{SledEngine, watchdog};
+use super::{SledEngine, layout, watchdog};
 use crate::store_failure::write_panicked;
 use crate::uncached_file::{UncachedFile, evict_file};
 use crate::{EngineError, VerifyStep};
@@ -16,7 +17,6 @@ use std::fs;
 impl SledEngine {
     /// See [`Engine::verify_step`](crate::Engine::verify_step). The position is the segment's index.
     pub(super) fn verify_segment(&self, position: &[u8]) -> Result<VerifyStep, EngineError> {
-        self.usable()?;
         let index = position.try_into().map_or(0, u32::from_le_bytes);
         if index == 0 {
             self.verify_small_files()?;
@@ -28,7 +28,8 @@ impl SledEngine {
             watchdog::flush(&self.db).map_err(|error| self.fail("write", error))?;
             self.check_segment(offset)
         })?;
-        Ok(VerifyStep { read_bytes, next: (read_bytes > 0).then(|| (index + 1).to_le_bytes().to_vec()) })
+        let next = if read_bytes > 0 { (index + 1).to_le_bytes().to_vec() } else { layout::place_key(0, 0) };
+        Ok(VerifyStep { read_bytes, next: Some(next) })
     }
 
     /// Returns the segment's length in the file.

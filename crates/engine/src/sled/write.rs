@@ -2,12 +2,12 @@
 
 use super::failure::corrupt_record;
 use super::keyspace_headers::{self, HeaderChanges, KeyspaceState};
-use super::layout::{self, StoredRecord};
+use super::layout::{self, StoredRecord, StoredValue};
+use super::long_values::Writes;
 use super::{SledEngine, watchdog};
 use crate::keyspace_header::KeyspaceHeader;
 use crate::store_failure::write_panicked;
-use crate::{ApplyBatch, EngineError, Keyspace, VersionedChange, check_sizes};
-use ::sled::Batch;
+use crate::{ApplyBatch, EngineError, Keyspace, LONG_VALUE_BYTES, VersionedChange, check_sizes};
 use std::collections::BTreeMap;
 
 /// How many items one step of a deletion removes. Readers have to wait for a step.
@@ -18,7 +18,8 @@ impl SledEngine {
     pub(super) fn apply_batches(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
         check_sizes(batches)?;
         self.usable()?;
-        let _writing = self.writer.lock().map_err(|_| write_panicked())?;
+        let mut owed = self.writer.lock().map_err(|_| write_panicked())?;
+        self.move_long_values(&mut owed)?;
         let mut headers = BTreeMap::new();
         let mut changes = Vec::with_capacity(batches.iter().map(|batch| batch.changes.len()).sum());
         for ApplyBatch { keyspace, through, changes: of_batch } in batches {
@@ -36,17 +37,18 @@ impl SledEngine {
         // Sorted as in the tree, so that neighbouring records share a page. Of several changes to a record, the last
         // one stays.
         changes.sort_by(|a, b| a.0.cmp(&b.0));
-        let mut batch = Batch::default();
+        let mut writes = Writes::default();
         let mut changes = changes.into_iter().peekable();
         while let Some((stored_key, keyspace, change)) = changes.next() {
             if changes.peek().is_some_and(|next| next.0 == stored_key) {
                 continue;
             }
             if let Some(header) = headers.get_mut(&keyspace) {
-                self.add_change(&mut batch, header, keyspace, stored_key, change)?;
+                self.add_change(&mut writes, header, keyspace, stored_key, change)?;
             }
         }
-        self.write(batch, headers.into_iter().map(|(keyspace, header)| (keyspace, Some(header))).collect())
+        *owed += writes.long_bytes();
+        self.write(writes, headers.into_iter().map(|(keyspace, header)| (keyspace, Some(header))).collect())
     }
 
     /// Carries out one step of a deletion. Returns whether it was the last.
@@ -59,16 +61,22 @@ impl SledEngine {
             // A damaged keyspace can be deleted.
             Some(KeyspaceState::HeaderMissing) => KeyspaceHeader::default(),
         };
-        let mut batch = Batch::default();
+        let mut writes = Writes::default();
         let mut items = 0;
-        for key in self.db.scan_prefix(layout::keyspace_prefix(keyspace)).keys().take(DELETE_STEP_ITEMS) {
-            batch.remove(key.map_err(|error| self.read_error(keyspace, error))?);
+        for item in self.db.scan_prefix(layout::keyspace_prefix(keyspace)).take(DELETE_STEP_ITEMS) {
+            let (key, stored) = item.map_err(|error| self.read_error(keyspace, error))?;
+            if layout::is_record(&key)
+                && let Ok(StoredRecord { content: StoredValue::Apart(place), .. }) = StoredRecord::decode(&key, &stored)
+            {
+                writes.release(place);
+            }
+            writes.batch.remove(key);
             items += 1;
         }
         let last = items == 0;
         // The header is removed last. Until then the keyspace is listed, so a deletion continues after a crash.
         let header = (!last).then_some(KeyspaceHeader { deleting: true, ..header });
-        self.write(batch, [(keyspace, header)].into())?;
+        self.write(writes, [(keyspace, header)].into())?;
         Ok(last)
     }
 
@@ -82,51 +90,48 @@ impl SledEngine {
         }
     }
 
-    /// Adds one change to `batch` and to the counters. Reads the old record to know its length.
+    /// Adds one change to `writes` and to the counters. Reads the old record to know its length and its place.
     fn add_change(
         &self,
-        batch: &mut Batch,
+        writes: &mut Writes,
         header: &mut KeyspaceHeader,
         keyspace: Keyspace,
         stored_key: Vec<u8>,
         change: &VersionedChange,
     ) -> Result<(), EngineError> {
         let old = self.db.get(&stored_key).map_err(|error| self.read_error(keyspace, error))?;
-        let old_bytes = match &old {
-            None => None,
-            Some(stored) => {
-                let decoded = StoredRecord::decode(&stored_key, stored)
-                    .map_err(|what| corrupt_record(keyspace, (change.key.kind, &change.key.name), what))?;
-                Some(decoded.content.value_bytes())
-            }
-        };
-        let value = change.value.as_deref();
-        header.counts.count(&change.key, old_bytes, value.map(<[u8]>::len));
-        let chunk_key = |index| layout::chunk_key(keyspace, change.key.kind, &change.key.name, index);
-        let chunks = value.map_or(0, |value| layout::chunks_of(value.len()));
-        match value {
-            Some(value) => {
-                if chunks > 0 {
-                    for (index, part) in (0u32..).zip(value.chunks(layout::CHUNK_BYTES_MAX)) {
-                        let key = chunk_key(index);
-                        let stored = layout::encode_chunk(&key, change.seq, part);
-                        batch.insert(key, stored);
-                    }
+        let old = old.as_ref().map(|stored| StoredRecord::decode(&stored_key, stored)).transpose();
+        let old = old.map_err(|what| corrupt_record(keyspace, (change.key.kind, &change.key.name), what))?;
+        let old = old.map(|record| record.content);
+        let value = change.value.as_ref();
+        header.counts.count(&change.key, old.as_ref().map(StoredValue::value_bytes), value.map(|value| value.len()));
+        match old {
+            Some(StoredValue::Apart(place)) => writes.release(place),
+            Some(StoredValue::Chunked { value_bytes }) => {
+                for index in 0..layout::chunks_of(value_bytes) {
+                    writes.batch.remove(layout::chunk_key(keyspace, change.key.kind, &change.key.name, index));
                 }
-                let stored = StoredRecord::encode(&stored_key, change.seq, value);
-                batch.insert(stored_key, stored);
             }
-            None if old.is_some() => batch.remove(stored_key),
-            None => {}
+            Some(StoredValue::Inline(_)) | None => {}
         }
-        for surplus in chunks..old_bytes.map_or(0, layout::chunks_of) {
-            batch.remove(chunk_key(surplus));
+        match value {
+            Some(value) if value.len() >= LONG_VALUE_BYTES => {
+                writes.long_values.push((stored_key, change.seq, value.clone()));
+            }
+            Some(value) => {
+                let stored = StoredRecord::encode(&stored_key, change.seq, value);
+                writes.batch.insert(stored_key, stored);
+            }
+            None if old.is_some() => writes.batch.remove(stored_key),
+            None => {}
         }
         Ok(())
     }
 
     /// Writes a batch together with its headers. Readers see both at the same moment.
-    fn write(&self, mut batch: Batch, changes: HeaderChanges) -> Result<(), EngineError> {
+    pub(super) fn write(&self, mut writes: Writes, changes: HeaderChanges) -> Result<(), EngineError> {
+        self.store_long_values(&mut writes).map_err(|error| self.failure.remember(error))?;
+        let Writes { mut batch, released, .. } = writes;
         // Checked here, because a reader may wait forever for the failed write, and this function then for the reader.
         self.db.context.global_error().map_err(|error| self.fail("write", error))?;
         let mut keyspaces = self.keyspaces.write().map_err(|_| write_panicked())?;
@@ -138,6 +143,7 @@ impl SledEngine {
             keyspaces.extend(changes.into_keys().map(|keyspace| (keyspace, KeyspaceState::HeaderMissing)));
             return Err(self.fail("write", error));
         }
+        self.values.release(&released);
         for (keyspace, header) in changes {
             match header {
                 Some(header) => keyspaces.insert(keyspace, KeyspaceState::Sound(header)),

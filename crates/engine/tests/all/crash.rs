@@ -300,6 +300,10 @@ fn a_power_cut_leaves_at_least_the_last_checkpoint(kind: EngineKind) {
         drop(engine);
         for choice in 0..6 {
             copy(&synced, &tried);
+            if kind == EngineKind::Sled {
+                // Each call syncs its long values. The chaos harness's power cuts check that.
+                copy(&live.join("values"), &tried.join("values"));
+            }
             for (number, (name, written)) in (0..).zip(data_files(kind).iter().zip(&written)) {
                 let seed = mixed(round << 16 | choice << 8 | number);
                 fs::write(tried.join(name), after_power_cut(kind, &read(&synced, name), written, seed >> 1)).unwrap();

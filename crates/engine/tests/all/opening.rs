@@ -89,10 +89,10 @@ fn an_unknown_version_is_refused(kind: EngineKind) {
     let directory = tempfile::tempdir().unwrap();
     let store = store(kind, directory.path());
     let known = fs::read_to_string(store.join("format")).unwrap();
-    fs::write(store.join("format"), known.replace('1', "2")).unwrap();
+    fs::write(store.join("format"), known.replace(['1', '2'], "9")).unwrap();
     let refused = open(kind, &store).unwrap_err();
     assert!(matches!(refused, EngineError::Version { .. }), "{refused}");
-    assert!(refused.to_string().contains(&format!("{kind} 2")), "{refused}");
+    assert!(refused.to_string().contains(&format!("{kind} 9")), "{refused}");
     fs::write(store.join("format"), known).unwrap();
     assert!(is_through(open(kind, &store).unwrap().as_ref(), 2));
 }
@@ -104,7 +104,8 @@ fn a_missing_file_is_noticed(kind: EngineKind) {
     let mut tried_files = 0;
     for file in files(&store) {
         let name = file.strip_prefix(&store).unwrap();
-        if name == Path::new("lock") {
+        // A missing file of long values costs only their partitions.
+        if name == Path::new("lock") || name.starts_with("values") {
             continue;
         }
         copy(&store, &tried);

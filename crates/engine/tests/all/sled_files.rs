@@ -38,7 +38,7 @@ fn sled_writes_no_blobs() {
             let mut name = vec![b'n'; engine::NAME_BYTES_MAX];
             let place = (seq * 60 + number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             name[..8].copy_from_slice(&place.to_be_bytes());
-            let length = [10, 16 << 10, 16 << 10, 40_000][(place >> 60 & 3) as usize];
+            let length = [10, 2_047, 2_047, 40_000][(place >> 60 & 3) as usize];
             let value = Some(Bytes::from(vec![seq as u8; length]));
             VersionedChange { key: RecordKey::user(name.into()), value, seq: Seq(seq) }
         });

@@ -11,7 +11,6 @@ use types::{EntryId, Generation, PartitionId, RecordKey, RecordKind, Seq, Term};
 
 test_each_engine!(
     rot_is_found_behind_the_caches_and_costs_few_keyspaces,
-    a_store_that_has_failed_on_rot_is_rebuilt,
     rot_is_found_in_every_file,
     writes_and_crashes_are_not_taken_for_damage,
     an_interrupted_rebuild_leaves_one_whole_store,
@@ -67,16 +66,19 @@ fn flip(file: &Path, at: u64) {
 }
 
 /// Flips a bit in each copy of `text`. A second call undoes it.
-fn rot(file: &Path, text: &str) {
+fn rot(file: &Path, text: &[u8]) {
     let content = fs::read(file).unwrap();
-    let places = (0..).zip(content.windows(text.len())).filter(|(_, found)| *found == text.as_bytes());
-    assert!(places.map(|(at, _)| flip(file, at + text.len() as u64)).count() > 0, "{text} isn't on the disk");
+    let places = (0..).zip(content.windows(text.len())).filter(|(_, found)| *found == text);
+    assert!(places.map(|(at, _)| flip(file, at + text.len() as u64)).count() > 0, "{text:?} isn't on the disk");
 }
 
 /// Guards against a verification that believes a cache, and against a repair that drops more than it must.
 fn rot_is_found_behind_the_caches_and_costs_few_keyspaces(kind: EngineKind) {
     let _alone = one_busy_store(kind);
-    for (cache_bytes, text) in [(CACHE_BYTES, "<3-70>"), (64 << 10, "<3-75>")] {
+    let of_long_values = if kind == EngineKind::Sled { "values/00000001" } else { data_files(kind)[0] };
+    for (cache_bytes, text, file) in
+        [(CACHE_BYTES, "<3-70>", data_files(kind)[0]), (64 << 10, "<3-75>", of_long_values)]
+    {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("state");
         let engine = open(kind, &store, cache_bytes).unwrap();
@@ -84,7 +86,7 @@ fn rot_is_found_behind_the_caches_and_costs_few_keyspaces(kind: EngineKind) {
         (0..KEYSPACES).for_each(|partition| assert_whole(engine.as_ref(), partition));
         engine.checkpoint().unwrap();
         assert!(verify(engine.as_ref()).unwrap() > u64::from(KEYSPACES) * RECORDS * 1_000);
-        rot(&store.join(data_files(kind)[0]), text);
+        rot(&store.join(file), text.as_bytes());
         assert!(verify(engine.as_ref()).is_err_and(|error| error.is_damage()));
         assert_whole(engine.as_ref(), 6);
 
@@ -100,9 +102,11 @@ fn rot_is_found_behind_the_caches_and_costs_few_keyspaces(kind: EngineKind) {
     }
 }
 
-/// Guards against the loss of all replicas when the engine meets the damage before a verification does.
-fn a_store_that_has_failed_on_rot_is_rebuilt(kind: EngineKind) {
-    let _alone = one_busy_store(kind);
+/// Guards against the loss of all replicas when the engine meets the damage before a verification does. Sled's test of this
+/// needs to look inside.
+#[test]
+fn a_redb_store_that_has_failed_on_rot_is_rebuilt() {
+    let kind = EngineKind::Redb;
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("state");
     let change = |seq, value| {
@@ -117,7 +121,7 @@ fn a_store_that_has_failed_on_rot_is_rebuilt(kind: EngineKind) {
     drop(engine);
     let engine = open(kind, &store, 64 << 10).unwrap();
     engine.checkpoint().unwrap();
-    rot(&store.join(data_files(kind)[0]), "<middle>");
+    rot(&store.join(data_files(kind)[0]), b"<middle>");
     assert!(engine.apply(&change(3, None)).is_err());
     assert!(matches!(engine.keyspaces(), Err(EngineError::Corrupt { keyspace: None, .. })));
 
@@ -148,7 +152,7 @@ fn rot_is_found_in_every_file(kind: EngineKind) {
             tried += 1;
         }
     }
-    assert_eq!(tried, if kind == EngineKind::Sled { 5 } else { 3 });
+    assert_eq!(tried, if kind == EngineKind::Sled { 6 } else { 3 });
 }
 
 /// Guards against false alarms: space that is being reused, and free space that a crash has left half written.

@@ -104,7 +104,9 @@ impl Aim {
                 *others -= 1;
                 false
             }
-            Aim::Engine => path.parent().is_some_and(|folder| folder.ends_with("sled") || folder.ends_with("redb")),
+            Aim::Engine => {
+                path.parent().is_some_and(|folder| ["sled", "values", "redb"].iter().any(|name| folder.ends_with(name)))
+            }
             Aim::Directory => path.is_dir(),
         }
     }

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::Condition;
 
-/// A cold value is a random tag, repeated this often.
-const TAGS_PER_VALUE: usize = 256;
+/// A cold value is a random tag, repeated this often. Sled keeps the short ones in its tree, and the long ones beside it.
+const TAGS_PER_VALUE: [usize; 2] = [192, 512];
 /// Shorter than a value, so that the search meets each one.
 const SEARCH_STEP: usize = 512;
 /// Many places belong to old copies, which nothing will read again.
@@ -32,7 +32,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     context.begin(context.name(target));
     for _ in 0..ATTEMPTS {
         let tag = format!("<{:06x}>", context.random.below(1 << 24));
-        let value = tag.repeat(TAGS_PER_VALUE);
+        let value = tag.repeat(TAGS_PER_VALUE[context.random.below(TAGS_PER_VALUE.len())]);
         for key in &keys {
             let put = || client.put(key.clone(), value.clone(), Condition::None);
             // P29 (honest outcomes): after wrong clocks, a new client's first stamp may be refused when it repeats an attempt.

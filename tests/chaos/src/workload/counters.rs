@@ -21,19 +21,20 @@ use types::Condition;
 struct CountersWorkload {
     prefix: String,
     counters: usize,
-    /// A value is its number, repeated this often.
-    copies: usize,
+    /// A value is its number, repeated this often: even numbers, and odd ones.
+    copies: [usize; 2],
     history: Mutex<Vec<Operation>>,
     /// The counters after the run, once they have been read.
     at_end: Mutex<Option<BTreeMap<Bytes, i64>>>,
 }
 
 pub(super) fn make(prefix: &str) -> Arc<dyn Workload> {
-    CountersWorkload::make(prefix.to_owned(), 3, 1)
+    CountersWorkload::make(prefix.to_owned(), 3, [1, 1])
 }
 
 pub(super) fn make_bulk(prefix: &str) -> Arc<dyn Workload> {
-    CountersWorkload::make(format!("{prefix}bulk-"), 128, 4096)
+    // The short ones are the longest that sled keeps in its tree.
+    CountersWorkload::make(format!("{prefix}bulk-"), 128, [255, 8192])
 }
 
 impl Workload for CountersWorkload {
@@ -74,17 +75,17 @@ impl Workload for CountersWorkload {
 }
 
 impl CountersWorkload {
-    fn make(prefix: String, counters: usize, copies: usize) -> Arc<dyn Workload> {
+    fn make(prefix: String, counters: usize, copies: [usize; 2]) -> Arc<dyn Workload> {
         Arc::new(CountersWorkload { prefix, counters, copies, history: Mutex::default(), at_end: Mutex::default() })
     }
 
     fn value(&self, number: i64) -> String {
-        format!("{number:>8}").repeat(self.copies)
+        format!("{number:>8}").repeat(self.copies[usize::from(number % 2 != 0)])
     }
 
     /// A value that no client has written becomes a number that no counter can have.
     fn number(&self, value: &[u8]) -> i64 {
-        let first = str::from_utf8(&value[..value.len() / self.copies]).ok();
+        let first = value.get(..8).and_then(|first| str::from_utf8(first).ok());
         let number = first.and_then(|text| text.trim_start().parse().ok());
         number.filter(|number| self.value(*number).as_bytes() == value).unwrap_or(i64::MIN)
     }

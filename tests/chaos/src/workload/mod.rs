@@ -39,7 +39,11 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ("bank", "transfer money in transactions: no money appears or disappears", bank::make),
     ("redis", "increment counters with a Redis client: no increment is lost or applied twice", redis_commands::make),
     ("appends", "append to lists with compare-and-set: strictly serializable", appends::make),
-    ("bulk", "like counters, with values of 32 KiB: keeps the storage engines and the log busy", counters::make_bulk),
+    (
+        "bulk",
+        "like counters, with values of 2 and 64 KiB: keeps the storage engines and the log busy",
+        counters::make_bulk,
+    ),
     ("ttls", "write keys with TTLs and read them: none ends early, is served late, or returns", ttls::make),
     ("etcd", "use etcd's API through two fronts that die: keys, watches and leases are right", etcd::make),
 ];

@@ -25,15 +25,15 @@ async fn compact_under_load(engine: &str) -> Result<()> {
     for key in 0..KEYS {
         insist(|| client.put(format!("k{key}"), value(key), Condition::None)).await?;
     }
-    // A verification makes the nodes write everything to their stores.
-    json(&leaders, "verify")?;
+    // This makes the node write everything to its store. Otherwise the deletes would meet most values in its memory.
+    let compact = |place: usize| format!("node compact {}", nodes[place].grpc);
+    json(&leaders, &compact(0))?;
     for key in (0..KEYS).filter(|key| key % KEPT_EVERY != 0) {
         insist(|| client.delete(format!("k{key}"), Condition::None)).await?;
     }
     await_health(&client).await?;
     let mut load = Load::start(&client, 4);
 
-    let compact = |place: usize| format!("node compact {}", nodes[place].grpc);
     let connection = std::net::TcpStream::connect(nodes[0].redis.as_deref().context("a Redis port")?)?;
     let compacted = json(&leaders, &compact(0)).with_context(|| playground.log_tails())?;
     let (before, after) = compacted["bytes_before"].as_u64().zip(compacted["bytes_after"].as_u64()).context("sizes")?;

@@ -21,9 +21,10 @@ use log_format::{LogSegmentHeader, pages_in_damaged, walk};
 
 pub(super) const TARGET: Target = Target { name: "store_files", seeds, check };
 
+const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(7), generation: Generation(9) };
+
 fn key() -> Vec<u8> {
-    let keyspace = Keyspace { partition: PartitionId(7), generation: Generation(9) };
-    layout::record_key(keyspace, &RecordKey::user("key".into()))
+    layout::record_key(KEYSPACE, &RecordKey::user("key".into()))
 }
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -35,11 +36,12 @@ fn seeds() -> Vec<Vec<u8>> {
     let numbers = [i64::MAX.to_le_bytes(), (-1 ^ i64::MAX).to_le_bytes()].concat();
     let header = [&(!crc32fast::hash(&numbers)).to_le_bytes(), &numbers[..]].concat();
     let segment = [header, message(10, b"one"), message(3, &[8; 8]), message(10, b"two")].concat();
-    let records = [&b"value"[..], &vec![0; layout::CHUNK_BYTES_MAX + 1]];
-    let records = records.map(|value| StoredRecord::encode(&key(), Seq(5), value));
-    let chunk = layout::encode_chunk(&key(), Seq(5), b"part");
+    let chunked = layout::chunked(KEYSPACE, &RecordKey::user("key".into()), Seq(5), &[0; layout::CHUNK_BYTES_MAX + 1]);
+    let place = layout::Place { file: 1, offset: 2, bytes: 3, checksum: 4 };
+    let records = [StoredRecord::encode(&key(), Seq(5), b"value"), StoredRecord::encode_apart(&key(), Seq(5), place)];
+    let listed = layout::encode_place(&key(), place, &key());
     let row = redb_layout::split(&key(), &[7; 5000]).record(Seq(5));
-    records.into_iter().chain([chunk, segment, row]).collect()
+    chunked.into_iter().map(|(_, stored)| stored).chain(records).chain([listed, segment, row]).collect()
 }
 
 fn check(input: &[u8]) {
@@ -52,6 +54,7 @@ fn check(input: &[u8]) {
             assert_eq!(StoredRecord::decode(&key, &StoredRecord::encode(&key, record.seq, value)), Ok(record));
         }
         let _part = layout::decode_chunk(&key, &stored, Seq(5));
+        let _place = layout::decode_place(&key, &stored);
     }
     let _keyspace = layout::keyspace_of(input);
     if let Some(record) = redb_layout::StoredRecord::decode(input) {

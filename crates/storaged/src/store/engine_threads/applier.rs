@@ -8,7 +8,9 @@ use super::{ReplyTo, reply, report_damage, spawn, store_progress::StoreProgress}
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
 use crate::mail::shard_inbox::Completion;
-use engine::{ApplyBatch, BYTES_PER_CALL, CHANGES_PER_CALL, Engine, EngineError, Keyspace, VersionedChange};
+use engine::{
+    ApplyBatch, BYTES_PER_CALL, CHANGES_PER_CALL, Engine, EngineError, Keyspace, VersionedChange, call_bytes,
+};
 use replcore::{Apply, Event};
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
@@ -271,7 +273,8 @@ fn groups(
             && let Some(batch) = batches.next()
         {
             changes += batch.changes.len();
-            bytes += batch.changes.iter().flat_map(|change| &change.value).map(|value| value.len()).sum::<usize>();
+            bytes +=
+                batch.changes.iter().flat_map(|change| &change.value).map(|value| call_bytes(value)).sum::<usize>();
             group.push(batch);
         }
         (!group.is_empty()).then_some(group)
@@ -321,7 +324,7 @@ mod tests {
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(3), generation: Generation(2) };
 
     fn part(number: u64, keys: usize, start: Option<EntryId>) -> SnapshotPart {
-        let record = Record { seq: Seq(7), value: Bytes::from(vec![1; 4096]) };
+        let record = Record { seq: Seq(7), value: Bytes::from(vec![1; 2_000]) };
         let key = |key: usize| RecordKey::user(Bytes::from(format!("{number}-{key:06}")));
         SnapshotPart {
             keyspace: KEYSPACE,
@@ -421,12 +424,12 @@ mod tests {
     fn a_large_part_is_installed_in_short_calls_and_only_the_last_moves_applied() {
         let start = EntryId { term: Term(1), seq: Seq(7) };
         let engine = FaultyEngine::new(MemoryEngine::default());
-        // 4 KiB each: 32 of 100 records fill a call, so the fourth is the last.
+        // 66 of 200 records fill a call, so the fourth is the last.
         engine.fail(EngineCall::Apply, 3, EngineFault::Io(std::io::ErrorKind::Other));
-        let (told, ended) = installed(&engine, vec![part(0, 100, Some(start))]);
+        let (told, ended) = installed(&engine, vec![part(0, 200, Some(start))]);
         assert_eq!((told, ended.is_err()), (vec![], true), "it took fewer calls");
         assert_eq!(engine.inner().applied(KEYSPACE).expect("memory reads"), EntryId::ZERO);
-        let (told, ended) = installed(engine.inner(), vec![part(0, 100, Some(start))]);
+        let (told, ended) = installed(engine.inner(), vec![part(0, 200, Some(start))]);
         assert_eq!((told, ended.is_ok()), (vec![0], true));
         assert_eq!(engine.inner().applied(KEYSPACE).expect("memory reads"), start);
     }
