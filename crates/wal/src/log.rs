@@ -408,6 +408,9 @@ impl Wal {
     /// Orders the next segment, and more of them once the current one is mostly full. A log that hardly grows takes little
     /// space, and a new one does not keep the disk busy with segments that it may never need.
     fn order_ahead(&mut self) {
+        if self.position > self.current.bytes / 8 {
+            self.preparer.hurry(self.current.number.next());
+        }
         let is_in_use = self.position > self.current.bytes / 4 * 3;
         let wanted = if is_in_use { self.options.segments_ahead.max(1) } else { 1 };
         while self.ahead.len() + self.preparer.ordered() < wanted {

@@ -32,7 +32,7 @@ impl Default for WalOptions {
             first_segment_bytes: 4 << 20,
             frame_bytes_max: 1 << 20,
             segments_ahead: 2,
-            spares_max: 1,
+            spares_max: 2,
             fill_step_bytes: 256 << 10,
             background: true,
             log_id: None,

@@ -14,7 +14,7 @@ use crate::format::{SECTOR_BYTES, SegmentHeader};
 use crate::{SegmentNumber, WalError};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -74,18 +74,21 @@ pub(crate) struct Segment {
 }
 
 /// How fast new segments are filled. The writer orders them long before it needs them, so there is time to let its own
-/// syncs go first. Only when it waits for a segment, nothing else matters.
+/// syncs go first. But a fast writer would catch up with that, and wait.
 #[derive(Default)]
 struct Pace {
     is_awaited: AtomicBool,
+    /// The writer will soon need the segments up to this number.
+    needed_soon: AtomicU64,
     /// No new segment is needed any more.
     is_stopped: AtomicBool,
 }
 
 impl Pace {
-    /// Rests after a step that has taken `worked`. Unparking the thread ends the rest.
-    fn rest(&self, worked: Duration) {
-        if !self.is_awaited.load(Ordering::Relaxed) && !self.is_stopped.load(Ordering::Relaxed) {
+    /// Rests after a step for this segment that has taken `worked`. Unparking the thread ends the rest.
+    fn rest(&self, number: SegmentNumber, worked: Duration) {
+        let is_urgent = self.is_awaited.load(Ordering::Relaxed) || number.0 <= self.needed_soon.load(Ordering::Relaxed);
+        if !is_urgent && !self.is_stopped.load(Ordering::Relaxed) {
             std::thread::park_timeout((worked * REST_FACTOR).min(REST_MAX));
         }
     }
@@ -210,7 +213,7 @@ impl SegmentPool {
             file.sync_data().map_err(|error| WalError::io("sync", path, error))?;
             filled += step;
             if self.has_thread {
-                self.pace.rest(began.elapsed());
+                self.pace.rest(self.next, began.elapsed());
             }
         }
         Ok(Some(file))
@@ -279,6 +282,11 @@ impl SegmentPreparer {
     /// How many segments have been ordered and not taken yet.
     pub(crate) fn ordered(&self) -> usize {
         self.ordered
+    }
+
+    /// This segment is filled without rests from now on, unless it is ready.
+    pub(crate) fn hurry(&self, number: SegmentNumber) {
+        self.pace.needed_soon.store(number.0, Ordering::Relaxed);
     }
 
     /// Orders another segment.
