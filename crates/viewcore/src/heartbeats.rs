@@ -46,6 +46,9 @@ pub struct NodeReport {
     pub low_space: bool,
     /// Whether it was started with `--preferred-primary`.
     pub is_preferred: bool,
+    /// Whether a compaction of its store would pay, and whether one is running.
+    pub wants_compaction: bool,
+    pub is_compacting: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -77,6 +80,8 @@ pub struct Heartbeats {
     served: BTreeSet<PartitionId>,
     sizes: BTreeMap<PartitionId, PartitionSize>,
     slow_transactions: BTreeMap<NodeId, Vec<String>>,
+    /// The nodes that are compacting their stores, or may begin. Only operators make them more than one.
+    compacting: BTreeSet<NodeId>,
 }
 
 impl Heartbeats {
@@ -84,11 +89,17 @@ impl Heartbeats {
     pub fn forget_serving(&mut self, node: NodeId) {
         self.serving.retain(|(_, primary), _| *primary != node);
         self.slow_transactions.remove(&node);
+        self.compacting.remove(&node);
     }
 
     /// Adds a heartbeat. All partitions that it names must exist.
     pub fn add(&mut self, node: NodeId, heartbeat: Heartbeat) {
+        let NodeReport { wants_compaction, is_compacting, .. } = heartbeat.report;
         self.reports.insert(node, heartbeat.report);
+        self.compacting.remove(&node);
+        if is_compacting || (wants_compaction && self.compacting.is_empty()) {
+            self.compacting.insert(node);
+        }
         if heartbeat.slow_transactions.is_empty() {
             self.slow_transactions.remove(&node);
         } else {
@@ -130,6 +141,11 @@ impl Heartbeats {
         self.reports.iter().filter(|(_, report)| report.low_space).map(|(node, _)| *node).collect()
     }
 
+    /// The node whose turn it is to compact its store. Its requests wait at the end, so nodes do that one at a time.
+    pub fn may_compact(&self) -> Option<NodeId> {
+        self.compacting.first().copied().filter(|_| self.compacting.len() == 1)
+    }
+
     /// Nodes that should lead all partitions that they store.
     pub fn preferred(&self) -> BTreeSet<NodeId> {
         self.reports.iter().filter(|(_, report)| report.is_preferred).map(|(node, _)| *node).collect()
@@ -147,5 +163,27 @@ impl Heartbeats {
 
     fn serving(&self, partition: PartitionId, primary: NodeId, term: Term) -> Option<&Serving> {
         self.serving.get(&(partition, primary)).filter(|serving| serving.term == term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against two replicas that pause together, and against a turn that a dead node keeps.
+    #[test]
+    fn nodes_compact_one_at_a_time() {
+        let tell = |heartbeats: &mut Heartbeats, node, (wants_compaction, is_compacting)| {
+            let report = NodeReport { wants_compaction, is_compacting, ..NodeReport::default() };
+            heartbeats.add(NodeId(node), Heartbeat { report, ..Heartbeat::default() });
+            heartbeats.may_compact().map_or(0, |node| node.0)
+        };
+        let (idle, wanting, running) = ((false, false), (true, false), (false, true));
+        let mut heartbeats = Heartbeats::default();
+        let told = [(2, wanting), (1, wanting), (2, wanting), (2, running), (1, wanting), (2, idle), (1, wanting)];
+        assert_eq!(told.map(|(node, state)| tell(&mut heartbeats, node, state)), [2, 2, 2, 2, 2, 0, 1]);
+        assert_eq!(tell(&mut heartbeats, 3, running), 0, "an operator has asked for it");
+        heartbeats.forget_serving(NodeId(3));
+        assert_eq!(tell(&mut heartbeats, 1, wanting), 1);
     }
 }

@@ -98,6 +98,7 @@ pub(crate) struct News {
     /// Nodes whose disks are nearly full.
     pub(crate) low_space: BTreeSet<NodeId>,
     pub(crate) sick: BTreeMap<NodeId, Sickness>,
+    pub(crate) may_compact: Option<NodeId>,
 }
 
 /// Leads whenever this member is the Raft leader. Publishes a handle to each leadership while it lasts.
@@ -285,7 +286,8 @@ impl Task {
 
     fn tell_news(&self) {
         let sick = self.leader.sicknesses().all(&self.state.borrow(), self.now_ms());
-        self.news.send_replace(News { low_space: self.leader.heartbeats().low_space(), sick });
+        let heartbeats = self.leader.heartbeats();
+        self.news.send_replace(News { low_space: heartbeats.low_space(), sick, may_compact: heartbeats.may_compact() });
     }
 
     fn count_sessions(&self) {

@@ -323,6 +323,7 @@ impl Session {
 
     fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
         let (storage, symptoms) = (self.storage_report.take(), &self.reports.symptoms);
+        let compaction = self.storage_report.compactor.last();
         let (token_question, unknown_token) = self.reports.token_questions.open().unwrap_or_default();
         v1::Heartbeat {
             token_question,
@@ -333,6 +334,8 @@ impl Session {
             filled_bytes: storage.sent_bytes,
             verified_at_ms: storage.verified_at_ms,
             damaged: storage.is_damaged,
+            wants_compaction: compaction.is_wanted,
+            compacting: compaction.is_running,
             surplus: storage.surplus,
             surplus_at: storage.surplus_at.0,
             sizes: storage.sizes,
@@ -441,6 +444,9 @@ impl Session {
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
                 self.reports.symptoms.set_own_sickness(reply.sickness);
+                if reply.may_compact {
+                    self.storage_report.compactor.take_turn();
+                }
                 self.clocks.hear(reply.clock_question, reply.clock_answer);
                 let low = reply.low_space.into_iter().map(NodeId).collect();
                 self.disk_space

@@ -2,6 +2,7 @@
 
 use crate::basics::node_metrics;
 use crate::mail::reports::Reports;
+use crate::store::compaction::Compactor;
 use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
@@ -23,6 +24,7 @@ const SURPLUS_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(crate) struct StorageReport {
     figures: Mutex<Figures>,
+    pub(crate) compactor: Compactor,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,7 @@ use crate::process::own_troubles;
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::forwarding;
 use crate::shard::{RecoveredReplica, Shard, ShardContext};
-use crate::store::compaction::Compactor;
+use crate::store::compaction;
 use crate::store::disk::recovery::{self, RecoveredPartition};
 use crate::store::disk::shared_log::{SharedLog, WalSharedLog};
 use crate::store::disk::{self, JoinedDisk};
@@ -149,7 +149,14 @@ impl NodeRuntime {
         let trim_all = Arc::new(Notify::new());
         let scrub_worker =
             ScrubWorker::new(config, scrub.clone(), (identity.node, durable_view.subscribe()), trim_all.clone());
-        let compactor = Compactor::default();
+        let compactor = storage_report.compactor.clone();
+        let to_compact = compaction::Store {
+            engine: engine.clone(),
+            shards: shards.clone(),
+            applier: applier.clone(),
+            disk: disk_monitor.space(),
+            memory: memory.clone(),
+        };
         let node = AcceptedNode {
             identity,
             shards: shards.clone(),
@@ -203,7 +210,7 @@ impl NodeRuntime {
         helpers.spawn(trimmer.run());
         helpers.spawn(counter.run());
         helpers.spawn(scrub_worker.run());
-        helpers.spawn(compactor.run(engine.clone(), shards.clone(), disk_monitor.space()));
+        helpers.spawn(compactor.run(to_compact));
         helpers.spawn(progress.watch());
         helpers.spawn(disk_monitor.run(health.clone()));
         helpers.spawn(own_troubles::watch(health, config.environment.calendar(), routes));

@@ -56,6 +56,11 @@ impl<W> ApplyBacklog<W> {
         self.bytes
     }
 
+    /// Whether there are enough changes for a hand-over. They shrink without any new entry.
+    pub(crate) fn is_large(&self) -> bool {
+        self.bytes >= self.bytes_max
+    }
+
     /// Whether the engine can't keep up.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.bytes / OVERLOADED_TIMES >= self.bytes_max
@@ -81,7 +86,7 @@ impl<W> ApplyBacklog<W> {
     /// Whether it is time to hand over.
     pub(crate) fn is_due(&self, now: Moment, durable_submissions: u64) -> bool {
         let wanted = self.asked_for(durable_submissions).is_some()
-            || self.bytes >= self.bytes_max
+            || self.is_large()
             || (self.bytes > 0 && now >= self.since.after_ms(AGE_MAX_MS));
         wanted && !self.applying
     }

@@ -52,6 +52,7 @@ impl Shard {
                     // Counted from now, not from the burst's beginning, and rounded up: a key never expires early.
                     let from = self.context.clock.now().after_ms(1);
                     self.timers.begin(slot, &key, expiry, from);
+                    self.expiry_pace.lifetime_begins();
                     self.make_room_for_timers();
                 }
                 Effect::StopKeyTimers { keys } => self.timers.over(slot, &keys),

@@ -33,7 +33,9 @@ impl Shard {
             Body::Chunk(chunk) => chunk.bytes(),
             _ => 0,
         };
-        let message = if self.backlog.is_overloaded() { without_entries(message) } else { message };
+        // The primary may have a faster engine, or more memory.
+        let is_full = self.backlog.is_overloaded() || (self.backlog.is_large() && self.context.memory.is_overdrawn());
+        let message = if is_full { without_entries(message) } else { message };
         let Some(message) = self.disk.to_take(message) else { return };
         self.rounds.on_receive(from, partition, &message);
         let slot = self.slot_of(partition);

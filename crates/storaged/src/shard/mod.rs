@@ -36,6 +36,7 @@ mod checkpoints;
 mod disk_room;
 mod distant_timers;
 mod effects;
+mod expiry_pace;
 mod expiry_timers;
 mod hosted_replica;
 mod memory;

@@ -120,7 +120,8 @@ impl Shard {
 
     /// P30 (agreed time): only a time that has certainly come ends a TTL.
     fn next_expiry(&self) -> Option<Moment> {
-        self.timers.next(self.now, || self.context.clock.time().earliest_ms)
+        let due = self.timers.next(self.now, || self.context.clock.time().earliest_ms);
+        due.map(|due| self.expiry_pace.next_look(due))
     }
 
     /// Proposes to delete keys whose time is over. Their replicas decide.
@@ -132,7 +133,11 @@ impl Shard {
         if self.next_expiry().is_none_or(|due| due > self.now) || self.stops_at.is_some() {
             return;
         }
+        if !self.expiry_pace.allows(self.now, self.context.memory.is_busy() || self.backlog.is_large()) {
+            return;
+        }
         for (slot, keys) in self.timers.take_due(self.now, self.context.clock.time().earliest_ms) {
+            self.expiry_pace.deleted(self.now, keys.len());
             self.step(slot, Event::KeysExpired { keys });
         }
     }

@@ -15,6 +15,7 @@ use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::disk_room::DiskRoom;
+use crate::shard::expiry_pace::ExpiryPace;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::memory::ShardMemory;
@@ -105,6 +106,7 @@ pub(crate) struct Shard {
     pub(super) catch_up: CatchUp,
     pub(super) feeds: WatchFeeds,
     pub(super) timers: ExpiryTimers,
+    pub(super) expiry_pace: ExpiryPace,
     pub(super) ticker: Ticker,
     /// Peers as the replicas know them; `None`: down.
     pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
@@ -137,6 +139,7 @@ impl Shard {
             catch_up: CatchUp::default(),
             feeds: WatchFeeds::default(),
             timers: ExpiryTimers::new(context.memory.budget().timers() / context.count, context.data_dir.clone()),
+            expiry_pace: ExpiryPace::default(),
             ticker: Ticker::default(),
             peers: BTreeMap::new(),
             rounds: NodeRounds::default(),

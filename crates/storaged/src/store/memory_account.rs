@@ -96,6 +96,17 @@ impl MemoryAccount {
         self.pace().is_too_fast(Instant::now(), self.free())
     }
 
+    /// Whether work that no client waits for should pause: expiry, the end of leases, and compaction. The engine is then working
+    /// through the log, and clients' writes need the memory that this frees.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.pace().is_trimming() || self.budget().needs_trim(self.used())
+    }
+
+    /// Whether the replicas take more than their share.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.free() == 0
+    }
+
     pub(crate) fn trim_begins(&self, portion: Portion) {
         self.pace().trim_begins(Instant::now(), portion.share_of(self.used().log), self.free());
     }

@@ -42,6 +42,10 @@ impl WritePace {
         self.last = self.present.take().map(|trim| (now - trim.began, trim.log));
     }
 
+    pub(crate) fn is_trimming(&self) -> bool {
+        self.present.is_some()
+    }
+
     /// Whether new writes should wait, if so much memory is free now.
     pub(crate) fn is_too_fast(&self, now: Instant, free: usize) -> bool {
         let Some(trim) = &self.present else { return false };

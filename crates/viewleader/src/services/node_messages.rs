@@ -71,6 +71,8 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         is_damaged: heartbeat.damaged,
         low_space: heartbeat.low_space,
         is_preferred: heartbeat.preferred_primary,
+        wants_compaction: heartbeat.wants_compaction,
+        is_compacting: heartbeat.compacting,
     };
     let slow_transactions = heartbeat
         .doubts

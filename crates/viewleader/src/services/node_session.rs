@@ -293,8 +293,8 @@ impl LeadersService {
 async fn check_not_sick(leader: &LeaderHandle, node: NodeId, troubles: Vec<Trouble>) -> Result<(), End> {
     let (answer, judged) = oneshot::channel();
     leader.inputs.send(LeaderInput::Return { node, troubles, answer }).await.map_err(|_| End::not_leader(None))?;
-    let sickness = judged.await.map_err(|_| End::not_leader(None))?;
-    sickness.map_or(Ok(()), |sickness| Err(End::Last(ToNode::KeptOut(sickness.to_string()))))
+    let Some(sickness) = judged.await.map_err(|_| End::not_leader(None))? else { return Ok(()) };
+    Err(End::Last(ToNode::KeptOut(sickness.to_string())))
 }
 
 /// P32 (stale copies).
@@ -462,11 +462,12 @@ impl Session {
                     let table = self.group.lock_table().read();
                     (table.locks().tokens_issued().0, table.retired_tokens().0)
                 };
-                let (low_space, sickness) = {
+                let (low_space, sickness, may_compact) = {
                     let news = self.leader.news.borrow();
                     (
                         news.low_space.iter().map(|node| node.0).collect(),
                         news.sick.get(&self.node).map(ToString::to_string),
+                        news.may_compact == Some(self.node),
                     )
                 };
                 let clock_question = self.calendar.ask_again(&mut self.clock_question);
@@ -479,6 +480,7 @@ impl Session {
                     clock_question,
                     clock_answer,
                     sickness: sickness.unwrap_or_default(),
+                    may_compact,
                 };
                 self.send(ToNode::Heartbeat(reply)).await?;
             }

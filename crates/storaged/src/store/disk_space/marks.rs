@@ -31,6 +31,15 @@ pub(crate) fn room(before: Room, free_bytes: u64, reserve_bytes: u64) -> Room {
     with_marks_at(4).max(before.min(with_marks_at(5)))
 }
 
+/// How much can be written before the disk has less room than `now`.
+pub(crate) fn spare_bytes(now: Room, free_bytes: u64, reserve_bytes: u64) -> u64 {
+    match now {
+        Room::Enough => free_bytes.saturating_sub(reserve_bytes),
+        Room::Low => free_bytes.saturating_sub(reserve_bytes / 4),
+        Room::NoneLeft => 0,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

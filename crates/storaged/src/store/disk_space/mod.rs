@@ -26,6 +26,7 @@
 //!   has room. The viewleaders also begin no fill there.
 //! - *What ends something that has begun* is never refused: prepared transactions, expired keys, new terms, views. Holding
 //!   them back would block others, and each needs only a few bytes.
+//! - *A compaction* begins only if its copy leaves the disk in the same column, and is given up otherwise.
 //! - *Trimming the log and checkpoints* make room. A node with little room keeps no log for nodes that lack it.
 //!
 //! The reserve is meant for all of these. If it is used up nevertheless, for example by another program, the node can't
@@ -65,6 +66,8 @@ pub(crate) enum Room {
 pub(crate) struct DiskSpace {
     /// On this node's own disk.
     pub(crate) here: Room,
+    /// How much can be written before `here` gets worse. A change of this alone wakes nobody.
+    pub(crate) spare_bytes: u64,
     /// A restart would not find the data directory. Then no room is left.
     pub(crate) is_lost: bool,
     /// Nodes with little room, as the viewleaders last said. This node may be among them; `here` is newer.

@@ -104,8 +104,11 @@ impl DiskMonitor {
         metrics::gauge!("storaged_disk_reserve_bytes").set(reserve_bytes as f64);
         let before = self.space.borrow().here;
         let now = marks::room(before, free_bytes, reserve_bytes);
+        self.space.send_if_modified(|space| {
+            (space.here, space.spare_bytes) = (now, marks::spare_bytes(now, free_bytes, reserve_bytes));
+            now != before
+        });
         if now != before {
-            self.space.send_modify(|space| space.here = now);
             self.log_change(now, free_bytes, reserve_bytes);
         }
         if free_bytes / 2 < reserve_bytes { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }
