@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e spread security redis etcd book upgrade power chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e budget spread security redis etcd book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -27,7 +27,9 @@ for suite in "${suites[@]}"; do
         bugs) # every bug of the catalogue
             run cargo run -p catalogue ;;
         e2e) # ten minutes of transfers, and more data
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored ;;
+            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored --skip budgets:: ;;
+        budget) # 2 GB through a front, within the memory of each process; needs 4 GiB of memory and 25 GB of disk
+            run env RINGLEADER_LONG_TESTS=1 cargo test --release -p e2e budgets:: -- --include-ignored --nocapture ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
         security) # the commands of docs/security.md on three network namespaces; needs root
@@ -40,7 +42,7 @@ for suite in "${suites[@]}"; do
         etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd; needs what tests/etcd/README.md lists
             run cargo build --release --locked -p dhtctl
             run env DHTCTL=target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests/etcd/programs.sh
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored ;;
+            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored --skip budgets:: ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;

@@ -59,6 +59,7 @@ spec:
             - etcd
             - --listen=0.0.0.0:2379
             - --namespace=default
+            - --memory=1536MiB
             - --advertise=ringleader-etcd.$(POD_NAMESPACE).svc
             - --token-file=/secret/front.token
             - --cert-file=/secret/front.pem
@@ -82,9 +83,9 @@ spec:
             httpGet: { path: /readyz, port: client, scheme: HTTPS }
             periodSeconds: 5
           resources:
-            # For one namespace with the default quota of 1 GiB, and its requests, answers and watchers.
-            requests: { cpu: 500m, memory: 2Gi }
-            limits: { memory: 2Gi }
+            # One and a half times --memory, which holds one namespace with the default quota of 1 GiB.
+            requests: { cpu: 500m, memory: 2304Mi }
+            limits: { memory: 2304Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

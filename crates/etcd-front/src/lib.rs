@@ -25,5 +25,6 @@ mod server;
 mod storage;
 
 pub use copy::{Copied, Source, copy};
+pub use namespace::MEMORY_BYTES_MIN;
 pub use server::{Config, Front, Port};
 pub use storage::{Error, Name, Namespaces, Part, Settings, Summary};

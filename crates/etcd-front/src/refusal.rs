@@ -54,6 +54,10 @@ pub(crate) enum Refusal {
 
     #[error("the transaction reads the same keys too often; split it")]
     TooMuchWork,
+    #[error(
+        "the front has no memory left for this namespace; compact it, delete keys, or give the fronts more --memory"
+    )]
+    NoMemory,
     #[error("the request is malformed: {0}")]
     Malformed(String),
     #[error("Ringleader's etcd front does not support {0}; see docs/etcd.md")]
@@ -74,7 +78,7 @@ impl Refusal {
             EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey | InvalidSort
             | RequestTooLarge | UserEmpty | AuthenticationFailed | Malformed(_) => Code::InvalidArgument,
             Compacted | FutureRevision | TtlTooLarge => Code::OutOfRange,
-            NoSpace | MessageTooLarge { .. } | TooManyRequests | TooMuchWork => Code::ResourceExhausted,
+            NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooMuchWork => Code::ResourceExhausted,
             LeaseNotFound => Code::NotFound,
             LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
             InvalidToken => Code::Unauthenticated,

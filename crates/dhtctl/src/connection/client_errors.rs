@@ -81,7 +81,7 @@ pub(crate) fn namespace_failure(error: etcd_front::Error) -> Failure {
         Error::Store(error) => return to_failure(error),
         Error::Missing(_) | Error::Exists(_) => Exit::NotFound,
         Error::NewerFormat(_) => Exit::Usage,
-        Error::Damaged(..) | Error::Incomplete(_) | Error::Source { .. } => Exit::Unavailable,
+        Error::Damaged(..) | Error::Incomplete(_) | Error::TooLarge(_) | Error::Source { .. } => Exit::Unavailable,
     };
     Failure::new(exit, error.to_string())
 }

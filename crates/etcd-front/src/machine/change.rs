@@ -12,6 +12,8 @@ use prost::{Message, Oneof};
 pub(crate) const NUMBER_MAX: i64 = 1 << 62;
 /// No request leads to a longer change.
 const CHANGE_BYTES_MAX: usize = 64 << 20;
+/// A pruning [`Replay`] frees what compactions have dropped when it is this much.
+const LINGERING_BYTES_MAX: u64 = 4 << 20;
 
 /// A log has something that no front writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,13 +107,20 @@ impl Change {
 pub(crate) struct Replay {
     state: State,
     skips_keys: bool,
+    prunes: bool,
     /// The beginning of a change.
     rest: Vec<u8>,
 }
 
 impl Replay {
     pub(crate) fn new(state: State) -> Replay {
-        Replay { state, skips_keys: false, rest: Vec::new() }
+        Replay { state, skips_keys: false, prunes: false, rest: Vec::new() }
+    }
+
+    /// For a long log, which may contain much more than the state at its end. Compactions free their memory at once, and keep
+    /// nothing for watchers.
+    pub(crate) fn pruning(state: State) -> Replay {
+        Replay { prunes: true, ..Replay::new(state) }
     }
 
     /// Follows only the leases and the revision. That is quick, whatever the log does to the keys.
@@ -134,6 +143,10 @@ impl Replay {
             unread = after;
         }
         self.rest.drain(..self.rest.len() - unread.len());
+        if self.prunes && self.state.keys.lingering_bytes() > LINGERING_BYTES_MAX {
+            self.state.keys.forget_events(i64::MAX);
+            self.state.keys.prune(usize::MAX);
+        }
         if self.rest.len() > CHANGE_BYTES_MAX { Err(Implausible) } else { Ok(()) }
     }
 

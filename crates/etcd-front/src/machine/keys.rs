@@ -46,6 +46,8 @@ pub(crate) struct Keys {
     recorded_bytes: u64,
     garbage_bytes: u64,
     compacted_bytes: u64,
+    /// The part of the last whose events are forgotten.
+    forgotten_bytes: u64,
 }
 
 impl Default for Keys {
@@ -62,6 +64,7 @@ impl Default for Keys {
             recorded_bytes: 0,
             garbage_bytes: 0,
             compacted_bytes: 0,
+            forgotten_bytes: 0,
         }
     }
 }
@@ -85,6 +88,11 @@ impl Keys {
 
     pub(super) fn bytes(&self) -> u64 {
         self.recorded_bytes - self.compacted_bytes
+    }
+
+    /// What compactions have dropped, and what stays in memory for watchers.
+    pub(crate) fn lingering_bytes(&self) -> u64 {
+        self.compacted_bytes.saturating_sub(self.forgotten_bytes)
     }
 
     /// How many versions have been recorded.
@@ -161,9 +169,12 @@ impl Keys {
     /// Drops the versions that no read at this revision or later can see.
     pub(super) fn compact(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
-        if let Some((_, last)) = self.events.range(..=(revision, u64::MAX)).next_back() {
-            self.compacted_bytes = self.compacted_bytes.max(last.garbage_bytes);
-        }
+        self.compacted_bytes = self.compacted_bytes.max(self.garbage_until(revision));
+    }
+
+    /// 0 if no event up to this revision is left.
+    fn garbage_until(&self, revision: i64) -> u64 {
+        self.events.range(..=(revision, u64::MAX)).next_back().map_or(0, |(_, last)| last.garbage_bytes)
     }
 
     /// Ends the watchers that have not reached a compacted revision, so that the history before it can be pruned.
@@ -171,6 +182,7 @@ impl Keys {
         let revision = revision.min(self.compacted);
         if revision > self.events_from {
             (self.events_from, self.unpruned) = (revision, Some((i64::MIN, 0)));
+            self.forgotten_bytes = self.forgotten_bytes.max(self.garbage_until(revision));
         }
     }
 

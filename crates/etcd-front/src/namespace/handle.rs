@@ -2,6 +2,7 @@
 
 use super::announcer::{Announcer, Listener};
 use super::job::{self, Finished, Job};
+use super::memory::Claim;
 use super::reader;
 use super::renewer::{self, Renewal, Renewed};
 use super::shared::{CALL_TIMEOUT, Published, Shared};
@@ -9,7 +10,7 @@ use super::writer::Writer;
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Log, Name};
+use crate::storage::{Head, Log, Name};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +34,8 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    pub(crate) fn start(log: Log) -> Namespace {
-        let (shared, announcer) = (Arc::new(Shared::new(log)), Arc::<Announcer>::default());
+    pub(crate) fn start(log: Log, memory: Claim) -> Namespace {
+        let (shared, announcer) = (Arc::new(Shared::new(log, memory)), Arc::<Announcer>::default());
         let ((jobs, arriving_jobs), (reads, arriving_reads)) = (mpsc::channel(JOBS_MAX), mpsc::unbounded_channel());
         let (renewals, arriving_renewals) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
@@ -54,6 +55,13 @@ impl Namespace {
     pub(crate) async fn loaded(&self) {
         let is_loaded = |published: &Published| published.as_ref().err() != Some(&Refusal::NoLeader);
         drop(self.shared.published.subscribe().wait_for(is_loaded).await);
+    }
+
+    /// Whether the front's memory limits the namespace before its quota does, and four fifths of that are used.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        let room_bytes = self.shared.memory.room_bytes();
+        let is_short = |head: &Head| room_bytes < head.settings.quota_bytes && head.used_bytes >= room_bytes / 5 * 4;
+        self.published().is_ok_and(|snapshot| is_short(&snapshot.head))
     }
 
     pub(crate) fn is_reloading(&self) -> bool {

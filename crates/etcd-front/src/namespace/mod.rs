@@ -13,6 +13,7 @@ mod announcer;
 mod handle;
 mod job;
 mod lease_clock;
+mod memory;
 mod reader;
 mod renewer;
 mod replica;
@@ -22,5 +23,7 @@ mod writer;
 
 pub(crate) use announcer::Listener;
 pub(crate) use handle::Namespace;
+pub use memory::MEMORY_BYTES_MIN;
+pub(crate) use memory::{Claim, Memory};
 pub(crate) use renewer::Renewed;
 pub(crate) use shared::{CALL_TIMEOUT, Snapshot};

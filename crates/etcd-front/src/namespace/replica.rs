@@ -14,20 +14,24 @@ use tokio::time::Instant;
 /// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
 const OUTAGE: Duration = Duration::from_secs(1);
 const RENEWAL_TIME: Duration = Duration::from_secs(2);
-/// How long watchers can still get the events before a compaction.
+/// How long watchers can still get the events before a compaction, unless memory is short.
 const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
 /// How many events are pruned between two commits, at least. That takes about a millisecond.
 const PRUNED_EVENTS_MIN: u64 = 256;
 /// A state that differs from the next one in more versions takes long to free.
 const QUICKLY_FREED_VERSIONS: u64 = 10_000;
+/// A longer part of the log is not applied beside the published state, unless that is twice as large.
+const SHORT_LAG_BYTES: u64 = 16 << 20;
 /// Clients should go to another front while this much is loaded again.
 const LONG_RELOAD_BYTES: u64 = 16 << 20;
 
 pub(super) struct Replica {
     shared: Arc<Shared>,
     known: Option<Arc<Snapshot>>,
-    /// How often the state was read from a checkpoint. Drafts from before that can't be rebased.
-    loads: u64,
+    /// It was known, and is too far behind to be followed. [`Replica::load`] takes it.
+    stale: Option<Arc<Snapshot>>,
+    /// The namespace's ID, and the last revision that this front has published.
+    last: Option<(u64, i64)>,
     /// The log lacks revisions that this front has published.
     has_diverged: bool,
     expires_after: Instant,
@@ -50,7 +54,8 @@ impl Replica {
         Replica {
             shared,
             known: None,
-            loads: 0,
+            stale: None,
+            last: None,
             has_diverged: false,
             expires_after: Instant::now(),
             forgets: None,
@@ -64,8 +69,8 @@ impl Replica {
         self.known.clone().filter(|known| *self.shared.seen.borrow() <= known.head.version())
     }
 
-    pub(super) fn loads(&self) -> u64 {
-        self.loads
+    pub(super) fn is_loaded(&self) -> bool {
+        self.known.is_some()
     }
 
     /// Whether a checkpoint waits for a commit.
@@ -116,7 +121,7 @@ impl Replica {
                 outcome = &mut work => return outcome,
                 () = self.newer_head() => {}
             }
-            if self.catch_up().await.is_err() {
+            if !matches!(self.catch_up().await, Ok(Some(_))) {
                 self.note_failure();
                 return work.await;
             }
@@ -153,26 +158,74 @@ impl Replica {
         outcome
     }
 
-    /// The state at a head that was read after this call began.
-    pub(super) async fn catch_up(&mut self) -> Result<Arc<Snapshot>, Error> {
-        let caught_up = self.read_head_and_state().await;
-        self.shared.is_reloading.send_if_modified(std::mem::take);
-        let refusal = caught_up.as_ref().err().map(Refusal::from);
+    /// The state at a head that was read after this call began. `None`: the caller must let go of all states, and then call
+    /// [`Replica::load`]. So a front never holds two whole ones.
+    pub(super) async fn catch_up(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
+        let caught_up = self.follow_log().await;
+        if matches!(caught_up, Ok(None) | Err(Error::Missing(_))) && self.is_loaded() {
+            (self.stale, self.upkeep) = (self.known.take(), Upkeep::default());
+            self.shared.published.send_modify(|published| *published = Err(Refusal::NoLeader));
+            self.shared.note_version(Shared::UNKNOWN);
+        }
+        self.tell_outcome(caught_up)
+    }
+
+    async fn follow_log(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
+        let (shared, Some(known)) = (self.shared.clone(), self.known.clone()) else { return Ok(None) };
+        shared.seen.send_replace(0);
+        let head = self.call(shared.log.head()).await?;
+        let is_same = head.id == known.head.id && !self.is_restored(&head);
+        let is_near = head.end.bytes_after(known.head.end) <= SHORT_LAG_BYTES.max(head.used_bytes / 2);
+        let fits = head.used_bytes <= known.head.used_bytes.max(shared.memory.bytes_max());
+        if !(is_same && is_near && fits) {
+            return Ok(None);
+        }
+        let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, &head, shared.clock.now_ms());
+        Ok(self.call(replay).await?.ok().map(|state| self.publish(head, state)))
+    }
+
+    /// Reads the namespace while no state is published.
+    pub(super) async fn load(&mut self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        let loaded = shared.or_outage(Outage::Behind, Box::pin(self.read_head_and_state())).await;
+        if loaded.is_err() {
+            self.drop_stale().await;
+            shared.memory.set(0);
+        }
+        shared.is_reloading.send_if_modified(std::mem::take);
+        self.tell_outcome(loaded)
+    }
+
+    fn is_restored(&self, head: &Head) -> bool {
+        head.cluster != self.shared.log.cluster()
+    }
+
+    fn tell_outcome<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+        let refusal = outcome.as_ref().err().map(Refusal::from);
         self.shared.set_outage(Outage::Behind, refusal == Some(Refusal::Timeout));
-        if let (Err(error), Some(refusal)) = (&caught_up, refusal.filter(|refusal| *refusal != Refusal::Timeout))
+        if let (Err(error), Some(refusal)) = (&outcome, refusal.filter(|refusal| *refusal != Refusal::Timeout))
             && self.shared.published.send_replace(Err(refusal.clone())).err() != Some(refusal)
         {
             tracing::warn!(namespace = %self.shared.log.name(), %error, "can't serve the namespace");
         }
-        caught_up
+        outcome
     }
 
-    async fn read_head_and_state(&mut self) -> Result<Arc<Snapshot>, Error> {
+    async fn drop_stale(&mut self) {
+        let stale = self.stale.take();
+        blocking::run_if(stale.is_some(), move || drop(stale)).await;
+    }
+
+    async fn read_head_and_state(&mut self) -> Result<(), Error> {
         let (shared, mut incomplete) = (self.shared.clone(), None);
         let damaged = |why| Error::Damaged(shared.log.name().clone(), why);
         loop {
             shared.seen.send_replace(0);
             let head = self.call(shared.log.head()).await?;
+            if head.used_bytes > shared.memory.bytes_max() {
+                return Err(Error::TooLarge(shared.log.name().clone()));
+            }
+            shared.memory.set(head.used_bytes);
             let state = match self.read_state(&head).await? {
                 Ok(state) => state,
                 // A newer checkpoint may have replaced this one meanwhile.
@@ -180,40 +233,41 @@ impl Replica {
                 Err(Gap::Missing) => return Err(damaged("a part is missing")),
                 Err(Gap::Mismatch) => return Err(damaged("a checksum or a change is wrong")),
             };
-            if head.cluster == shared.log.cluster() && !self.has_diverged {
-                return Ok(self.publish(head, state));
+            self.has_diverged |= self.last.is_some_and(|(id, revision)| id == head.id && state.revision < revision);
+            if !self.is_restored(&head) && !self.has_diverged {
+                self.publish(head, state);
+                return Ok(());
             }
-            if let Some(snapshot) = self.jump(&head, state).await? {
-                return Ok(snapshot);
+            if self.jump(&head, state).await? {
+                return Ok(());
             }
         }
     }
 
     async fn read_state(&mut self, head: &Head) -> Result<Result<State, Gap>, Error> {
-        let (shared, now_ms) = (self.shared.clone(), self.shared.clock.now_ms());
-        match self.known.clone().filter(|known| known.head.id == head.id) {
-            Some(known) if !self.has_diverged => {
-                let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, head, now_ms);
-                match self.call(replay).await? {
-                    Ok(state) => return Ok(Ok(state)),
-                    Err(Gap::Missing) => {}
-                    Err(Gap::Mismatch) => (self.has_diverged, self.upkeep) = (true, Upkeep::default()),
-                }
-            }
-            Some(_) => {}
-            None => (self.has_diverged, self.forgets, self.upkeep) = (false, None, Upkeep::default()),
+        let (shared, is_same) = (self.shared.clone(), self.last.is_some_and(|(id, _)| id == head.id));
+        if !is_same {
+            (self.has_diverged, self.forgets) = (false, None);
         }
-        self.loads += 1;
-        if head.used_bytes >= LONG_RELOAD_BYTES && shared.published.borrow().is_ok() {
+        let stale = self.stale.as_ref().filter(|_| is_same).map(|it| (Replay::pruning(it.state.clone()), it.head.end));
+        self.drop_stale().await;
+        if let Some((replay, from)) = stale {
+            match self.call(shared.log.replay(replay, from, head, shared.clock.now_ms())).await? {
+                Ok(state) => return Ok(Ok(state)),
+                Err(gap) => self.has_diverged |= gap == Gap::Mismatch,
+            }
+        }
+        if is_same && head.used_bytes >= LONG_RELOAD_BYTES && !*shared.is_reloading.borrow() {
             tracing::warn!(namespace = %shared.log.name(), "has fallen behind a checkpoint, and loads the namespace again");
             shared.is_reloading.send_replace(true);
         }
-        self.call(shared.or_outage(Outage::Behind, shared.log.load(head, shared.clock.now_ms()))).await
+        self.call(shared.log.load(head, shared.clock.now_ms())).await
     }
 
     /// P36 (etcd namespaces): after a restore or a loss of data, clients know revisions that the log lacks. None may be used again.
-    async fn jump(&mut self, head: &Head, state: State) -> Result<Option<Arc<Snapshot>>, Error> {
-        let published = self.known.as_ref().map_or(0, |known| known.state.revision);
+    /// Returns `false` if another writer was first.
+    async fn jump(&mut self, head: &Head, state: State) -> Result<bool, Error> {
+        let published = self.last.map_or(0, |(_, revision)| revision);
         let revision = revisions::unused_after(state.revision.max(head.revision).max(published));
         let mut draft = Draft::new(state, head.settings.quota_bytes, 0);
         draft.jump_to(revision);
@@ -222,11 +276,16 @@ impl Replica {
             self.has_diverged = false;
             tracing::warn!(namespace = %self.shared.log.name(), revision, "the namespace was restored; its history begins anew");
         }
-        Ok(jumped.map(|jumped| jumped.snapshot))
+        Ok(jumped.is_some())
     }
 
     fn publish(&mut self, head: Head, state: State) -> Arc<Snapshot> {
-        if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
+        self.last = Some((head.id, state.revision));
+        self.shared.memory.set(state.bytes());
+        let lingering_bytes = state.keys.lingering_bytes();
+        if lingering_bytes > 0 && state.bytes() + lingering_bytes > self.shared.memory.room_bytes() {
+            self.forgets = Some((Instant::now(), state.keys.compacted()));
+        } else if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
             self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
         }
         self.upkeep.follow(&self.shared.log, &head);

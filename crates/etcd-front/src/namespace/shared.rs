@@ -1,6 +1,7 @@
 //! What the tasks of a namespace share.
 
 use super::lease_clock::LeaseClock;
+use super::memory::Claim;
 use crate::machine::{Draft, State};
 use crate::refusal::Refusal;
 use crate::storage::{Error, Head, Log};
@@ -25,7 +26,7 @@ pub(crate) struct Snapshot {
     pub(crate) state: State,
 }
 
-/// The newest snapshot, or why the front can't follow the log. That is [`Refusal::NoLeader`] only until it has loaded it.
+/// The newest snapshot, or why the front can't follow the log. That is [`Refusal::NoLeader`] only while it loads it.
 pub(crate) type Published = Result<Arc<Snapshot>, Refusal>;
 
 /// Why a front can't serve a namespace for the moment.
@@ -40,6 +41,7 @@ pub(super) enum Outage {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) log: Log,
+    pub(super) memory: Claim,
     pub(super) clock: LeaseClock,
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
@@ -54,10 +56,10 @@ impl Shared {
     /// As a version that was seen: it makes the writer read the head in any case.
     pub(super) const UNKNOWN: u64 = u64::MAX;
 
-    pub(super) fn new(log: Log) -> Shared {
+    pub(super) fn new(log: Log, memory: Claim) -> Shared {
         let (published, seen) = (watch::Sender::new(Err(Refusal::NoLeader)), watch::Sender::new(Shared::UNKNOWN));
         let (is_reloading, outages) = (watch::Sender::new(false), watch::Sender::new(0));
-        Shared { log, clock: LeaseClock::new(), published, seen, is_reloading, outages }
+        Shared { log, memory, clock: LeaseClock::new(), published, seen, is_reloading, outages }
     }
 
     pub(super) fn note_version(&self, version: u64) {
@@ -65,7 +67,8 @@ impl Shared {
     }
 
     pub(super) fn draft(&self, snapshot: &Snapshot) -> Draft {
-        Draft::new(snapshot.state.clone(), snapshot.head.settings.quota_bytes, self.clock.now_ms())
+        let room_bytes = snapshot.head.settings.quota_bytes.min(self.memory.room_bytes());
+        Draft::new(snapshot.state.clone(), room_bytes, self.clock.now_ms())
     }
 
     pub(super) fn set_outage(&self, outage: Outage, holds: bool) {

@@ -60,8 +60,16 @@ impl Writer {
                 Some(job) = self.arriving.recv() => self.jobs.push(job),
             }
             self.replica.tidy().await;
-            let needs_turn = self.has_long_work || self.losses >= LOSSES_MAX;
-            if let Err(error) = if needs_turn { Box::pin(self.take_turn()).await } else { self.race().await } {
+            let outcome = if !self.replica.is_loaded() {
+                // Writes that have waited for this hear of its failure.
+                self.take_arrivals();
+                self.replica.load().await
+            } else if self.has_long_work || self.losses >= LOSSES_MAX {
+                Box::pin(self.take_turn()).await
+            } else {
+                self.race().await
+            };
+            if let Err(error) = outcome {
                 tracing::debug!(namespace = %self.shared.log.name(), %error, "a call to the store has failed");
                 self.finish(self.jobs.len(), &Err(Refusal::from(&error)));
                 self.has_long_work = false;
@@ -82,9 +90,10 @@ impl Writer {
     async fn race(&mut self) -> Result<(), Error> {
         self.take_arrivals();
         let (known, is_current) = match self.replica.newest() {
-            Some(known) => (known, false),
             None => (self.replica.catch_up().await?, true),
+            known => (known, false),
         };
+        let Some(known) = known else { return Ok(()) };
         let evaluation = self.evaluate(&known, self.shared.draft(&known).quick());
         let (Batch { draft, count }, jobs) = evaluation.await;
         (self.jobs, self.has_long_work) = (jobs, draft.has_met_long_work());
@@ -118,7 +127,7 @@ impl Writer {
     }
 
     async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
-        let has_met_line = self.replica.catch_up().await?.head == before.head;
+        let has_met_line = self.replica.catch_up().await?.is_some_and(|known| known.head == before.head);
         if has_met_line {
             self.replica.follow_during(sleep(LINE_PAUSE)).await;
         }
@@ -130,17 +139,18 @@ impl Writer {
         let mut turn = self.shared.log.wait_in_line();
         self.replica.follow_during(turn.come()).await;
         let mut known = self.replica.catch_up().await?;
-        while let Some(newer) = self.attempt_in_turn(known).await? {
-            known = newer;
+        while let Some(newer) = known {
+            known = self.attempt_in_turn(newer).await?;
         }
         (self.has_long_work, self.is_contended) = (false, true);
         turn.leave().await;
         Ok(())
     }
 
-    /// Returns the new state if a writer that doesn't wait in line has made the evaluation void.
+    /// Returns the new state if a writer that doesn't wait in line has made the evaluation void. The jobs also stay if
+    /// the namespace has to be loaded again.
     async fn attempt_in_turn(&mut self, mut known: Arc<Snapshot>) -> Result<Option<Arc<Snapshot>>, Error> {
-        let rests_on = (self.replica.loads(), known.head.settings);
+        let settings = known.head.settings;
         let evaluation = self.evaluate(&known, self.shared.draft(&known));
         let (Batch { mut draft, count }, jobs) = self.replica.follow_during(evaluation).await;
         self.jobs = jobs;
@@ -149,12 +159,13 @@ impl Writer {
             return Ok(None);
         }
         loop {
-            known = match self.replica.newest() {
-                Some(known) => known,
+            let newest = match self.replica.newest() {
                 None => self.replica.catch_up().await?,
+                newest => newest,
             };
-            let is_unchanged = (self.replica.loads(), known.head.settings) == rests_on;
-            if !is_unchanged || !draft.rebase(&known.state, self.shared.clock.now_ms()) {
+            let Some(newest) = newest else { return Ok(None) };
+            known = newest;
+            if known.head.settings != settings || !draft.rebase(&known.state, self.shared.clock.now_ms()) {
                 return Ok(Some(known));
             }
             if let Some(committed) = self.replica.commit(&known.head, &draft, Precedence::First).await? {

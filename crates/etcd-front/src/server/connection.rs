@@ -137,7 +137,7 @@ mod tests {
     /// Guards against stalled clients that keep all room, and against closing the connection of one that reads.
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_waits_for_room_ends_only_stalled_ones() {
-        let limits = crate::server::limits::Limits::new(&"a".parse().unwrap());
+        let limits = crate::server::limits::Limits::new(&"a".parse().unwrap(), 320 << 20);
         let [slow, stalled] = [(); 2].map(|()| connection());
         let mut answers = Vec::new();
         for connection in [&slow, &stalled, &stalled, &stalled] {

@@ -5,7 +5,7 @@ use super::files::Files;
 use super::members::Members;
 use super::service::Service;
 use super::{port, report};
-use crate::namespace::Namespace;
+use crate::namespace::{Claim, Memory, Namespace};
 use crate::storage::{Error, Name, Namespaces};
 use client::{Client, Leaders, Options, Reporter};
 use daemon::{Exit, Failure};
@@ -44,6 +44,8 @@ pub struct Config {
     pub tls: CertificateFiles,
     /// Other machines may connect without encryption.
     pub is_insecure: bool,
+    /// For the whole process. `None`: only the quotas limit it.
+    pub memory_bytes: Option<u64>,
 }
 
 /// A front whose ports are open.
@@ -52,6 +54,7 @@ pub struct Front {
     listeners: Vec<(Name, TcpListener, SocketAddr)>,
     advertise: Vec<String>,
     tls: Option<Arc<FileAcceptor>>,
+    memory: Memory,
 }
 
 impl Front {
@@ -76,7 +79,8 @@ impl Front {
             }?;
             listeners.push((namespace, listener, bound));
         }
-        Ok(Front { listeners, advertise: config.advertise, tls })
+        let memory = Memory::new(config.memory_bytes, listeners.len());
+        Ok(Front { listeners, advertise: config.advertise, tls, memory })
     }
 
     /// Where the namespaces are served, in the order of [`Config::ports`].
@@ -115,9 +119,10 @@ impl Front {
             let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
             let namespaces = Namespaces::new(insist(connect).await?);
             let starts = waiting.into_iter().map(async |(name, members, open)| {
-                let namespace = load(&namespaces, &name).await?;
+                let namespace = load(&namespaces, &name, self.memory.claim()).await?;
                 access.knows_users().await;
-                open.send_replace(Some(Arc::new(Service::new(namespace, access.clone(), members))));
+                let service = Service::new(namespace, access.clone(), members, self.memory.traffic_bytes());
+                open.send_replace(Some(Arc::new(service)));
                 Ok::<_, Failure>(())
             });
             starts.collect::<FuturesUnordered<_>>().try_collect::<()>().await
@@ -139,7 +144,7 @@ impl Front {
     }
 }
 
-async fn load(namespaces: &Namespaces, name: &Name) -> Result<Namespace, Failure> {
+async fn load(namespaces: &Namespaces, name: &Name, memory: Claim) -> Result<Namespace, Failure> {
     let create = || async {
         match namespaces.ensure(name).await {
             Err(Error::Store(error)) => Err(error),
@@ -150,7 +155,7 @@ async fn load(namespaces: &Namespaces, name: &Name) -> Result<Namespace, Failure
     if insist(create).await? {
         tracing::info!(namespace = %name, "created the namespace");
     }
-    let namespace = Namespace::start(namespaces.log(name));
+    let namespace = Namespace::start(namespaces.log(name), memory);
     namespace.loaded().await;
     Ok(namespace)
 }

@@ -17,16 +17,11 @@ const STRANGERS_MAX: usize = 1024;
 const SCANS_MAX: usize = 8;
 /// Writes that look at a range of keys. They wait for the writer, and must not hold up reads meanwhile.
 const SCANNING_WRITES_MAX: usize = 64;
-const REQUEST_BYTES_MAX: usize = 128 << 20;
-const WATCHER_BYTES_MAX: usize = 64 << 20;
 /// What a request takes besides its bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
-/// Small answers never wait. Medium and large ones have this much room each, so that neither can hold up the other.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Small answers never wait. Medium and large ones each have their own room, so that neither can hold up the other.
 const SMALL_ANSWER_BYTES: usize = 8 << 10;
 const MEDIUM_ANSWER_BYTES: usize = 1 << 20;
-/// No answer counts for more, so one client can't take all the room.
-const COUNTED_ANSWER_BYTES: usize = ANSWER_BYTES_MAX / 4;
 /// How often an answer that waits for room looks for clients that have stopped reading.
 const PRESS_EVERY: Duration = Duration::from_millis(500);
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -82,23 +77,28 @@ pub(super) struct Limits {
     watcher_bytes: Limit,
     medium_answer_bytes: Limit,
     large_answer_bytes: Limit,
+    /// No answer counts for more, so one client can't take all the room.
+    counted_answer_bytes: usize,
     pub(super) waiting_writes: Alarm,
     /// Rings while an answer waits for room.
     pub(super) pressure: Notify,
 }
 
 impl Limits {
-    pub(super) fn new(namespace: &Name) -> Limits {
+    /// Requests get two fifths of `traffic_bytes`. Watchers and the two kinds of answers get one each.
+    pub(super) fn new(namespace: &Name, traffic_bytes: usize) -> Limits {
+        let fifth = traffic_bytes / 5;
         let limit = |count, what| Limit { free: Arc::new(Semaphore::new(count)), alarm: Alarm::new(namespace, what) };
         Limits {
             calls: limit(CALLS_MAX, "calls and streams"),
             strangers: limit(STRANGERS_MAX, "calls without a known user"),
             scans: limit(SCANS_MAX, "reads of ranges"),
             scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
-            request_bytes: limit(REQUEST_BYTES_MAX, "memory for requests"),
-            watcher_bytes: limit(WATCHER_BYTES_MAX, "memory for watchers"),
-            medium_answer_bytes: limit(ANSWER_BYTES_MAX, "memory for unsent answers"),
-            large_answer_bytes: limit(ANSWER_BYTES_MAX, "memory for large unsent answers"),
+            request_bytes: limit(2 * fifth, "memory for requests"),
+            watcher_bytes: limit(fifth, "memory for watchers"),
+            medium_answer_bytes: limit(fifth, "memory for unsent answers"),
+            large_answer_bytes: limit(fifth, "memory for large unsent answers"),
+            counted_answer_bytes: fifth / 4,
             waiting_writes: Alarm::new(namespace, "writes that wait"),
             pressure: Notify::new(),
         }
@@ -140,7 +140,7 @@ impl Limits {
             _ if bytes <= MEDIUM_ANSWER_BYTES => &self.medium_answer_bytes,
             _ => &self.large_answer_bytes,
         };
-        let mut room = pin!(limit.wait_for(bytes.min(COUNTED_ANSWER_BYTES) as u32));
+        let mut room = pin!(limit.wait_for(bytes.min(self.counted_answer_bytes) as u32));
         loop {
             if let Ok(room) = timeout(PRESS_EVERY, &mut room).await {
                 return room;

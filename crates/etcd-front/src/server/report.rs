@@ -18,6 +18,10 @@ pub(super) fn task(name: &Name, service: Option<&Service>) -> Task {
         _ if namespace.has_outage() && !namespace.is_reloading() => {
             Some(Severity::Disabling.because("the store doesn't answer the front"))
         }
+        _ if namespace.is_short_of_memory() => Some(
+            Severity::Notice
+                .because("a front has little or no memory left for it; compact it, or give the fronts more --memory"),
+        ),
         published => published.ok().and_then(|snapshot| fullness(name, &snapshot.head)),
     };
     Task { trouble, ..task }

@@ -34,8 +34,8 @@ pub(super) struct Service {
 }
 
 impl Service {
-    pub(super) fn new(namespace: Namespace, access: Access, members: Members) -> Service {
-        let (prefix, limits) = (namespace.name().prefix(), Limits::new(namespace.name()));
+    pub(super) fn new(namespace: Namespace, access: Access, members: Members, traffic_bytes: usize) -> Service {
+        let (prefix, limits) = (namespace.name().prefix(), Limits::new(namespace.name(), traffic_bytes));
         Service { namespace, limits, access, members, prefix }
     }
 
@@ -216,8 +216,10 @@ impl Service {
         // The writer evaluates one request at a time, so only the answer needs the permit.
         let _permit = self.limits.scan(scans, true).await?;
         let written = self.namespace.write(request).await;
-        if matches!(written, Err(Refusal::TooManyRequests)) {
-            self.limits.waiting_writes.raise();
+        match written {
+            Err(Refusal::TooManyRequests) => self.limits.waiting_writes.raise(),
+            Err(Refusal::NoSpace) if self.namespace.is_short_of_memory() => return Err(Refusal::NoMemory),
+            _ => {}
         }
         let (answer, snapshot) = written?;
         Ok(self.encode(call, answer, &snapshot).await)

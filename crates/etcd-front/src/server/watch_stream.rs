@@ -70,22 +70,27 @@ impl WatchStream {
     }
 
     async fn step(&mut self, namespace: &Namespace, limits: &Limits) -> Result<(Step, Option<Permit>), Refusal> {
-        let snapshot = self.snapshot(namespace)?;
+        let snapshot = self.snapshot(namespace).await?;
         let step = self.watchers.step(&snapshot.state, false);
         if step != Step::Large {
             return Ok((step, None));
         }
         drop(snapshot);
         let permit = limits.scan_patiently().await;
-        let (snapshot, mut watchers) = (self.snapshot(namespace)?, std::mem::take(&mut self.watchers));
+        let (snapshot, mut watchers) = (self.snapshot(namespace).await?, std::mem::take(&mut self.watchers));
         let (step, watchers, permit) =
             blocking::run(move || (watchers.step(&snapshot.state, true), watchers, permit)).await;
         self.watchers = watchers;
         Ok((step, permit))
     }
 
-    fn snapshot(&mut self, namespace: &Namespace) -> Result<Arc<Snapshot>, Refusal> {
-        let snapshot = namespace.published()?;
+    async fn snapshot(&mut self, namespace: &Namespace) -> Result<Arc<Snapshot>, Refusal> {
+        let snapshot = loop {
+            match namespace.published() {
+                Err(Refusal::NoLeader) => namespace.loaded().await,
+                published => break published?,
+            }
+        };
         self.check_id(&snapshot).map(|()| snapshot)
     }
 

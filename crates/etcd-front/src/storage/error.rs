@@ -19,6 +19,10 @@ pub enum Error {
         "the keys of the namespace {0} are incomplete, so it was not created; only a backup or export --from-dir has all of them"
     )]
     Incomplete(Name),
+    #[error(
+        "the namespace {0} doesn't fit into this front's memory; give the front more --memory, or compact the namespace at another one"
+    )]
+    TooLarge(Name),
     #[error("can't copy from {url}: {why}")]
     Source { url: String, why: String },
 }

@@ -40,6 +40,10 @@ pub(crate) struct Position {
 }
 
 impl Position {
+    pub(crate) fn bytes_after(self, earlier: Position) -> u64 {
+        self.bytes.saturating_sub(earlier.bytes)
+    }
+
     pub(crate) fn after(self, piece: &[u8]) -> Position {
         let checksum = crc32c::crc32c_append(self.checksum, piece);
         Position { slot: self.slot + 1, checksum, bytes: self.bytes + piece.len() as u64 }

@@ -13,8 +13,9 @@ use tokio::sync::mpsc;
 use types::limits::VALUE_BYTES_MAX;
 use types::{Condition, OperationResult};
 
-/// How many slots are read at once.
-const READS_MAX: usize = 32;
+/// How many slots are read at once, and about how many bytes.
+const READS_MAX: u64 = 32;
+const READ_BYTES: u64 = 4 << 20;
 const DELETES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -145,7 +146,7 @@ impl Log {
             .apply(Replay::new(State::default()), Position::default(), head.checkpoint.end, chunks, now_ms)
             .await?
         {
-            Ok(state) => self.replay(Replay::new(state), head.checkpoint.at, head, now_ms).await,
+            Ok(state) => self.replay(Replay::pruning(state), head.checkpoint.at, head, now_ms).await,
             gap => Ok(gap),
         }
     }
@@ -170,9 +171,12 @@ impl Log {
         now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
         let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.client.get(key_of(slot)));
-        let mut batches = pin!(reads.buffered(READS_MAX).ready_chunks(READS_MAX));
+        let slot_bytes = end.bytes_after(position) / end.slot.saturating_sub(position.slot).max(1);
+        let at_once = (READ_BYTES / slot_bytes.max(1)).clamp(1, READS_MAX) as usize;
+        let mut batches = pin!(reads.buffered(at_once).ready_chunks(at_once));
         while let Some(batch) = batches.next().await {
             let Some(pieces) = batch.into_iter().collect::<Result<Option<Vec<Found>>, _>>()? else {
+                crate::blocking::run(move || drop(replay)).await;
                 return Ok(Err(Gap::Missing));
             };
             position = pieces.iter().fold(position, |position, piece| position.after(&piece.value));

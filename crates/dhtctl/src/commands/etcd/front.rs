@@ -5,7 +5,7 @@ use crate::terminal::waiting;
 use clap::Args;
 use daemon::logging::LogFormat;
 use daemon::{Exit, Failure, input};
-use etcd_front::{Config, Front, Name, Port};
+use etcd_front::{Config, Front, MEMORY_BYTES_MIN, Name, Port};
 use std::path::PathBuf;
 use tls::CertificateFiles;
 
@@ -39,6 +39,10 @@ pub(crate) struct EtcdFlags {
     /// Don't encrypt, even if other machines can reach the ports. For networks that encrypt by themselves.
     #[arg(long, conflicts_with = "cert_file")]
     insecure: bool,
+    /// Memory for the whole process. A namespace that doesn't fit takes no new values, or is not served. [default: what the
+    /// quotas need]
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
+    memory: Option<u64>,
     /// What to log, for example info or debug. [default: RUST_LOG, or info]
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
@@ -56,6 +60,13 @@ fn name_and_port(text: &str) -> Result<(Name, Option<u16>), String> {
     let Some((name, port)) = text.split_once('=') else { return Ok((text.trim().parse()?, None)) };
     let port = port.trim().parse().ok().filter(|port| *port > 0).ok_or("write it as NAME or NAME=PORT")?;
     Ok((name.trim().parse()?, Some(port)))
+}
+
+fn memory_bytes(text: &str) -> Result<u64, String> {
+    match daemon::settings::size_bytes(text)? {
+        ..MEMORY_BYTES_MIN => Err(format!("a front needs at least {}MiB", MEMORY_BYTES_MIN >> 20)),
+        bytes => Ok(bytes),
+    }
 }
 
 /// People who know etcd write a URL here.
@@ -88,6 +99,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: EtcdFlags) -> Result<Exit,
         advertise: flags.advertise,
         tls: CertificateFiles { own: flags.cert_file.zip(flags.key_file), authority: flags.trusted_ca_file },
         is_insecure: flags.insecure,
+        memory_bytes: flags.memory,
     };
     let (front, mut signal) = (Front::bind(config).await?, Ok(()));
     front

@@ -85,7 +85,13 @@ impl Fronts {
 
 async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>) {
     let ports = vec![Port { namespace: "chaos".parse().expect("it is a name"), address: "127.0.0.1:0".to_owned() }];
-    let config = Config { ports, advertise: Vec::new(), tls: tls::CertificateFiles::default(), is_insecure: false };
+    let config = Config {
+        ports,
+        advertise: Vec::new(),
+        tls: tls::CertificateFiles::default(),
+        is_insecure: false,
+        memory_bytes: None,
+    };
     let front = Front::bind(config).await.expect("a port is free");
     front.addresses().for_each(|address| port.store(address.port(), Relaxed));
     let leaders = Leaders::through(connector, &viewleaders).expect("other clients use these addresses");

@@ -1,6 +1,7 @@
 //! The etcd fronts of a playground.
 
 mod bad_input;
+mod budgets;
 mod etcdctl;
 mod in_status;
 mod namespaces;

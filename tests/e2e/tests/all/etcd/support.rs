@@ -36,7 +36,18 @@ pub(super) struct Front(pub(super) Child);
 impl Front {
     /// Returns when its namespaces are loaded.
     pub(super) fn start(playground: &Playground, address: &str, namespaces: &str, token: &str) -> Result<Front> {
-        let mut command = command(&playground.leaders()?, &format!("etcd --listen {address} --namespace {namespaces}"));
+        Front::start_with(playground, address, namespaces, token, "")
+    }
+
+    pub(super) fn start_with(
+        playground: &Playground,
+        address: &str,
+        namespaces: &str,
+        token: &str,
+        flags: &str,
+    ) -> Result<Front> {
+        let mut command =
+            command(&playground.leaders()?, &format!("etcd --listen {address} --namespace {namespaces} {flags}"));
         let front = Front(command.env("DHT_TOKEN", token).stderr(Stdio::null()).spawn()?);
         let (host, _) = address.rsplit_once(':').context("no port")?;
         for namespace in namespaces.split(',') {
