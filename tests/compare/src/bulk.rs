@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const HOT_KEY_CLIENTS: usize = 32;
 const WATCHERS: usize = 10_000;
 
-fn sample(load: &str, figure: Figure, value: f64) -> Sample {
+pub(crate) fn sample(load: &str, figure: Figure, value: f64) -> Sample {
     Sample { load: load.to_owned(), figure, value }
 }
 

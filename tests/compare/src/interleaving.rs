@@ -3,7 +3,7 @@
 //! A virtual machine's speed can change by a quarter from one second to the next. Short turns give every store the same share
 //! of fast and slow moments. Only throughput can be measured so: latencies would include the pauses.
 
-use crate::measurement::{Figure, Sample, bench_command, bench_results};
+use crate::measurement::{Figure, Sample, VALUE_BYTES, bench_results, command_for};
 use crate::stores::{Cluster, Store};
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,8 +20,9 @@ pub(crate) fn measure(stores: &[Store], directory: &Path, seconds: u64) -> Resul
     let clusters: Vec<Cluster> = stores.iter().map(|store| store.start(directory)).collect::<Result<_>>()?;
     let mut samples = vec![Vec::new(); stores.len()];
     for workload in ["put", "get"] {
-        let start = |cluster| {
-            let mut command = bench_command(cluster, workload, CLIENTS, seconds * stores.len() as u64)?;
+        let start = |cluster: &Cluster| {
+            let mut command =
+                command_for(&cluster.bench, (workload, CLIENTS), VALUE_BYTES, seconds * stores.len() as u64)?;
             Ok(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
         };
         let mut loads: Vec<Child> = clusters.iter().map(start).collect::<Result<_>>()?;

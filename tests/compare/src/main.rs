@@ -4,7 +4,7 @@
 //! - [`builds`]: the two versions
 //! - [`stores`]: starting Ringleader, etcd and Redis
 //! - [`measurement`]: one round with one store
-//! - [`bulk`]: the other workloads
+//! - [`bulk`] and [`namespaces`]: the other workloads
 //! - [`interleaving`]: one round with all stores at once
 //! - [`statistics`]: medians, ratios, and which differences are more than noise
 //! - [`report`]: the tables and the JSON
@@ -15,13 +15,14 @@ mod builds;
 mod bulk;
 mod interleaving;
 mod measurement;
+mod namespaces;
 mod report;
 mod statistics;
 mod stores;
 
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
-use measurement::Sample;
+use measurement::{LOADS, Sample, VALUE_BYTES};
 use report::Report;
 use std::path::{Path, PathBuf};
 use stores::{Access, OtherStore, Store};
@@ -36,6 +37,12 @@ enum Format {
 enum Workload {
     /// Puts and gets.
     Single,
+    /// Puts and gets of 8 KiB.
+    Large,
+    /// A quiet etcd namespace beside one that gets values of 900 KB.
+    Neighbour,
+    /// The CPU time in which a front loads a namespace, for each GiB.
+    Loading,
     /// import, scan, export and restore.
     Transfers,
     /// The memory of keys with a TTL.
@@ -131,7 +138,10 @@ fn main() -> Result<()> {
 
 fn measure(store: &Store, directory: &Path, arguments: &Arguments) -> Result<Vec<Sample>> {
     let samples = arguments.workloads.iter().map(|workload| match workload {
-        Workload::Single => measurement::measure(store, directory, arguments.seconds),
+        Workload::Single => measurement::measure(store, directory, LOADS, VALUE_BYTES, arguments.seconds),
+        Workload::Large => measurement::measure(store, directory, &LOADS[..2], 8 << 10, arguments.seconds),
+        Workload::Neighbour => namespaces::neighbour(&store.start(directory)?, arguments.seconds),
+        Workload::Loading => namespaces::loading(&store.start(directory)?),
         Workload::Transfers => bulk::transfers(store, directory, arguments.keys),
         Workload::Ttls => bulk::ttls(store, directory, arguments.keys),
         Workload::HotKey => bulk::hot_key(&store.start(directory)?, arguments.seconds),

@@ -3,13 +3,14 @@
 use crate::stores::{Cluster, Store};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Output};
 
-const KEYS: &str = "10000";
-const VALUE_BYTES: &str = "256";
+pub(crate) const KEYS: usize = 10_000;
+pub(crate) const VALUE_BYTES: usize = 256;
 /// What the clients do, and how many there are.
-const LOADS: [(&str, u32); 5] = [("put", 64), ("get", 64), ("put", 1), ("get", 1), ("put", 1024)];
+pub(crate) const LOADS: &[(&str, u32)] = &[("put", 64), ("get", 64), ("put", 1), ("get", 1), ("put", 1024)];
 
 /// What a figure says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,12 +53,19 @@ pub(crate) struct Sample {
 }
 
 /// Each call returns the same figures in the same order.
-pub(crate) fn measure(store: &Store, directory: &Path, seconds: u64) -> Result<Vec<Sample>> {
+pub(crate) fn measure(
+    store: &Store,
+    directory: &Path,
+    loads: &[(&str, u32)],
+    value_bytes: usize,
+    seconds: u64,
+) -> Result<Vec<Sample>> {
     let cluster = store.start(directory)?;
     let mut samples = Vec::new();
-    for (workload, clients) in LOADS {
-        let load = format!("{workload}, {clients} {}", if clients == 1 { "client" } else { "clients" });
-        let results = bench_results(&bench_command(&cluster, workload, clients, seconds)?.output()?)
+    for (workload, clients) in loads.iter().copied() {
+        let size = if value_bytes == VALUE_BYTES { String::new() } else { format!(" {} KiB", value_bytes >> 10) };
+        let load = format!("{workload}{size}, {clients} {}", if clients == 1 { "client" } else { "clients" });
+        let results = bench_results(&command_for(&cluster.bench, (workload, clients), value_bytes, seconds)?.output()?)
             .with_context(|| format!("{}: {load}; the logs end with\n{}", store.name, cluster.ends_of_logs()))?;
         let mut add = |figure, value: &Value| {
             let value = value.as_f64().with_context(|| format!("{load}: the benchmark reports no {figure:?}"))?;
@@ -87,15 +95,19 @@ pub(crate) fn rates(samples: &[Sample]) -> String {
     rates.map(|sample| format!("{}: {:.0}/s", sample.load, sample.value)).collect::<Vec<_>>().join("; ")
 }
 
-pub(crate) fn bench_command(cluster: &Cluster, workload: &str, clients: u32, seconds: u64) -> Result<Command> {
-    let (program, arguments) = cluster.bench.split_first().context("there is a program")?;
+/// `bench` is [`Cluster::bench`].
+pub(crate) fn command_for(
+    bench: &[OsString],
+    (workload, clients): (&str, u32),
+    value_bytes: usize,
+    seconds: u64,
+) -> Result<Command> {
+    let (program, arguments) = bench.split_first().context("there is a program")?;
     let mut command = Command::new(program);
-    command.args(arguments).args([workload, "--keys", KEYS, "--value-bytes", VALUE_BYTES]).args([
-        "--clients",
-        &clients.to_string(),
-        "--seconds",
-        &seconds.to_string(),
-    ]);
+    command
+        .args(arguments)
+        .args([workload, "--keys", &KEYS.to_string(), "--value-bytes", &value_bytes.to_string()])
+        .args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
     Ok(command)
 }
 

@@ -6,7 +6,7 @@ mod ringleader;
 mod server;
 
 pub(crate) use ringleader::Access;
-pub(crate) use server::Cluster;
+pub(crate) use server::{Cluster, Server, free_addresses};
 
 use crate::builds::Build;
 use anyhow::{Context, Result};

@@ -38,10 +38,10 @@ impl Cluster {
 }
 
 /// A server process. It ends when this is dropped.
-pub(super) struct Server {
-    pub(super) process: Child,
+pub(crate) struct Server {
+    pub(crate) process: Child,
     /// Whether it has to end other processes first.
-    pub(super) has_children: bool,
+    pub(crate) has_children: bool,
 }
 
 impl Server {
@@ -73,7 +73,7 @@ impl Drop for Server {
 }
 
 /// Addresses that nothing uses. They are chosen together, so that they differ.
-pub(super) fn free_addresses(count: usize) -> Result<Vec<String>> {
+pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
     let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }
