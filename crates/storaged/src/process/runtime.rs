@@ -147,8 +147,13 @@ impl NodeRuntime {
         streams.set_cluster(identity.cluster);
         let scrub = Arc::new(Scrub::open(config, engine.clone(), log.clone()));
         let trim_all = Arc::new(Notify::new());
-        let scrub_worker =
-            ScrubWorker::new(config, scrub.clone(), (identity.node, durable_view.subscribe()), trim_all.clone());
+        let scrub_worker = ScrubWorker::new(
+            config,
+            scrub.clone(),
+            (identity.node, durable_view.subscribe()),
+            trim_all.clone(),
+            health.clone(),
+        );
         let compactor = storage_report.compactor.clone();
         let to_compact = compaction::Store {
             engine: engine.clone(),

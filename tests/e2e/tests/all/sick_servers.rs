@@ -10,8 +10,9 @@ use e2e::playground::{await_condition, signal};
 use e2e::status::{ALL_RIGHT, await_verdict, node_name, status};
 use e2e::{Playground, Role, Server, free_address};
 
-fn start(more: &[&str]) -> Result<Playground> {
-    let playground = Playground::start(&[&["--leaders", "1"], more].concat(), &[("DHT_PARTITIONS", "8")])?;
+fn start() -> Result<Playground> {
+    let variables = [("DHT_PARTITIONS", "8"), ("DHT_VERIFY_EVERY", "1s")];
+    let playground = Playground::start(&["--leaders", "1"], &variables)?;
     await_verdict(&playground.leaders()?, ALL_RIGHT)?;
     Ok(playground)
 }
@@ -23,7 +24,7 @@ async fn page(address: &str, path: &str) -> Result<(u16, String)> {
 
 #[tokio::test]
 async fn a_node_without_its_directory_is_named_everywhere_until_it_is_back() -> Result<()> {
-    let playground = start(&[])?;
+    let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
     let (name, elsewhere) = (node_name(&leaders, &node)?, playground.directory().join("elsewhere"));
     std::fs::rename(&node.data_dir, &elsewhere)?;
@@ -36,6 +37,10 @@ async fn a_node_without_its_directory_is_named_everywhere_until_it_is_back() -> 
         ensure!(metrics.contains(line), "{line} is missing in {metrics}");
     }
     run(&leaders, "range_insert 50", 0)?;
+    // A repair would restart the node without its files.
+    let log = || std::fs::read_to_string(playground.directory().join(format!("{}.log", node.name)));
+    await_condition("a verification has met the loss", || Ok(log()?.contains("cannot verify the data")))?;
+    ensure!(!log()?.contains("will repair"), "{}", log()?);
 
     std::fs::rename(&elsewhere, &node.data_dir)?;
     await_verdict(&leaders, ALL_RIGHT)?;
@@ -45,7 +50,7 @@ async fn a_node_without_its_directory_is_named_everywhere_until_it_is_back() -> 
 
 #[test]
 fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -> Result<()> {
-    let playground = start(&[])?;
+    let playground = start()?;
     let leaders = playground.leaders()?;
     run(&leaders, "range_insert 50", 0)?;
     for node in playground.of(Role::Storaged)? {
@@ -57,7 +62,7 @@ fn nodes_whose_directories_are_deleted_acknowledge_nothing_but_give_a_backup() -
     }
     let backup = playground.directory().join("backup");
     run(&leaders, &format!("backup {}", backup.display()), 0)?;
-    let new = start(&[])?;
+    let new = start()?;
     run(&new.leaders()?, &format!("restore {}", backup.display()), 0)?;
     run(&new.leaders()?, "range_search 50", 0).map(drop)
 }
@@ -79,7 +84,7 @@ fn a_leader_without_its_directory_lets_another_one_lead() -> Result<()> {
 
 #[test]
 fn a_node_that_advertises_the_wrong_address_leads_nothing() -> Result<()> {
-    let playground = start(&[])?;
+    let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
     let (name, wrong) = (node_name(&leaders, &node)?, free_address()?);
     playground.kill(&node)?;
@@ -95,7 +100,7 @@ fn a_node_that_advertises_the_wrong_address_leads_nothing() -> Result<()> {
 /// Guards against a false alarm during a series of restarts, too.
 #[test]
 fn crashes_are_a_sickness_and_restarts_are_not() -> Result<()> {
-    let playground = start(&[])?;
+    let playground = start()?;
     let (leaders, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
     let name = node_name(&leaders, &node)?;
     let restart = |pid: i32, how: &str| {
@@ -120,7 +125,7 @@ fn crashes_are_a_sickness_and_restarts_are_not() -> Result<()> {
 /// Guards against an empty cluster, or a healthy one, as the answer to a question that nobody can answer.
 #[test]
 fn status_claims_nothing_that_no_server_has_said() -> Result<()> {
-    let playground = start(&[])?;
+    let playground = start()?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
     let viewleader = playground.kill_all(Role::Viewleader)?.remove(0);
     run_refused(&[nodes[0].grpc.clone()], "status --timeout 1s", UNAVAILABLE, &["viewleader"])?;

@@ -6,6 +6,7 @@ use super::record::Pass;
 use super::repair::Repairer;
 use crate::basics::config::Config;
 use crate::store::disk::blocking;
+use daemon::health::{Health, Source};
 use metrics::{counter, gauge};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use wal::SegmentCheck;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Time for the node to notice that its whole directory is gone, which looks like damage at first.
+const LOSS_NOTICED_AFTER: Duration = Duration::from_secs(1);
 /// A crash loses this much of a pass.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
@@ -26,6 +29,8 @@ pub(crate) struct ScrubWorker {
     every: Duration,
     bytes_per_second: u64,
     repairer: Repairer,
+    /// P37 (sick servers): a repair restarts the node. Without its directory, it would lose the files that it still has open.
+    health: Health,
     /// The segment that is being read, with the number of its pass.
     segment: Option<(u64, SegmentCheck)>,
     saved_at: Instant,
@@ -38,12 +43,14 @@ impl ScrubWorker {
         scrub: Arc<Scrub>,
         (node, view): (NodeId, watch::Receiver<Arc<View>>),
         trim: Arc<Notify>,
+        health: Health,
     ) -> ScrubWorker {
         ScrubWorker {
             scrub,
             every: config.verify_every,
             bytes_per_second: config.verify_bytes_per_second,
             repairer: Repairer::new(node, view, trim, config.restart.clone()),
+            health,
             segment: None,
             saved_at: Instant::now(),
         }
@@ -59,6 +66,7 @@ impl ScrubWorker {
             };
             let pause = match running {
                 Some((number, pass)) => self.step(number, pass).await,
+                None if self.health.has(Source::Directory) => look_every,
                 None => self.repair().await.unwrap_or(look_every),
             };
             self.show();
@@ -79,7 +87,14 @@ impl ScrubWorker {
         let segment = self.segment.take().filter(|(of, _)| *of == number).map(|(_, segment)| segment);
         let scrub = self.scrub.clone();
         let step = blocking(move || Ok(pass::step(&scrub, pass.position, segment))).await;
-        let mut step = match step.unwrap_or_else(|error| Err(error.to_string())) {
+        let mut step = step.unwrap_or_else(|error| Err(error.to_string()));
+        if step.as_ref().is_ok_and(|step| step.damage.is_some()) {
+            tokio::time::sleep(LOSS_NOTICED_AFTER).await;
+            if self.health.has(Source::Directory) {
+                step = Err("the data directory was deleted, moved or unmounted".to_owned());
+            }
+        }
+        let mut step = match step {
             Ok(step) => step,
             Err(problem) => {
                 tracing::warn!(problem, "cannot verify the data; trying again in a minute");
