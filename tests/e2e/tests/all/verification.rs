@@ -147,10 +147,11 @@ async fn rot_in_the_log_is_gone_before_the_next_start() -> Result<()> {
     test.await.with_context(|| playground.log_tails())
 }
 
-/// Guards against a node that ends because a write meets the damage before a verification does.
+/// Guards against a node that ends because a write meets the damage before a verification does. Only redb reads a long value
+/// to replace it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_engine_fails_on_rot_repairs_itself() -> Result<()> {
-    let (playground, client) = filled(&["--restart"], "0s").await?;
+    let (playground, client) = filled(&["--restart", "--engine", "redb"], "0s").await?;
     let test = async {
         let nodes = playground.of(Role::Storaged)?;
         client.put("long", ["l".repeat(400_000), value(KEYS), "l".repeat(400_000)].concat(), Condition::None).await?;
@@ -163,6 +164,8 @@ async fn a_node_whose_engine_fails_on_rot_repairs_itself() -> Result<()> {
         playground.await_restart(&nodes[0])?;
         await_health(&client).await?;
         let nodes = playground.of(Role::Storaged)?;
+        // The rebuild needs a checkpoint since the start, and a verification begins with one.
+        verify(&playground, &nodes, 0)?;
         rot_store(&nodes[0], KEYS)?;
         insist(|| client.put("long", "short", Condition::None)).await?;
         await_condition("the store is rebuilt", || Ok(nodes[0].data_dir.join("state.replaced").exists()))?;
