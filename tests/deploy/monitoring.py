@@ -99,6 +99,7 @@ def check(program, work):
             "rate of requests",
             lambda: ask("sum(rate(storaged_request_duration_seconds_count[10s])) >= 0 and count(up == 1) == 6"),
         )
+        wait_for("two samples of the viewleaders", lambda: ask("count(count_over_time(viewleader_leads[10s]) > 1) == 3"))
         queries = [("alert", *alert) for alert in alerts()] + [("panel", *panel) for panel in panels()]
         problems = []
         for kind, title, query in queries:
