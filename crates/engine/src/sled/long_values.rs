@@ -11,10 +11,10 @@ use super::SledEngine;
 use super::failure::sled_error;
 use super::layout::{self, Place, StoredRecord, StoredValue};
 use super::log_check::corrupt;
+use super::value_files::places;
 use crate::{EngineError, VerifyStep};
-use ::sled::{Batch, Db};
+use ::sled::Batch;
 use bytes::Bytes;
-use std::path::Path;
 use types::Seq;
 
 /// About how much is moved in one batch, and verified in one step.
@@ -39,19 +39,6 @@ impl Writes {
     pub(super) fn long_bytes(&self) -> u64 {
         self.long_values.iter().map(|(.., value)| value.len() as u64).sum()
     }
-}
-
-/// The live values from this key on, in order, each with the key of its record.
-pub(super) fn places<'a>(
-    db: &Db,
-    path: &'a Path,
-    from: Vec<u8>,
-) -> impl Iterator<Item = Result<(Place, Vec<u8>), EngineError>> + use<'a> {
-    db.range(from..).map(move |item| {
-        let (key, stored) = item.map_err(|error| sled_error("read", path, error))?;
-        let damaged = |what| EngineError::corrupt(format!("{}: the list of long values: {what}", path.display()));
-        layout::decode_place(&key, &stored).map_err(damaged)
-    })
 }
 
 impl SledEngine {

@@ -144,7 +144,7 @@ impl SledEngine {
         assert!(!durability::IS_HOOKED || durability.has_marker(), "the linker has ignored sync_hook.rs");
         directory.sync()?;
         let watchdog = Watchdog::start("sled-write").map_err(EngineError::io("start a thread for", &path))?;
-        let places = long_values::places(&db, &path, layout::PLACES_BEGIN.to_vec());
+        let places = value_files::places(&db, &path, layout::PLACES_BEGIN.to_vec());
         let engine = SledEngine {
             values: ValueFiles::open(directory.values(), places.map(|item| item.map(|(place, _)| place)))?,
             keyspaces: FairRwLock::new(keyspace_headers::read(&db, &path)?),

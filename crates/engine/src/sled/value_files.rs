@@ -3,16 +3,18 @@
 //! A file contains nothing but values, one after the other. Only the newest file grows, and no byte is ever overwritten. So
 //! whatever a crash leaves at its end is just unused space.
 
-use super::layout::Place;
+use super::failure::sled_error;
+use super::layout::{self, Place};
 use crate::EngineError;
 use crate::store_directory::{parent, sync_file};
 use crate::uncached_file::{ALIGNMENT_BYTES, UncachedFile};
+use ::sled::Db;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A file is full at this part of all values, within these bounds. Small files become empty sooner, but each one stays open.
@@ -20,6 +22,19 @@ const FILES_WANTED: u64 = 64;
 const FILE_BYTES: (u64, u64) = (8 << 20, 1 << 30);
 /// Less unused space is not worth moving any value.
 const UNUSED_BYTES_MIN: u64 = 32 << 20;
+
+/// The live values from this key on, in order, each with the key of its record.
+pub(super) fn places<'a>(
+    db: &Db,
+    path: &'a Path,
+    from: Vec<u8>,
+) -> impl Iterator<Item = Result<(Place, Vec<u8>), EngineError>> + use<'a> {
+    db.range(from..).map(move |item| {
+        let (key, stored) = item.map_err(|error| sled_error("read", path, error))?;
+        let damaged = |what| EngineError::corrupt(format!("{}: the list of long values: {what}", path.display()));
+        layout::decode_place(&key, &stored).map_err(damaged)
+    })
+}
 
 #[derive(Debug)]
 pub(super) struct ValueFiles {
