@@ -1,8 +1,9 @@
 //! Runs `dhtctl` commands and checks how they end.
 
 use crate::playground::dhtctl;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
 /// Exit codes of `dhtctl`.
@@ -32,14 +33,17 @@ pub fn run(leaders: &[String], line: &str, code: i32) -> Result<Output> {
     Ok(output)
 }
 
-/// As [`run`], with these bytes on standard input. Returns all that the command has printed.
+/// As [`run`], with these bytes piped into standard input. Returns all that the command has printed.
 ///
 /// # Errors
 /// As [`run`].
 pub fn feed(leaders: &[String], line: &str, input: impl AsRef<[u8]>, code: i32) -> Result<String> {
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, input)?;
-    let output = command(leaders, line).stdin(file.reopen()?).output()?;
+    let mut child =
+        command(leaders, line).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let (mut pipe, input) = (child.stdin.take().context("a pipe is missing")?, input.as_ref().to_vec());
+    // The command may end before it has read everything.
+    std::thread::spawn(move || pipe.write_all(&input));
+    let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(output.status.code() == Some(code), "dhtctl {line}: {:?}, expected {code}: {said}", output.status);
     Ok(said)

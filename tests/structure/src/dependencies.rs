@@ -23,7 +23,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("etcd-front", &["types", "tls", "client", "daemon"]),
     ("client", &["types", "tls", "wire"]),
     ("ringleader", &["types", "tls", "client"]),
-    ("dhtctl", &["types", "tls", "wire", "client", "daemon", "viewleader", "storaged", "etcd-front"]),
+    ("dhtctl", &["types", "tls", "wire", "client", "daemon", "door", "viewleader", "storaged", "etcd-front"]),
     ("check", &["types"]),
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
     ("doubles", &["types", "wal", "engine"]),

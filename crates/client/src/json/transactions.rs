@@ -215,13 +215,30 @@ struct StepFields {
     delete: Option<JsonKey>,
     get: Option<JsonKey>,
     incr: Option<JsonKey>,
-    by: Option<i64>,
+    #[serde(default)]
+    by: Amount,
     append: Option<JsonKey>,
     setrange: Option<JsonKey>,
     offset: Option<u32>,
     expire: Option<JsonKey>,
     ttl_ms: Option<NonZeroU64>,
     persist: Option<JsonKey>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(from = "Option<i64>")]
+enum Amount {
+    #[default]
+    Missing,
+    /// A program sends it if it has found no number. It doesn't mean 1.
+    Null,
+    Given(i64),
+}
+
+impl From<Option<i64>> for Amount {
+    fn from(number: Option<i64>) -> Amount {
+        number.map_or(Amount::Null, Amount::Given)
+    }
 }
 
 const STEPS: &str = concat!(
@@ -249,6 +266,11 @@ impl TryFrom<StepFields> for Step {
         let mut given = words.into_iter().filter_map(|(word, key)| Some((word, key?)));
         let (Some((word, JsonKey(key))), None) = (given.next(), given.next()) else { return Err(STEPS) };
         let edit = |key, edit| TransactionOperation::Edit { key, condition: Condition::None, edit };
+        let by = match by {
+            Amount::Null if word == "incr" => return Err("`by` is null; give a number, or leave it out to add 1"),
+            Amount::Null | Amount::Missing => None,
+            Amount::Given(number) => Some(number),
+        };
         Ok(Step(match (word, value, by, offset, ttl_ms) {
             ("set", Some(JsonValue(value)), None, None, None) => TransactionOperation::Put { key, value },
             ("set", Some(JsonValue(value)), None, None, Some(ttl_ms)) => {
@@ -291,6 +313,7 @@ mod tests {
             (r#"{"then": [{"setrange": "a", "value": "1"}]}"#, "a step is"),
             (r#"{"then": [{"expire": "a", "ttl_ms": 0}]}"#, "nonzero"),
             (r#"{"then": [{"incr": "a", "by": "2"}]}"#, "invalid type"),
+            (r#"{"then": [{"incr": "a", "by": null}]}"#, "`by` is null"),
             (r#"{"then": [{"get": {"base64": "?"}}]}"#, "not base64"),
             (r#"{"if": [{"key": "a", "absent": false}]}"#, "a condition has"),
             (r#"{"if": [{"key": "a", "value": "1", "version": 1}]}"#, "a condition has"),

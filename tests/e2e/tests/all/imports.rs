@@ -1,13 +1,32 @@
-//! Imports from a real etcd and a real Redis.
+//! What an import tells its user, and imports from a real etcd and a real Redis.
 
 use crate::input::{small_playground, value};
 use anyhow::{Context, Result, ensure};
 use e2e::Role;
-use e2e::dhtctl_commands::{feed, json, run};
+use e2e::dhtctl_commands::exit_code::USAGE;
+use e2e::dhtctl_commands::{command, feed, json, run};
 use e2e::other_store::OtherStore;
 use e2e::playground::await_condition;
 use redis::Commands;
 use std::process::Command;
+
+/// Guards against an import that overwrites keys without a word.
+#[test]
+fn an_import_counts_new_and_overwritten_keys() -> Result<()> {
+    let (playground, file) = (small_playground()?, tempfile::NamedTempFile::new()?);
+    let leaders = &playground.leaders()?;
+    let said = feed(leaders, "import", "key,value,ttl\na,1,\nb,2,1h\na,3,\n", 0)?;
+    assert!(said.contains("imported 2 keys: 2 new, 0 overwritten") && said.contains("line 4: the key `a`"), "{said}");
+    std::fs::write(&file, format!("key,value,ttl\na,4,1h\nb,{},\nc,5,1h\nc,6,1h\nd,7,\n", "x".repeat(200_000)))?;
+    let imported = command(leaders, "import --output json").stdin(file.reopen()?).output()?;
+    let counts: serde_json::Value = serde_json::from_slice(&imported.stdout)?;
+    assert_eq!([&counts["imported"], &counts["new"], &counts["overwritten"]], [4, 2, 2]);
+    assert_eq!(String::from_utf8(imported.stderr)?.matches("comes twice").count(), 1);
+    assert!(feed(leaders, "import", "", 0)?.contains("the input is empty"));
+    assert!(feed(leaders, "import", "key,description\na,what it is\n", USAGE)?.contains("--no-header"));
+    assert_eq!([value(leaders, "a")?, value(leaders, "c")?], ["4", "6"]);
+    Ok(())
+}
 
 #[test]
 #[ignore = "slow: needs etcd and etcdctl"]
@@ -49,5 +68,19 @@ fn keys_come_from_redis() -> Result<()> {
     assert_eq!(ours.get::<_, Vec<u8>>("bytes")?, b"\xff\0");
     assert_eq!(ours.hget::<_, _, String>("user", "name")?, "Zoë");
     assert!(matches!((ours.ttl("bytes")?, ours.ttl("user")?, ours.ttl("7")?), (1i64..=600, 1i64..=600, -1i64)));
+
+    let mut writes = redis::pipe();
+    writes.cmd("SELECT").arg(1).set("7", "other").hset("session", "token", "secret").hset("user", "name", "Ann");
+    writes.cmd("HEXPIRE").arg(&["session", "600", "FIELDS", "1", "token"]);
+    writes.exec(&mut connect(&server.address)?).context("this test needs Redis 7.4; see docs/contributing.md")?;
+    let said = feed(leaders, &format!("{import}/1"), "", 0)?;
+    assert!(
+        said.contains("2 new, 0 overwritten") && said.contains("left out 1 key of the type hash whose fields"),
+        "{said}"
+    );
+    assert_eq!(value(leaders, "7")?, "7");
+    redis::cmd("SELECT").arg(1).exec(&mut ours)?;
+    assert_eq!((ours.get("7")?, ours.exists("session")?), ("other".to_owned(), false));
+    run(leaders, &format!("{import}/16"), USAGE)?;
     Ok(())
 }

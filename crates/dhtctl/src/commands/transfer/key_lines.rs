@@ -52,7 +52,7 @@ struct Written<'a> {
 struct Fields {
     key: JsonKey,
     value: Option<JsonValue>,
-    ttl_ms: Option<u64>,
+    ttl_ms: Option<serde_json::Number>,
     lease: Option<u64>,
     version: Option<u64>,
 }
@@ -67,6 +67,12 @@ enum Text<'a> {
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "for serde")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
+}
+
+/// Reads a `ttl_ms`. Programs for data frames write `60000.0` if some cells are empty. But `60.000` may have a thousands separator.
+pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
+    let digits = text.strip_suffix(".0").or_else(|| text.strip_suffix(".00")).unwrap_or(text);
+    digits.parse().map_err(|_| format!("write the ttl_ms `{text:.40}` with digits only"))
 }
 
 impl<'a> Text<'a> {
@@ -116,6 +122,7 @@ impl KeyLine {
                 if why.starts_with("unknown field") { "; if a newer dhtctl has written it, use that one" } else { "" };
             format!("{why:.300}{advice}")
         })?;
+        let ttl_ms = ttl_ms.map(|number| milliseconds(&number.to_string())).transpose()?;
         let line = KeyLine::new(key.0, value.map(|value| value.0), ttl_ms, lease.unwrap_or(0))?;
         Ok(KeyLine { version: version.filter(|version| *version != 0).map(Seq), ..line })
     }

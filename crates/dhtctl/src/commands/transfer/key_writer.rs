@@ -13,7 +13,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TTL_MAX};
 use types::{
-    Condition, Edit, ErrorCode, Lifetime, NewLifetime, OnlyIf, PartitionId, Seq, Transaction, TransactionOperation,
+    Condition, Edit, ErrorCode, Excerpt, Lifetime, NewLifetime, OnlyIf, OperationResult, PartitionId, Seq, Transaction,
+    TransactionOperation,
 };
 
 const ROUND_LINES_MAX: u64 = 32 << 10;
@@ -41,10 +42,17 @@ pub(crate) struct KeyWriter {
     client: Client,
     existing: Existing,
     filling: Round,
-    /// At most one. It returns how many lines it had, and the number of the last one.
-    running: JoinSet<Result<(u64, u64), Failure>>,
-    written: u64,
-    through: u64,
+    /// At most one.
+    running: JoinSet<Result<Done, Failure>>,
+    done: Done,
+}
+
+#[derive(Default)]
+struct Done {
+    lines: u64,
+    replaced: u64,
+    /// The number of the last line.
+    last: u64,
 }
 
 #[derive(Default)]
@@ -57,17 +65,22 @@ struct Round {
 
 impl KeyWriter {
     pub(crate) fn new(client: Client, existing: Existing) -> KeyWriter {
-        KeyWriter { client, existing, filling: Round::default(), running: JoinSet::new(), written: 0, through: 0 }
+        KeyWriter { client, existing, filling: Round::default(), running: JoinSet::new(), done: Done::default() }
     }
 
     /// How many lines are written, at least.
     pub(crate) fn written(&self) -> u64 {
-        self.written
+        self.done.lines
+    }
+
+    /// How many of them have replaced a value. A write that is repeated after an unknown outcome may count its own.
+    pub(crate) fn replaced(&self) -> u64 {
+        self.done.replaced
     }
 
     /// The number of the last line that is written together with all before it.
     pub(crate) fn through(&self) -> u64 {
-        self.through
+        self.done.last
     }
 
     /// Begins to write the line with this number. Waits while many others are under way.
@@ -113,8 +126,8 @@ impl KeyWriter {
     /// Waits for the running round, and begins the next one. Safe to cancel.
     async fn next_round(&mut self) -> Result<(), Failure> {
         if let Some(ended) = self.running.join_next().await {
-            let (lines, last) = ended.map_err(|error| Failure::bug(error.to_string()))??;
-            (self.written, self.through) = (self.written + lines, last);
+            let Done { lines, replaced, last } = ended.map_err(|error| Failure::bug(error.to_string()))??;
+            self.done = Done { lines: self.done.lines + lines, replaced: self.done.replaced + replaced, last };
         }
         if self.filling.lines > 0 {
             self.running.spawn(std::mem::take(&mut self.filling).write(self.client.clone(), self.existing));
@@ -124,10 +137,10 @@ impl KeyWriter {
 }
 
 impl Round {
-    async fn write(self, client: Client, existing: Existing) -> Result<(u64, u64), Failure> {
+    async fn write(self, client: Client, existing: Existing) -> Result<Done, Failure> {
         let writes = self.partitions.into_values().map(|lines| write_in_order(&client, lines, existing));
-        stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect::<()>().await?;
-        Ok((self.lines, self.last))
+        let replaced: Vec<u64> = stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect().await?;
+        Ok(Done { lines: self.lines, replaced: replaced.iter().sum(), last: self.last })
     }
 }
 
@@ -135,20 +148,24 @@ fn bytes_of(line: &KeyLine) -> usize {
     line.key.len() + line.value.as_ref().map_or(0, Bytes::len)
 }
 
-/// The lines belong to one partition.
-async fn write_in_order(client: &Client, lines: Vec<KeyLine>, existing: Existing) -> Result<(), Failure> {
-    let mut rest = &lines[..];
+/// The lines belong to one partition. Returns how many have replaced a value.
+async fn write_in_order(client: &Client, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Failure> {
+    let (mut rest, mut replaced) = (&lines[..], 0);
     while !rest.is_empty() {
         let steps = next_batch(rest);
         let batch;
         (batch, rest) = rest.split_at(steps.len().max(1));
-        if steps.is_empty() || !write_batch(client, steps, existing).await? {
-            for line in batch {
-                write(client, line.clone(), existing).await?;
-            }
+        if !steps.is_empty()
+            && let Some(count) = write_batch(client, steps, existing).await?
+        {
+            replaced += count;
+            continue;
+        }
+        for line in batch {
+            replaced += u64::from(write(client, line.clone(), existing).await?);
         }
     }
-    Ok(())
+    Ok(replaced)
 }
 
 /// The first lines, as far as they fit into a transaction. Each key occurs once, so that watchers see every line.
@@ -170,41 +187,59 @@ fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
     steps.collect()
 }
 
-/// Returns false if the batch is refused. Single writes then succeed, or tell which key is to blame.
-async fn write_batch(client: &Client, then: Vec<TransactionOperation>, existing: Existing) -> Result<bool, Failure> {
-    let guarded = then.iter().filter(|_| existing != Existing::Overwrite);
+/// Returns how many values it has replaced, or `None` if the batch is refused. Single writes then succeed, or tell which key is to
+/// blame.
+async fn write_batch(
+    client: &Client,
+    writes: Vec<TransactionOperation>,
+    existing: Existing,
+) -> Result<Option<u64>, Failure> {
+    let guarded = writes.iter().filter(|_| existing != Existing::Overwrite);
     let conditions = guarded.map(|step| (step.key().clone(), existing.condition())).collect();
-    let transaction = Transaction { conditions, then, ..Transaction::default() };
+    // Unlike a put, an edit doesn't tell whether its key existed.
+    let edits = writes
+        .iter()
+        .filter(|step| existing == Existing::Overwrite && matches!(step, TransactionOperation::Edit { .. }));
+    let looks = edits.map(|step| TransactionOperation::Inspect { key: step.key().clone(), value: Excerpt::Nothing });
+    let transaction = Transaction { conditions, then: [looks.collect(), writes].concat(), ..Transaction::default() };
+    let existed = |result: &&OperationResult| {
+        matches!(result, OperationResult::Put { replaced: true, .. } | OperationResult::Inspected { .. })
+    };
     let mut may_be_written = false;
     loop {
         match client.transact(transaction.clone()).await {
-            Ok(outcome) if outcome.succeeded || !may_be_written => return Ok(outcome.succeeded),
+            Ok(outcome) if outcome.succeeded => return Ok(Some(outcome.results.iter().filter(existed).count() as u64)),
+            Ok(_) if !may_be_written => return Ok(None),
             // Either the earlier attempt has written all keys, or somebody else has written some.
             Ok(_) => {
                 let keys: Vec<_> = transaction.then.iter().map(|step| step.key().clone()).collect();
-                return Ok(client.read_together(&keys).await.map_err(to_failure)?.iter().all(Option::is_some));
+                let found = client.read_together(&keys).await.map_err(to_failure)?;
+                return Ok(found.iter().all(Option::is_some).then_some(0));
             }
             Err(Error::Unknown { .. }) => may_be_written = true,
             Err(Error::Invalid(_) | Error::NotDone { code: ErrorCode::Refused | ErrorCode::Invalid, .. }) => {
-                return Ok(false);
+                return Ok(None);
             }
             Err(error) => return Err(to_failure(error)),
         }
     }
 }
 
-async fn write(client: &Client, line: KeyLine, existing: Existing) -> Result<(), Failure> {
+/// Returns whether it has replaced a value.
+async fn write(client: &Client, line: KeyLine, existing: Existing) -> Result<bool, Failure> {
     let KeyLine { key, value, lifetime, .. } = line;
     let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
     let ttl = match lifetime {
         Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
         _ => None,
     };
-    let version = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await?;
-    match (version, ttl) {
-        (Some(version), Some(ttl)) if ttl > TTL_MAX => prolong(client, key, version, ttl).await,
-        _ => Ok(()),
+    let Some((version, replaced)) = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await? else {
+        return Ok(false);
+    };
+    if let Some(ttl) = ttl.filter(|ttl| *ttl > TTL_MAX) {
+        prolong(client, key, version, ttl).await?;
     }
+    Ok(replaced)
 }
 
 /// Redis clients can set a longer TTL than a put can carry. A transaction can carry it, but not the largest values.
@@ -221,14 +256,14 @@ async fn prolong(client: &Client, key: Bytes, version: Seq, ttl: Duration) -> Re
     }
 }
 
-/// Returns the key's version, unless an existing key was kept.
+/// Returns the key's version and whether it had a value, unless an existing key was kept.
 async fn put(
     client: &Client,
     key: &Bytes,
     value: Bytes,
     ttl: Option<Duration>,
     existing: Existing,
-) -> Result<Option<Seq>, Failure> {
+) -> Result<Option<(Seq, bool)>, Failure> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
@@ -244,8 +279,8 @@ async fn put(
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written => {
                 return Err(Failure::new(Exit::Denied, "the key exists already; somebody else writes to this cluster"));
             }
-            Ok(PutOutcome::ConditionFailed(version)) => return Ok(version),
-            Ok(PutOutcome::Done(written)) => return Ok(Some(written.version)),
+            Ok(PutOutcome::ConditionFailed(version)) => return Ok(version.map(|version| (version, false))),
+            Ok(PutOutcome::Done(written)) => return Ok(Some((written.version, written.replaced))),
         }
     }
 }

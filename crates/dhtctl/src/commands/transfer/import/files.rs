@@ -19,9 +19,16 @@ const OTHERS: [(&[u8], &str); 6] = [
 const SIGNIFICANT_BYTES: usize = 10;
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 
+/// What the user has said about a file.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Hints {
+    pub(super) encoding: Option<&'static Encoding>,
+    pub(super) no_header: bool,
+}
+
 /// # Errors
 /// One line that says what is wrong, and where.
-pub(super) fn read(source: impl Read, encoding: Option<&'static Encoding>, sink: &Sink) -> Result<(), String> {
+pub(super) fn read(source: impl Read, Hints { encoding, no_header }: Hints, sink: &Sink) -> Result<(), String> {
     let unreadable = |error| format!("can't read the input: {error}");
     let mut text = unpack(source, encoding).map_err(unreadable)?;
     let (mut head, mut significant) = (Vec::new(), Vec::new());
@@ -34,20 +41,22 @@ pub(super) fn read(source: impl Read, encoding: Option<&'static Encoding>, sink:
     }
     let is_indented = matches!(head.trim_ascii_start(), [b'{', b'\r' | b'\n', ..]);
     let begins = |text: &str| significant.starts_with(text.as_bytes());
+    let is_line = [r#"{"key""#, r#"{"value""#, r#"{"ttl_ms""#, "{'", "{}", "{key:"].into_iter().any(begins);
     let text = Cursor::new(head).chain(text);
     if [r#"{"header""#, r#"{"kvs""#, r#"{"count""#, "[{", "[]", "[[", "[\""].into_iter().any(begins) {
         json::read_documents(text, sink)
-    } else if is_indented {
+    } else if is_indented || begins("{\"") && !is_line {
         json::read_objects(text, sink)
-    } else if significant.is_empty() || ["{\"", "{'", "{}", "{key:"].into_iter().any(begins) {
+    } else if significant.is_empty() || is_line {
         json::read_lines(text, sink)
     } else if begins("```") {
         Err("line 1 is a Markdown fence; remove the lines with ```".to_owned())
     } else if begins("//") || begins("#") {
-        table::read(text, sink).map_err(|why| format!("{why}; if the file is JSON, remove the comment at its top"))
+        table::read(text, no_header, sink)
+            .map_err(|why| format!("{why}; if the file is JSON, remove the comment at its top"))
     } else {
         // A key with a hash tag begins with a brace, too.
-        table::read(text, sink)
+        table::read(text, no_header, sink)
     }
 }
 
@@ -69,11 +78,23 @@ mod tests {
     use proptest::prelude::*;
     use std::io::Write;
 
-    fn keys_from(source: impl Read, first_number: u64) -> Result<Vec<KeyLine>, String> {
+    /// The keys, and all remarks.
+    fn read_all(source: impl Read, first_number: u64, hints: Hints) -> Result<(Vec<KeyLine>, String), String> {
         let (sender, mut found) = tokio::sync::mpsc::channel(1000);
-        read(source, None, &Sink::new(sender, first_number))?;
-        let key = |found| if let Found::Key(_, line) = found { Some(line) } else { None };
-        Ok(std::iter::from_fn(|| found.try_recv().ok()).filter_map(key).collect())
+        read(source, hints, &Sink::new(sender, first_number))?;
+        let (mut lines, mut remarks) = (Vec::new(), String::new());
+        while let Ok(found) = found.try_recv() {
+            match found {
+                Found::Key { line, .. } => lines.push(line),
+                Found::Remark(remark) => remarks += &remark,
+                _ => {}
+            }
+        }
+        Ok((lines, remarks))
+    }
+
+    fn keys_from(source: impl Read, first_number: u64) -> Result<Vec<KeyLine>, String> {
+        read_all(source, first_number, Hints::default()).map(|(lines, _)| lines)
     }
 
     fn line(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> KeyLine {
@@ -100,6 +121,14 @@ mod tests {
             "sep=;\rkey;value\rn;Zoë\rkey;value\rp;8080\r",
             "key, value\nn, Zoë\np, 8080\n",
             "n\tZoë\np\t8080\n",
+            "\u{feff}key,value\nn,Zoë\n\u{feff}\"Key\",\"Value\"\np,8080\n",
+            "n,Zoë\n\u{feff}p,8080\n",
+            "| key | value |\n|:--|--:|\n| n | Zoë |\n| p |  8080 |\n",
+            "key | value\n--- | ---\nn | Zoë\np | 8080\n",
+            "|key|value|\n|-|-|\n|n|Zoë|\n|p|8080|\n",
+            "+-----+-------+\n| key | value |\n+-----+-------+\n| n   | Zoë   |\n| p   | 8080  |\n+-----+-------+\n",
+            r#"{"n":"Zoë","p":8080}"#,
+            "{\n  \"n\": \"Zoë\",\n  \"p\": \"8080\"\n}\n",
         ] {
             let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for saved in [text.as_bytes(), &utf16, &gzip(text)] {
@@ -129,13 +158,43 @@ mod tests {
             (b"```csv\nkey,value\na,1\n```\n", "Markdown"),
             (b"// keys\n{\"key\":\"a\",\"value\":\"1\"}\n", "comment"),
             (b"a,b,c\n", "key and value"),
+            (b"key,description\na,what it is\n", "line 1 looks like a header"),
+            (b"Settings\nKey;Wert;Notiz\na;1;x\n", "line 2 looks like a header"),
+            (b"Setting,Value\na,1\n", "--no-header"),
+            (b"name,comment\na,what it is\n", "header"),
+            (b"Option | Wert\n--- | ---\na | 1\n", "header"),
+            (b"key,value\na,1\nvalue,key\n2,b\n", "line 3: it looks like the header of another table"),
+            (b"key,value\na,1\nkey,description\na,what it is\n", "line 3: it looks like the header"),
+            (b"| key | value |\n|---|---|\n| a | `1` |\n", "line 3: a cell has Markdown"),
+            (b"key,value,ttl_ms\na,1,60.000\n", "line 2: the TTL"),
+            (br#"{"key":"a","value":"1","ttl_ms":1.5}"#, "ttl_ms"),
+            (br#"{"name":"a","value":"1"}"#, "unknown field `name`"),
+            (b"{\"id\":1,\"x\":2}\n{\"id\":2,\"x\":3}\n", "several objects"),
+            (br#"{"a":"1","data":{"b":"2"}}"#, "entry 2: the field `data` has"),
+            (br#"{"a":null}"#, "entry 1: it has no value"),
             (b"PK\x03\x04", "save it as CSV"),
             (&packed[..packed.len() - 3], "can't read"),
         ] {
             let error = keys_from(text, 1).unwrap_err();
             assert!(error.contains(expected), "{}: {error}", text.escape_ascii());
         }
-        assert_eq!(keys_from(&b"{\"ke\n\xff\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
+        assert_eq!(keys_from(&b"{\"key\"\n\xff\n{\"key\":\"a\",\"value\":1}"[..], 3), Ok(vec![line("a", "1")]));
+    }
+
+    #[test]
+    fn doubtful_rows_are_read_with_a_warning_or_a_flag() {
+        let (lines, remarks) = read_all(&b"key,value\na,1\nTotal:,1\n"[..], 1, Hints::default()).unwrap();
+        assert!(lines.len() == 2 && remarks.contains("line 3 looks like a row of totals"), "{remarks}");
+        let without_header = read_all(&b"key,value\n--,--\n"[..], 1, Hints { no_header: true, encoding: None });
+        assert_eq!(without_header, Ok((vec![line("key", "value"), line("--", "--")], String::new())));
+        assert_eq!(keys_from(&b"Setting,Value\na,1\n"[..], 2), Ok(vec![line("a", "1")]));
+        assert_eq!(keys_from(&b"name,Ann\nkey,secret\n"[..], 1), Ok(vec![line("name", "Ann"), line("key", "secret")]));
+        for pandas in ["key,value,ttl_ms\na,1,60000.0\n", r#"[{"key":"a","value":1,"ttl_ms":60000.0}]"#] {
+            assert_eq!(
+                keys_from(pandas.as_bytes(), 1).unwrap()[0].lifetime,
+                Some(types::Lifetime::Milliseconds(60_000))
+            );
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::sink::{Found, NOT_UTF8, Sink};
 use crate::commands::transfer::key_lines::{KeyLine, LINE_BYTES_MAX};
-use client::json::from_base64;
+use client::json::{encoded_bytes, from_base64, to_bytes};
 use daemon::input::TextLines;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -31,11 +31,58 @@ pub(super) fn read_lines(text: impl BufRead, sink: &Sink) -> Result<(), String> 
     Ok(())
 }
 
-/// JSON lines that were indented, as by `jq`.
+/// JSON lines that were indented, as by `jq`, or one object whose fields are the keys.
 pub(super) fn read_objects(text: impl Read, sink: &Sink) -> Result<(), String> {
     let entries = Entries::new(sink);
-    let mut objects = serde_json::Deserializer::from_reader(entries.limit(text)).into_iter::<Box<RawValue>>();
-    objects.try_for_each(|entry| entries.take(&entry.map_err(|error| explain(&error))?))
+    let objects = serde_json::Deserializer::from_reader(entries.limit(text)).into_iter::<Box<RawValue>>();
+    let mut objects = objects.map(|object| object.map_err(|error| explain(&error)));
+    let Some(first) = objects.next().transpose()? else { return Ok(()) };
+    let is_of_entry = |name: &str| ["key", "value"].contains(&name.to_lowercase().as_str());
+    match serde_json::from_str(first.get()) {
+        Ok(Fields(fields)) if !fields.iter().any(|(name, _)| is_of_entry(name)) => match objects.next().transpose()? {
+            Some(_) => {
+                Err("there are several objects without the fields key and value; rename their fields".to_owned())
+            }
+            None => read_fields(fields, sink),
+        },
+        _ => entries.take(&first).and_then(|()| objects.try_for_each(|entry| entries.take(&entry?))),
+    }
+}
+
+fn read_fields(fields: Vec<(String, &RawValue)>, sink: &Sink) -> Result<(), String> {
+    sink.send(Found::Format("a JSON object"));
+    (1..).zip(fields).try_for_each(|(number, (name, json))| {
+        let value = encoded_bytes(json).map(|bytes| bytes.map(Some)).unwrap_or_else(|| match json.get() {
+            "null" => Ok(None),
+            // It may be one value, or hold more keys.
+            nested if nested.starts_with(['{', '[']) => Err(format!(
+                "the field `{name:.40}` has a list or an object; to store that as JSON text, write {{\"key\":…,\"value\":…}}"
+            )),
+            _ => to_bytes(json).map(Some),
+        });
+        sink.key("entry", number, value.and_then(|value| KeyLine::new(name.into(), value, None, 0)))
+    })
+}
+
+/// The fields of an object in their order, also those that come twice.
+struct Fields<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Fields(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self, A::Error> {
+        std::iter::from_fn(|| object.next_entry().transpose()).collect::<Result<_, _>>().map(Fields)
+    }
 }
 
 /// Arrays of entries, and answers of etcd.

@@ -1,60 +1,51 @@
 //! `import`: brings keys from files and from other stores.
 //!
-//! A thread reads the source ([`files`] or [`redis_server`]) and hands what it finds to a [`Sink`]. This module writes it.
+//! A thread reads the [`source`] and hands what it finds to a sink. This module writes it. A file is read twice: the first pass is
+//! a dry run, so a mistake in any line is found before the first write.
 
 mod files;
 mod json;
 mod namespaces;
 mod redis_server;
 mod sink;
+mod source;
 mod table;
+mod tally;
 
 use crate::commands::transfer::key_lines::KeyLine;
 use crate::commands::transfer::key_writer::{Existing, KeyWriter};
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted};
-use crate::terminal::progress::Progress;
 use clap::Args;
-use daemon::input::{self, Encoding};
+use client::Client;
 use daemon::{Exit, Failure};
 use etcd_front::Namespaces;
 use namespaces::{NamespaceImport, Verdict};
 use serde_json::json;
-use sink::{Found, Sink};
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use tokio::sync::mpsc;
+use sink::Found;
+use source::{Reading, Source, SourceFlags};
+use tally::Tally;
 
-/// Keys that are read ahead.
-const WAITING_MAX: usize = 64;
 /// Keys that a dry run shows to people.
 const SHOWN_MAX: usize = 20;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "These formats are recognised, also if they are gzipped:\n\
-    \x20 JSON lines    {\"key\":\"a\",\"value\":\"1\",\"ttl_ms\":60000}, as dhtctl export writes them\n\
-    \x20 a JSON array  of such objects\n\
-    \x20 CSV and TSV   with the columns key, value and optionally ttl_ms\n\
+    \x20 JSON lines     {\"key\":\"a\",\"value\":\"1\",\"ttl_ms\":60000}, as dhtctl export writes them\n\
+    \x20 a JSON array   of such objects\n\
+    \x20 a JSON object  {\"a\":\"1\",\"b\":\"2\"}\n\
+    \x20 CSV and TSV    with the columns key, value and optionally ttl_ms\n\
     \x20 the output of `etcdctl get -w json` and of `consul kv export`\n\n\
     Each key is written like a setr, so existing keys get the new values. ttl_ms counts from now. Keys that depend on a \
     lease are left out, because leases belong to their cluster. So are the keys of etcd namespaces, which begin with _etcd/{.\n\n\
-    If an import fails, it says with which --from-line it continues. To repeat lines is harmless.")]
+    A file is checked completely before the first write. A pipe is written as it arrives. If an import fails halfway, it says \
+    with which --from-line it continues. To repeat lines is harmless.")]
 pub(crate) struct ImportFlags {
-    /// The file with the keys; without it, they come from standard input.
-    file: Option<PathBuf>,
-    /// Copy the strings and hashes of a running Redis: redis://[USER:PASSWORD@]HOST:PORT[/DATABASE]. The variable
-    /// REDISCLI_AUTH can have the password.
-    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "from_line", "encoding"])]
-    from: Option<String>,
+    #[command(flatten)]
+    source: SourceFlags,
     /// Read everything and show what was understood, but write nothing. --output raw prints all keys as JSON lines.
     #[arg(long)]
     dry_run: bool,
-    /// Begin with this line, or with this entry of a JSON array, to continue an import.
-    #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
-    from_line: u64,
-    /// The encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252.
-    #[arg(long, value_name = "NAME", value_parser = encoding)]
-    encoding: Option<&'static Encoding>,
     /// Bring in the etcd namespaces that don't exist here. Only export --from-dir is sure to have them whole.
     #[arg(long, conflicts_with = "from")]
     namespaces: bool,
@@ -62,94 +53,94 @@ pub(crate) struct ImportFlags {
     cluster: ClusterFlags,
 }
 
-fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
-    Encoding::for_label(name.as_bytes()).ok_or("unknown encoding; examples are windows-1252, macintosh and shift_jis")
-}
-
 pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exit, Failure> {
-    let writer = match flags.dry_run {
+    let client = match flags.dry_run && !flags.namespaces {
         true => None,
-        false => Some(KeyWriter::new(globals.connect(&flags.cluster).await?, Existing::Overwrite)),
+        false => Some(globals.connect(&flags.cluster).await?),
     };
-    let namespaces = match flags.namespaces {
-        true => Some(NamespaceImport::new(Namespaces::new(globals.connect(&flags.cluster).await?))),
-        false => None,
+    let mut source = Source::open(flags.source, globals.timeout)?;
+    let for_namespaces = client.as_ref().filter(|_| flags.namespaces);
+    let Some(client) = client.clone().filter(|_| !flags.dry_run) else {
+        let mut pass = Pass::new(for_namespaces, Target::Preview(globals.output, Vec::new()), Tally::default());
+        pass.run(source.read()?).await?;
+        return pass.report(globals.output);
     };
-    let mut import = Import { writer, namespaces, output: globals.output, ..Import::default() };
-    let (found, progress) = start_reading(&flags, globals)?;
-    let outcome = tokio::select! {
-        outcome = import.take_all(found, progress) => outcome,
-        Ok(_) = daemon::shutdown::requested(false) => Err(Failure::new(Exit::Unknown, "the import was interrupted")),
-    };
-    import.remarks.iter().for_each(|remark| output::note(remark));
-    for (kind, count) in &import.left_out {
-        output::note(&format!("left out {} {kind}", counted(*count, "key")));
+    let mut tally = Tally::default();
+    if source.can_be_read_twice() {
+        let checked = Pass::new(for_namespaces, Target::Nowhere, tally).run(source.read()?).await;
+        checked.map_err(|Failure { exit, message }| Failure::new(exit, message + "; nothing was imported"))?;
+        tally = Tally::without_remarks();
     }
-    outcome.map_err(|Failure { exit, message }| {
-        let advice = match import.writer.as_ref().filter(|writer| writer.written() > 0) {
-            Some(_) if flags.from.is_some() => "; some keys are imported, and it is safe to begin again".to_owned(),
+    let writer = KeyWriter::new(client, Existing::Overwrite);
+    let mut pass = Pass::new(for_namespaces, Target::Cluster(writer), tally);
+    pass.run(source.read()?).await.map_err(|Failure { exit, message }| {
+        let advice = match pass.target.writer().filter(|writer| writer.written() > 0) {
+            Some(_) if !source.has_lines() => "; some keys are imported, and it is safe to begin again".to_owned(),
             Some(writer) => format!("; afterwards, continue with --from-line {}", writer.through() + 1),
             None => String::new(),
         };
         Failure::new(exit, message + &advice)
     })?;
-    import.report()
+    pass.report(globals.output)
 }
 
-/// Reads on a thread of its own, because the sources block. The progress that it returns counts keys.
-fn start_reading(flags: &ImportFlags, globals: &GlobalFlags) -> Result<(mpsc::Receiver<Found>, Progress), Failure> {
-    let (sender, found) = mpsc::channel(WAITING_MAX);
-    let sink = Sink::new(sender, flags.from_line);
-    if let Some(url) = flags.from.clone() {
-        let timeout = globals.timeout;
-        std::thread::spawn(move || sink.end(redis_server::read(&url, timeout, &sink)));
-        return Ok((found, Progress::of_keys()));
+/// Where the keys go.
+enum Target {
+    Cluster(KeyWriter),
+    /// A dry run, with the lines that it will show.
+    Preview(Format, Vec<String>),
+    Nowhere,
+}
+
+impl Target {
+    fn writer(&mut self) -> Option<&mut KeyWriter> {
+        if let Target::Cluster(writer) = self { Some(writer) } else { None }
     }
-    let (path, encoding) = (flags.file.clone().unwrap_or_else(|| "-".into()), flags.encoding);
-    let source =
-        input::open(&path).map_err(|error| Failure::usage(format!("can't read {}: {error}", path.display())))?;
-    let (of_bytes, of_keys) = match path.metadata().ok().filter(std::fs::Metadata::is_file) {
-        Some(file) => (Progress::of_bytes(file.len()), Progress::hidden()),
-        None => (Progress::hidden(), Progress::of_keys()),
-    };
-    std::thread::spawn(move || {
-        sink.end(files::read(of_bytes.reading(source), encoding, &sink).map_err(Failure::usage));
-    });
-    Ok((found, of_keys))
 }
 
-#[derive(Default)]
-struct Import {
-    /// `None` in a dry run.
-    writer: Option<KeyWriter>,
+/// One reading of the source.
+struct Pass {
+    target: Target,
     /// `None` without `--namespaces`.
     namespaces: Option<NamespaceImport>,
-    output: Format,
+    imported_namespaces: Vec<String>,
     format: &'static str,
-    keys: usize,
-    shown: Vec<String>,
-    left_out: BTreeMap<String, usize>,
-    remarks: Vec<String>,
+    tally: Tally,
 }
 
-impl Import {
-    async fn take_all(&mut self, mut source: mpsc::Receiver<Found>, progress: Progress) -> Result<(), Failure> {
+impl Pass {
+    fn new(for_namespaces: Option<&Client>, target: Target, tally: Tally) -> Pass {
+        let namespaces = for_namespaces.map(|client| NamespaceImport::new(Namespaces::new(client.clone())));
+        Pass { target, namespaces, imported_namespaces: Vec::new(), format: "", tally }
+    }
+
+    async fn run(&mut self, reading: Reading) -> Result<(), Failure> {
+        let outcome = tokio::select! {
+            outcome = self.take_all(reading) => outcome,
+            Ok(_) = daemon::shutdown::requested(false) => Err(Failure::new(Exit::Unknown, "the import was interrupted")),
+        };
+        self.tally.sum_up(outcome.is_ok());
+        outcome?;
+        self.imported_namespaces = self.namespaces.as_ref().map_or(Ok(Vec::new()), NamespaceImport::finish)?;
+        Ok(())
+    }
+
+    async fn take_all(&mut self, Reading { mut found, progress }: Reading) -> Result<(), Failure> {
         loop {
-            let found = match &mut self.writer {
-                Some(writer) => writer.continue_until(source.recv()).await?,
-                None => source.recv().await,
+            let next = match self.target.writer() {
+                Some(writer) => writer.continue_until(found.recv()).await?,
+                None => found.recv().await,
             };
-            match found.ok_or_else(|| Failure::bug("the reader of an import has ended early"))? {
+            match next.ok_or_else(|| Failure::bug("the reader of an import has ended early"))? {
                 Found::Format(format) => self.format = format,
-                Found::Key(number, line) => {
-                    self.take_key(number, line).await?;
+                Found::Key { unit, number, line } => {
+                    self.take_key(unit, number, line).await?;
                     progress.add(1);
                 }
-                Found::LeftOut(kind) => *self.left_out.entry(kind).or_default() += 1,
-                Found::Remark(remark) if self.remarks.contains(&remark) => {}
-                Found::Remark(remark) => self.remarks.push(remark),
+                Found::LeftOut(kind) => self.tally.leave_out(kind),
+                Found::Remark(remark) => self.tally.remark(remark),
                 Found::End(outcome) => {
-                    if let Some(writer) = &mut self.writer {
+                    if let Some(writer) = self.target.writer() {
                         writer.finish().await?;
                     }
                     return outcome;
@@ -158,50 +149,52 @@ impl Import {
         }
     }
 
-    async fn take_key(&mut self, number: u64, line: KeyLine) -> Result<(), Failure> {
+    async fn take_key(&mut self, unit: Option<&str>, number: u64, line: KeyLine) -> Result<(), Failure> {
         let verdict = match &mut self.namespaces {
             _ if !types::namespaces::contains(&line.key) => Verdict::Write,
-            Some(namespaces) => namespaces.take(&line, self.writer.as_mut()).await?,
+            Some(namespaces) => namespaces.take(&line, self.target.writer()).await?,
             None => Verdict::LeaveOut("of etcd namespaces; --namespaces brings in those that don't exist".to_owned()),
         };
         if let Verdict::LeaveOut(kind) = verdict {
-            *self.left_out.entry(kind).or_default() += 1;
+            self.tally.leave_out(kind);
             return Ok(());
         }
-        self.keys += 1;
-        match &mut self.writer {
-            Some(_) if matches!(verdict, Verdict::Done) => {}
-            Some(writer) => writer.write(number, line).await?,
-            None if self.output == Format::Raw => output::write(line.to_line().as_bytes())?,
-            None if self.keys <= SHOWN_MAX => self.shown.push(format!("\n  {:.200}", line.to_line().trim_end())),
-            None => {}
+        self.tally.add(&line.key, unit.map(|unit| (unit, number)));
+        match &mut self.target {
+            Target::Cluster(writer) if matches!(verdict, Verdict::Write) => writer.write(number, line).await?,
+            Target::Preview(Format::Raw, _) => output::write(line.to_line().as_bytes())?,
+            Target::Preview(_, shown) if shown.len() < SHOWN_MAX => {
+                shown.push(format!("\n  {:.200}", line.to_line().trim_end()));
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    fn report(&self) -> Result<Exit, Failure> {
-        let (keys, format, left_out) = (self.keys, self.format, self.left_out.values().sum::<usize>());
-        let namespaces = self.namespaces.as_ref().map(NamespaceImport::finish).transpose()?.unwrap_or_default();
+    fn report(&self, output: Format) -> Result<Exit, Failure> {
+        let (keys, left_out, namespaces) = (self.tally.keys(), self.tally.left_out(), &self.imported_namespaces);
+        let (all, format) = (counted(keys, "key"), self.format);
         let with = match namespaces.len() {
             0 => String::new(),
             count => format!(", with {} ({})", counted(count, "etcd namespace"), namespaces.join(", ")),
         };
-        if self.writer.is_some() {
-            let json = || json!({ "imported": keys, "left_out": left_out, "format": format, "namespaces": namespaces });
-            return output::print(
-                self.output,
-                || format!("imported {}{with}", counted(keys, "key")),
-                json,
-                || vec![keys.to_string()],
-            );
+        let mut json = json!({ "left_out": left_out, "format": format, "namespaces": namespaces });
+        match &self.target {
+            Target::Cluster(writer) => {
+                // A key that comes again replaces only its earlier line.
+                let overwritten = (writer.replaced() as usize).saturating_sub(self.tally.repeats()).min(keys);
+                let new = keys - overwritten;
+                (json["imported"], json["new"], json["overwritten"]) = (keys.into(), new.into(), overwritten.into());
+                let text = || format!("imported {all}{with}: {new} new, {overwritten} overwritten");
+                output::print(output, text, || json, || vec![keys.to_string()])
+            }
+            Target::Preview(_, shown) => {
+                json["would_import"] = keys.into();
+                let more = if keys > SHOWN_MAX { "\n  …" } else { "" };
+                let text = || format!("would import {all} from {format}{with}{}{more}", shown.concat());
+                output::print(output, text, || json, Vec::new)
+            }
+            Target::Nowhere => Ok(Exit::Done),
         }
-        let more = if keys > SHOWN_MAX { "\n  …" } else { "" };
-        let text = || format!("would import {} from {format}{with}{}{more}", counted(keys, "key"), self.shown.concat());
-        output::print(
-            self.output,
-            text,
-            || json!({ "would_import": keys, "left_out": left_out, "format": format, "namespaces": namespaces }),
-            Vec::new,
-        )
     }
 }

@@ -4,7 +4,8 @@ use super::sink::{Found, Sink};
 use crate::commands::transfer::key_lines::KeyLine;
 use bytes::Bytes;
 use daemon::{Exit, Failure};
-use redis::{Connection, IntoConnectionInfo, RedisResult, Value, cmd, from_owned_redis_value, pipe};
+use door::Database;
+use redis::{Connection, IntoConnectionInfo, RedisResult, Value, cmd, from_owned_redis_value, from_redis_value, pipe};
 use std::time::Duration;
 use types::hash;
 use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};
@@ -13,24 +14,39 @@ use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};
 const BATCH_KEYS: usize = 64;
 const BEYOND_LIMITS: &str =
     "beyond our limits: a name has 1 to 1,024 bytes, a string 1 MiB, a hash 10,000 fields and 512 KiB";
+const EXPIRING_FIELDS: &str = "of the type hash whose fields have TTLs of their own; here only keys expire, so remove those TTLs with HPERSIST first";
+
+type Fields = std::collections::BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(super) fn read(url: &str, timeout: Duration, sink: &Sink) -> Result<(), Failure> {
     // The URL may have a password, so no error repeats it.
     let invalid = |error| Failure::usage(format!("--from: {error}; write it as redis://HOST:PORT"));
     let mut server = url.trim().into_connection_info().map_err(invalid)?;
     server.redis.password = server.redis.password.or_else(|| std::env::var("REDISCLI_AUTH").ok());
-    let (address, database) = (server.addr.to_string(), server.redis.db);
+    let (address, number) = (server.addr.to_string(), server.redis.db);
+    let database = Database::new(number).ok_or_else(|| {
+        Failure::usage(format!(
+            "--from: the databases here are 0 to 15; move the keys of {number} into one of those first"
+        ))
+    })?;
+    if number != 0 {
+        let stored = database.key("NAME".into());
+        sink.remark(format!(
+            "the keys go into database {number}; other protocols see them as {}",
+            stored.escape_ascii()
+        ));
+    }
     let copy = || {
         let mut connection = redis::Client::open(server)?.get_connection_with_timeout(timeout)?;
         connection.set_read_timeout(Some(timeout))?;
         sink.send(Found::Format("Redis"));
         // Not every user may ask for this.
-        remark_on_other_keys(&cmd("INFO").query::<String>(&mut connection).unwrap_or_default(), database, sink);
+        remark_on_other_keys(&cmd("INFO").query::<String>(&mut connection).unwrap_or_default(), number, sink);
         let mut cursor = 0;
         loop {
             let (next, keys): (u64, Vec<Vec<u8>>) =
                 cmd("SCAN").arg(cursor).arg("COUNT").arg(1000).query(&mut connection)?;
-            keys.chunks(BATCH_KEYS).try_for_each(|keys| read_keys(&mut connection, keys, sink))?;
+            keys.chunks(BATCH_KEYS).try_for_each(|keys| read_keys(&mut connection, database, keys, sink))?;
             if next == 0 {
                 return RedisResult::Ok(());
             }
@@ -53,15 +69,21 @@ fn remark_on_other_keys(info: &str, database: i64, sink: &Sink) {
     }
     let databases = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
     for (other, _) in databases.filter(|(number, _)| number.parse() != Ok(database)) {
-        sink.remark(format!("database {other} also has keys; a URL that ends in /{other} imports them"));
+        sink.remark(format!(
+            "database {other} also has keys; a URL that ends in /{other} imports them into database {other}"
+        ));
     }
 }
 
-fn read_keys(connection: &mut Connection, keys: &[Vec<u8>], sink: &Sink) -> RedisResult<()> {
+fn read_keys(connection: &mut Connection, database: Database, keys: &[Vec<u8>], sink: &Sink) -> RedisResult<()> {
     let kinds: Vec<String> = ask(connection, keys.iter().map(|key| ("TYPE", key)))?;
     let mut wanted = Vec::new();
     for (key, kind) in keys.iter().zip(kinds) {
         match kind.as_str() {
+            // It would overwrite a key of another database.
+            _ if Database::split(&database.key(key.clone().into())).0 != database => {
+                sink.send(Found::LeftOut(format!("that begin with {}", Database::RESERVED_PREFIX)));
+            }
             "string" | "hash" => wanted.push((key, kind == "hash")),
             "none" => {}
             other => sink.send(Found::LeftOut(format!("of the type {other:.40}"))),
@@ -77,15 +99,47 @@ fn read_keys(connection: &mut Connection, keys: &[Vec<u8>], sink: &Sink) -> Redi
     let values = wanted.iter().map(|(key, is_hash)| (if *is_hash { "HGETALL" } else { "GET" }, *key));
     let values: Vec<Value> = ask(connection, values)?;
     let ttls: Vec<i64> = ask(connection, wanted.iter().map(|(key, _)| ("PTTL", *key)))?;
+    let hashes = wanted.iter().zip(&values).filter(|((_, is_hash), _)| *is_hash);
+    let expiring = with_expiring_fields(connection, hashes.map(|((key, _), fields)| (*key, fields)), sink)?;
     for (((key, is_hash), value), ttl_ms) in wanted.into_iter().zip(values).zip(ttls) {
         let is_gone = matches!(ttl_ms, -2 | 0) || value == Value::Nil || value == Value::Array(Vec::new());
-        if !is_gone {
-            let line = |value| KeyLine::new(key.clone().into(), Some(value), u64::try_from(ttl_ms).ok(), 0).ok();
-            let line = stored(value, is_hash)?.and_then(line);
-            sink.send(line.map_or_else(|| Found::LeftOut(BEYOND_LIMITS.to_owned()), |line| Found::Key(0, line)));
+        if expiring.contains(&key) {
+            sink.send(Found::LeftOut(EXPIRING_FIELDS.to_owned()));
+        } else if !is_gone {
+            let (key, ttl_ms) = (database.key(key.clone().into()), u64::try_from(ttl_ms).ok());
+            sink.send(match stored(value, is_hash)?.and_then(|value| KeyLine::new(key, Some(value), ttl_ms, 0).ok()) {
+                Some(line) => Found::Key { unit: None, number: 0, line },
+                None => Found::LeftOut(BEYOND_LIMITS.to_owned()),
+            });
         }
     }
     Ok(())
+}
+
+/// The hashes in which a field has a TTL of its own. Each comes with its answer to `HGETALL`.
+fn with_expiring_fields<'a, 'b>(
+    connection: &mut Connection,
+    hashes: impl Iterator<Item = (&'a Vec<u8>, &'b Value)>,
+    sink: &Sink,
+) -> RedisResult<Vec<&'a Vec<u8>>> {
+    let (mut pipeline, mut keys) = (pipe(), Vec::new());
+    for (key, fields) in hashes {
+        let names: Vec<Vec<u8>> = from_redis_value::<Fields>(fields)?.into_keys().collect();
+        if !names.is_empty() {
+            pipeline.cmd("HPTTL").arg(key).arg("FIELDS").arg(names.len()).arg(names);
+            keys.push(key);
+        }
+    }
+    let ttls: Vec<Vec<i64>> = match if keys.is_empty() { Ok(Vec::new()) } else { pipeline.query(connection) } {
+        // Before Redis 7.4, fields have no TTLs.
+        Err(error) if error.detail().is_some_and(|why| why.starts_with("unknown command")) => Vec::new(),
+        Err(error) if error.code() == Some("NOPERM") => {
+            sink.remark("warning: this user may not use HPTTL, so fields with a TTL of their own become permanent");
+            Vec::new()
+        }
+        ttls => ttls?,
+    };
+    Ok(keys.into_iter().zip(ttls).filter(|(_, ttls)| ttls.iter().any(|ttl| *ttl >= 0)).map(|(key, _)| key).collect())
 }
 
 /// Sends commands with one key each, in a pipeline.
@@ -103,7 +157,7 @@ fn ask<'a, T: redis::FromRedisValue>(
 /// The bytes to store, if the value fits.
 fn stored(value: Value, is_hash: bool) -> RedisResult<Option<Bytes>> {
     if is_hash {
-        let fields: std::collections::BTreeMap<Vec<u8>, Vec<u8>> = from_owned_redis_value(value)?;
+        let fields: Fields = from_owned_redis_value(value)?;
         return Ok(hash::encode(&fields.iter().map(|(name, value)| (&name[..], &value[..])).collect()).ok());
     }
     let string: Vec<u8> = from_owned_redis_value(value)?;

@@ -11,8 +11,12 @@ pub(super) const NOT_UTF8: &str =
 #[derive(Debug)]
 pub(super) enum Found {
     Format(&'static str),
-    /// With the number of its line or entry.
-    Key(u64, KeyLine),
+    /// `unit` is "line" or "entry". The keys of a server have none.
+    Key {
+        unit: Option<&'static str>,
+        number: u64,
+        line: KeyLine,
+    },
     /// A key that can't be imported. The text follows "left out 3 keys".
     LeftOut(String),
     /// Something that the user may not expect. It is shown once.
@@ -39,10 +43,15 @@ impl Sink {
         self.send(Found::Remark(text.into()));
     }
 
+    /// Whether `--from-line` skips this line.
+    pub(super) fn skips(&self, number: u64) -> bool {
+        number < self.first_number
+    }
+
     /// Takes the line or entry with this number. Before `--from-line`, even a wrong one is skipped.
-    pub(super) fn key(&self, unit: &str, number: u64, line: Result<KeyLine, String>) -> Result<(), String> {
+    pub(super) fn key(&self, unit: &'static str, number: u64, line: Result<KeyLine, String>) -> Result<(), String> {
         match line {
-            _ if number < self.first_number => {}
+            _ if self.skips(number) => {}
             Err(why) => return Err(format!("{unit} {number}: {why}")),
             Ok(KeyLine { value: None, .. }) => {
                 return Err(format!("{unit} {number}: it has no value; add one, or remove the {unit}"));
@@ -50,7 +59,7 @@ impl Sink {
             Ok(line) if line.lease().is_some() => {
                 self.send(Found::LeftOut("that depended on leases of the old cluster".to_owned()));
             }
-            Ok(line) => self.send(Found::Key(number, line)),
+            Ok(line) => self.send(Found::Key { unit: Some(unit), number, line }),
         }
         Ok(())
     }

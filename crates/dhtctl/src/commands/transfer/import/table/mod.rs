@@ -1,0 +1,241 @@
+//! CSV, TSV and the tables of Markdown, as spreadsheets save them and people type them.
+//!
+//! The row that names the columns `key` and `value` also tells the delimiter. Without such a row, exactly one delimiter must
+//! give two columns, and the first row must not look like a header: its second column may hold anything but values.
+
+mod rows;
+
+use super::sink::{Found, NOT_UTF8, Sink};
+use crate::commands::transfer::key_lines::{KeyLine, milliseconds};
+use bytes::Bytes;
+use rows::{Row, Rows};
+use std::io::Read;
+
+const DELIMITERS: [u8; 4] = *b"\t;,|";
+/// How much is looked at to find the layout.
+const HEAD_BYTES: usize = 64 << 10;
+const HEAD_ROWS: usize = 30;
+/// Without a header, the keys begin within this many rows.
+const TITLE_ROWS: usize = 3;
+const KNOWN_COLUMNS: [&str; 4] = ["key", "value", "ttl", "ttl_ms"];
+/// A row that has only such cells is probably a header.
+const USUAL_COLUMNS: [&str; 9] = ["key", "name", "value", "ttl", "ttl_ms", "description", "comment", "note", "notes"];
+const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand_total", "sum"];
+/// A cell that is longer is none of these words.
+const WORD_BYTES_MAX: usize = 40;
+const UNKNOWN_LAYOUT: &str = "the format is not recognised; if it is a table, add a row that names the columns key and value; \
+                              dhtctl import --help lists all formats";
+
+/// The first rows, as each delimiter splits them.
+type Tables = [(u8, Vec<Row>); DELIMITERS.len()];
+
+pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), String> {
+    let (head, text) =
+        daemon::input::peek(text, HEAD_BYTES).map_err(|error| format!("can't read the input: {error}"))?;
+    let tables = DELIMITERS.map(|delimiter| {
+        let mut rows = Rows::new(&head[..], delimiter);
+        (delimiter, std::iter::from_fn(|| rows.next().ok()?).take(HEAD_ROWS).collect())
+    });
+    let layout = if no_header { Layout::of_two_columns(&tables)? } else { Layout::find(&tables, sink)? };
+    sink.send(Found::Format(if layout.delimiter == b'\t' { "TSV" } else { "CSV" }));
+    let (mut rows, mut header_line, mut is_drawn) = (Rows::new(text, layout.delimiter), None, false);
+    while let Some(row) = rows.next()? {
+        let follows_header = header_line.is_some_and(|line| row.line == line + 1);
+        let is_header = layout.has_header && is_usual_header(&row, &layout.names);
+        if is_header && column_names(&row) == layout.names {
+            header_line = Some(row.line);
+        } else if layout.has_header && is_rule(&row, layout.delimiter, follows_header) {
+            is_drawn = layout.delimiter == b'|';
+        } else if row.line < layout.first_line {
+            sink.remark(format!("line {} is skipped as a title", row.line));
+        } else if is_header {
+            let why = "it looks like the header of another table; import each table by itself";
+            sink.key("line", row.line, Err(why.to_owned()))?;
+        } else {
+            let line = layout.key_line(&row, is_drawn);
+            line.iter().filter(|_| !sink.skips(row.line)).for_each(|line| warn_about_key(&line.key, row.line, sink));
+            sink.key("line", row.line, line)?;
+        }
+    }
+    Ok(())
+}
+
+fn warn_about_key(key: &[u8], line: u64, sink: &Sink) {
+    if String::from_utf8_lossy(key).trim().len() != key.len() {
+        sink.remark("warning: some keys begin or end with spaces, which are kept");
+    }
+    if key.len() <= WORD_BYTES_MAX && TOTALS.contains(&word(key).as_str()) {
+        sink.remark(format!("warning: line {line} looks like a row of totals, but is imported as a key"));
+    }
+}
+
+/// `TTL (ms)` becomes `ttl_ms`.
+fn word(cell: &[u8]) -> String {
+    let cell = String::from_utf8_lossy(cell).to_lowercase();
+    cell.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_")
+}
+
+/// If no column is called `key`, then `name` stands for it.
+fn column_names(row: &Row) -> Vec<String> {
+    let mut names: Vec<String> = row.cells.iter().map(word).collect();
+    if !names.iter().any(|name| name == "key")
+        && let Some(name) = names.iter_mut().find(|name| *name == "name")
+    {
+        "key".clone_into(name);
+    }
+    names
+}
+
+/// Whether the row names a key column and another one, and has only usual names or those of this table.
+fn is_usual_header(row: &Row, own_names: &[String]) -> bool {
+    let is_key = |cell: &[u8]| cell.len() <= WORD_BYTES_MAX && ["key", "name"].contains(&word(cell).as_str());
+    if !row.cells.iter().any(is_key) {
+        return false;
+    }
+    let (names, filled) = (column_names(row), |cell: &&[u8]| !cell.trim_ascii().is_empty());
+    let is_usual =
+        |name: &String| name.is_empty() || USUAL_COLUMNS.contains(&name.as_str()) || own_names.contains(name);
+    let named = names.iter().filter(|name| !name.is_empty()).count();
+    named > 1 && (names == own_names || named == row.cells.iter().filter(filled).count() && names.iter().all(is_usual))
+}
+
+/// Whether the row is a line that Markdown or a database's shell draws.
+fn is_rule(row: &Row, delimiter: u8, follows_header: bool) -> bool {
+    let text = row.cells.as_slice();
+    let dashes_min = match (delimiter, follows_header) {
+        (b'|', true) => 1,
+        (b'|', false) | (_, true) => 3,
+        (_, false) => return false,
+    };
+    text.iter().all(|byte| b"-+: ".contains(byte)) && text.split(|byte| *byte == b'-').count() > dashes_min
+}
+
+struct Layout {
+    delimiter: u8,
+    has_header: bool,
+    /// Of each column, in lower case.
+    names: Vec<String>,
+    first_line: u64,
+    /// The header has spaces after its delimiters, so those in other rows are no data either.
+    is_padded: bool,
+}
+
+impl Layout {
+    fn find(tables: &Tables, sink: &Sink) -> Result<Layout, String> {
+        let rows = tables.iter().flat_map(|(delimiter, rows)| rows.iter().map(|row| (*delimiter, row)));
+        let headers = rows.filter_map(|(delimiter, row)| Layout::of_header(delimiter, row));
+        if let Some(layout) = headers.min_by_key(|layout| layout.first_line) {
+            for (at, name) in layout.names.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
+                if !KNOWN_COLUMNS.contains(&name.as_str()) {
+                    sink.remark(format!("the column `{name:.40}` is ignored"));
+                } else if layout.column(name) != Some(at) {
+                    return Err(format!("line {}: the column `{name}` is there twice; rename one", layout.first_line));
+                }
+            }
+            return Ok(layout);
+        }
+        tables.iter().try_for_each(|(delimiter, rows)| refuse_incomplete_header(*delimiter, rows, sink))?;
+        let layout = Layout::of_two_columns(tables)?;
+        if !sink.skips(layout.first_line) {
+            sink.remark(format!(
+                "warning: no row names the columns key and value, so the keys begin in line {}; --from-line {} skips it, and \
+                 --no-header confirms it",
+                layout.first_line,
+                layout.first_line + 1
+            ));
+        }
+        Ok(layout)
+    }
+
+    fn of_header(delimiter: u8, row: &Row) -> Option<Layout> {
+        let is_padded = row.cells.iter().skip(1).all(|cell| cell.is_empty() || cell.starts_with(b" "));
+        let is_padded = is_padded && row.cells.iter().any(|cell| cell.starts_with(b" "));
+        let layout = Layout { delimiter, has_header: true, names: column_names(row), first_line: row.line, is_padded };
+        layout.column("key").and(layout.column("value")).map(|_| layout)
+    }
+
+    fn of_two_columns(tables: &Tables) -> Result<Layout, String> {
+        let mut fitting = tables.iter().filter_map(|(delimiter, rows)| {
+            let first = rows.iter().take(TITLE_ROWS).find(|row| row.cells.len() > 1)?;
+            let has_two = rows.iter().all(|row| row.cells.iter().skip(2).all(<[u8]>::is_empty));
+            let is_regular = rows.iter().rev().skip(1).all(|row| row.line < first.line || row.cells.len() > 1);
+            (has_two && is_regular).then_some((*delimiter, first.line))
+        });
+        // A tab is rarely a part of a cell.
+        let found = fitting.next().filter(|(delimiter, _)| *delimiter == b'\t' || fitting.next().is_none());
+        let (delimiter, first_line) = found.ok_or(UNKNOWN_LAYOUT)?;
+        Ok(Layout {
+            delimiter,
+            has_header: false,
+            names: vec!["key".into(), "value".into()],
+            first_line,
+            is_padded: false,
+        })
+    }
+
+    fn column(&self, name: &str) -> Option<usize> {
+        self.names.iter().position(|known| known == name)
+    }
+
+    fn key_line(&self, row: &Row, is_drawn: bool) -> Result<KeyLine, String> {
+        if row.cells.iter().skip(self.names.len()).any(|cell| !cell.trim_ascii().is_empty()) {
+            let delimiter = char::from(self.delimiter);
+            return Err(format!(
+                "it has more cells than there are columns; put double quotes around a cell with {delimiter:?}"
+            ));
+        }
+        let is_quoted_late =
+            |cell: &[u8]| self.is_padded && cell.starts_with(b" \"") || cell.starts_with("\u{feff}\"".as_bytes());
+        if !row.is_well_quoted || row.cells.iter().any(is_quoted_late) {
+            return Err(
+                "a quote is not closed, or is not at the edge of its cell; write a quote in a cell as \"\"".to_owned()
+            );
+        }
+        let cell = |name| {
+            let Some((at, cell)) = self.column(name).and_then(|at| Some((at, row.cells.get(at)?))) else {
+                return Ok(None);
+            };
+            let text = std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?;
+            // Files that were joined have several byte order marks.
+            let text = text.strip_prefix('\u{feff}').filter(|_| at == 0).unwrap_or(text);
+            let text = if self.is_padded || is_drawn { text.trim() } else { text };
+            let is_marked = |mark: &str| text.strip_prefix(mark).is_some_and(|rest| rest.ends_with(mark));
+            match is_drawn && (is_marked("`") || is_marked("**") || text.ends_with('\\')) {
+                true => Err("a cell has Markdown's marks or escapes; remove them, or save the table as CSV"),
+                false => Ok(Some(text)),
+            }
+        };
+        let ttl_ms = match (cell("ttl_ms")?.unwrap_or("").trim(), cell("ttl")?.unwrap_or("").trim()) {
+            ("", "") => Ok(None),
+            (ttl_ms, "") => milliseconds(ttl_ms).map(Some),
+            ("", ttl) => {
+                daemon::settings::duration(ttl).map(|ttl| Some(ttl.as_millis().try_into().unwrap_or(u64::MAX)))
+            }
+            _ => Err("give ttl or ttl_ms, not both".to_owned()),
+        };
+        let ttl_ms = ttl_ms.map_err(|why| format!("the TTL is not understood: {why}"))?;
+        let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+        KeyLine::new(bytes(cell("key")?.unwrap_or("")), cell("value")?.map(bytes), ttl_ms, 0)
+    }
+}
+
+/// A user who skips the header with `--from-line` has seen it.
+fn refuse_incomplete_header(delimiter: u8, rows: &[Row], sink: &Sink) -> Result<(), String> {
+    for (at, row) in rows.iter().enumerate().take(TITLE_ROWS).filter(|(_, row)| row.cells.len() > 1) {
+        let has = |name| row.cells.iter().any(|cell| word(cell) == name);
+        let is_underlined = rows.get(at + 1).is_some_and(|next| is_rule(next, delimiter, true));
+        if (has("key") || has("value") || is_underlined || is_usual_header(row, &[])) && !sink.skips(row.line) {
+            return Err(format!(
+                "line {} looks like a header, but doesn't name both columns key and value: `{:.80}`; name them, or give \
+                 --no-header if the line is data",
+                row.line,
+                row.cells.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
+            ));
+        }
+        // A title has one cell, and may be followed by the header.
+        if row.cells.iter().filter(|cell| !cell.is_empty()).count() > 1 {
+            break;
+        }
+    }
+    Ok(())
+}
