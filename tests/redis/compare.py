@@ -47,6 +47,43 @@ EXPRESSIONS = [
     "cjson.decode('{\"a\": {\"b\": 2}}').a.b", "string.format('%5.2f %q', 1 / 3, ARGV[1])", "{unpack({1, 2, 3}, 2)}",
     "(function(t) table.insert(t, 1, 5) table.sort(t) return t end)({9, 2})", "{xpcall(error, type)}",
 ]
+# Each of these runs between two writes. It must give Redis's reply, or have no effect.
+CONVERSIONS = r"""
+redis.call('echo', 19.99); redis.call('incrby', 'n', 1e17); redis.call('echo', 2^62); redis.call('echo', 2^63)
+redis.call('echo', -1e-7); redis.call('echo', 1e21); redis.call('echo', 1/0); redis.call('echo', -(0)); redis.call('echo', 1/3)
+redis.call('echo', 123456.1234567); redis.call('echo', 5e-324); redis.call('echo', 0/0); redis.call('echo', -(0/0))
+2^63; -2^70; 0/0; 1/0; tostring(19.99); tostring(2^53); {ok = 'a\0b'}; {ok = 1}; {err = 1}; {ok = '\255'}; {double = 1.5}
+{map = {a = 1}}; {set = {a = true}}; {big_number = '1'}; redis.call; cjson.null; setmetatable({}, {__index = {1}})
+cjson.decode(cjson.encode({k = 'caf\233'})).k; cjson.decode('"a\nb"'); cjson.decode('"\\ud83d\\ude00\\/"')
+cjson.decode('"\\ud83d"'); cjson.decode('"\\u+123"'); cjson.decode('"\\x"'); cjson.decode('[1,]'); cjson.decode('[,1]')
+cjson.decode('{"a":1,}'); cjson.decode('1 2'); cjson.decode(''); cjson.decode('[1]\0x'); cjson.decode('1\0'); cjson.decode(5)
+cjson.decode('[0x1F,01,+2,1.,1e2]'); tostring(cjson.decode('-Infinity')); tostring(cjson.decode('1e999')); cjson.decode('.5')
+cjson.decode('nul'); cjson.decode('12abc'); cjson.encode(); cjson.encode(nil); cjson.encode(1, 2); cjson.encode({[1/0] = 1})
+cjson.encode(cjson.decode('{"z":1,"y":{"b":2,"a":3},"x":4,"w":5,"name":6,"id":7,"price":19.99}')); cjson.encode({[1.5] = 1})
+#cjson.decode(('['):rep(150) .. (']'):rep(150)); #cjson.decode('[1,null,3]'); cjson.encode(redis.call)
+(function() math.randomseed(7) return {math.random(1e9), math.random(-5, 5), tostring(math.random())} end)()
+(function() math.randomseed('-3.9') return math.random(2.9, 1e6) end)(); math.random(0); math.random(1, 2, 3); math.randomseed()
+redis.error_reply(1); redis.error_reply(' a'); redis.error_reply('-A b\r\n').err; redis.status_reply(); redis.sha1hex()
+redis.sha1hex(1.5); redis.sha1hex({}); redis.log('x'); redis.log(9, 'x'); redis.log(redis.LOG_WARNING, 'x'); redis.setresp(2)
+redis.setresp(3); redis.setresp(4); redis.set_repl(redis.REPL_NONE); redis.set_repl(4); redis.acl_check_cmd('get', 'a')
+redis.breakpoint(); redis.debug(1); redis.replicate_commands(); redis.REDIS_VERSION_NUM - redis.REDIS_VERSION_NUM % 256
+{pcall(error, {err = 5})}; {xpcall(function() redis.call('incr', 'mark') end, type)}; select(-1, 1, 2); table.setn({}, 1)
+{('a%b'):gsub('%%', '%')}; {('ab'):gsub('x', true)}; {('a\0b'):find('\0b')}; {('a\0b'):find('a.\0c')}; ('x'):find('a[')
+('a1'):gfind('%d')(); math.mod(7, 4); #{unpack({}, 1, 7990)}; unpack({}, 2^30, 2^30); (next(redis)) ~= nil; rawget(_G, 'KEYS')
+type(getmetatable('')); type(getmetatable(_G)); table.insert({}, -1, 1); redis.call('set', '', 1); redis.call('info') ~= nil
+redis.call('set', ('k'):rep(2000), 1); redis.call('setrange', 's', 2^21, 'x'); redis.call('setbit', 's', 2^24, 1)
+redis.call('incrbyfloat', 'f', '1e300') ~= nil; redis.call('flushdb'); redis.call('wait', 0, 0); redis.call('bitcount', 'n', 0, 1, 'bit')
+redis.call('hscan', 'h', 0, 'novalues'); redis.call('scan', 0, 'type', 'list'); redis.call('expire', 'mark', 1e10, 'lt')
+""".strip().replace("\n", "; ").split("; ")
+FIRST_LINES = ["#!lua", "#!lua flags=", "#!lua flags=allow-oom,no-cluster", "#!lua flags=typo", "#!lua name=x", "#!luajit", "#!js"]
+ALL_NAMES = """local names = {}
+for name, value in pairs(_G) do
+    names[#names + 1] = name
+    for field in pairs(type(value) == 'table' and name ~= '_G' and value or {}) do names[#names + 1] = name .. '.' .. field end
+end
+return names"""
+# Refusing is allowed, but must not spread.
+WITHOUT_EFFECT_MAX = 80
 PATTERN_PARTS = ["a", "b", ".", "%d", "%A", "%s", "%p", "[ab]", "[^a]", "[a-c1]", "[%d-]", "[]a]", "%(", "%."]
 
 
@@ -112,6 +149,27 @@ def ask(stream, requests):
     return [read_reply(stream) for _ in requests]
 
 
+def compare_names_and_conversions(ours, theirs):
+    names = [name[1:].decode() for name in ask(theirs, [["EVAL", ALL_NAMES, "0"]])[0]]
+    assert "os.clock" in names, "this comparison needs Redis 7.4 or later; see README.md"
+    uses = [f"({{number = {name}, string = {name}}})[type({name})] or type({name})" for name in names if "REDIS_VERSION" not in name]
+    between = "{}redis.call('set', 'mark', 'first') local result = {} redis.call('set', 'mark', 'second') return result".format
+    scripts = [between("", use) for use in uses + CONVERSIONS] + [between(f"{line}\n", 1) for line in FIRST_LINES]
+    differences, without_effect = [], []
+    for script in scripts:
+        requests = [["DEL", "mark", "n", "s", "f"], ["EVAL", script, "0"], ["GET", "mark"]]
+        our, their = ask(ours, requests)[1:], ask(theirs, requests)[1:]
+        if our != their and our == [b"-ERR", b"$-1"]:
+            without_effect.append(script)
+        elif our != their:
+            differences.append(f"{script}\nhere:  {our}\nRedis: {their}")
+    if differences or len(without_effect) > WITHOUT_EFFECT_MAX:
+        sys.exit("\n\n".join(differences or without_effect))
+    for stream in ours, theirs:
+        ask(stream, [["DEL", "mark", "n", "s", "f"]])
+    print(f"{len(scripts)} names and conversions: {len(without_effect)} have no effect, and the others Redis's result")
+
+
 def compare(ours, theirs, seed, rounds):
     generator, count = Generator(seed), 0
     for number in range(rounds):
@@ -132,7 +190,9 @@ def main(seed=1, rounds=1000):
                 ours, theirs = socket.create_connection(address.rsplit(":", 1), 60), socket.socket(socket.AF_UNIX)
                 while theirs.connect_ex(f"{directory}/socket") != 0 and server.poll() is None:
                     time.sleep(0.05)
-                compare(ours.makefile("rwb"), theirs.makefile("rwb"), seed, rounds)
+                streams = ours.makefile("rwb"), theirs.makefile("rwb")
+                compare_names_and_conversions(*streams)
+                compare(*streams, seed, rounds)
             finally:
                 server.terminate()
 

@@ -6,15 +6,23 @@ use crate::plan::Plan;
 use crate::reply::Reply;
 use crate::scripts::{self, Work};
 use crate::steps::REPLY_TOO_LARGE;
-use crate::watched_keys::WatchedKeys;
-use types::OperationResult;
+use crate::watched_keys::{Conditions, WatchedKeys};
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
+use types::{Excerpt, OperationResult, TransactionOperation};
+
+/// From a primary's refusal of a transaction. Nothing was done then.
+const BREAKS_A_LIMIT: &str = "the request breaks a limit";
 
 /// Carries out a single command.
 pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
     if plan.rewrite.is_some() {
-        let (replies, memory) = Box::pin(optimistic::run(gateway, Vec::new(), vec![plan])).await?;
+        let (replies, memory) = Box::pin(optimistic::run(gateway, Vec::new(), &[plan])).await?;
         return Ok(Answer { reply: replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null), memory });
+    }
+    if returns_values_and_writes(&plan.steps) {
+        let Answer { reply, memory } = Box::pin(run_plans(gateway, Vec::new(), vec![plan])).await?;
+        let reply = if let Reply::List(mut replies) = reply { replies.pop().unwrap_or(Reply::Null) } else { reply };
+        return Ok(Answer { reply, memory });
     }
     let Plan { conditions, steps, is_divisible, reply, .. } = plan;
     if !conditions.is_empty() {
@@ -50,17 +58,42 @@ pub(crate) async fn run_together(gateway: &Gateway, watched: WatchedKeys, works:
     if works.iter().any(Work::is_script) {
         return Ok(scripts::run_transaction(gateway, watched, works).await);
     }
-    let plans: Vec<Plan> = works.into_iter().filter_map(Work::into_plan).collect();
+    run_plans(gateway, watched, works.into_iter().filter_map(Work::into_plan).collect()).await
+}
+
+fn returns_values_and_writes<'a>(steps: impl IntoIterator<Item = &'a TransactionOperation> + Clone) -> bool {
+    let returns_value = |step: &TransactionOperation| {
+        matches!(step, TransactionOperation::Inspect { value: Excerpt::Whole | Excerpt::Fields(_), .. })
+    };
+    steps.clone().into_iter().any(returns_value) && steps.into_iter().any(TransactionOperation::writes)
+}
+
+/// P28 (request IDs) stores the answer to a write, so a primary refuses one that is long. Then the commands run as a script would:
+/// they read first, and write on the condition that nothing has changed.
+async fn run_plans(gateway: &Gateway, watched: Conditions, plans: Vec<Plan>) -> Result<Answer, Reply> {
+    match run_at_primaries(gateway, watched.clone(), &plans).await {
+        Err(Reply::Error(why))
+            if why.starts_with("ERR")
+                && why.contains(BREAKS_A_LIMIT)
+                && returns_values_and_writes(plans.iter().flat_map(|it| &it.steps)) =>
+        {
+            Ok(scripts::run_transaction(gateway, watched, plans.into_iter().map(Work::Command).collect()).await)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn run_at_primaries(gateway: &Gateway, watched: Conditions, plans: &[Plan]) -> Result<Answer, Reply> {
     if plans.iter().any(Plan::reads_first) {
         let (replies, memory) = optimistic::run(gateway, watched, plans).await?;
         return Ok(Answer { reply: replies.map_or(Reply::NullList, Reply::List), memory });
     }
     let steps: Vec<_> = plans.iter().flat_map(|plan| plan.steps.iter().cloned()).collect();
     if steps.is_empty() && watched.is_empty() {
-        return Ok(Reply::List(plans.into_iter().map(|plan| (plan.reply)(Vec::new())).collect()).into());
+        return Ok(Reply::List(plans.iter().map(|plan| (plan.reply)(Vec::new())).collect()).into());
     }
     let (Some(results), memory) = gateway.transact(watched, steps).await? else { return Ok(Reply::NullList.into()) };
     let mut results = results.into_iter();
-    let replies = plans.into_iter().map(|plan| (plan.reply)(results.by_ref().take(plan.steps.len()).collect()));
+    let replies = plans.iter().map(|plan| (plan.reply)(results.by_ref().take(plan.steps.len()).collect()));
     Ok(Answer { reply: Reply::List(replies.collect()), memory })
 }

@@ -28,15 +28,15 @@ pub(crate) struct Decision {
 pub(crate) async fn run(
     gateway: &Gateway,
     watched: Vec<(Bytes, Condition)>,
-    plans: Vec<Plan>,
+    plans: &[Plan],
 ) -> Result<(Option<Vec<Reply>>, Vec<Held>), Reply> {
-    let keys = keys_to_read(&plans);
+    let keys = keys_to_read(plans);
     let mut backoff = Backoff::until(Instant::now() + ANSWER_MAX);
     loop {
         let Some(copies) = read(gateway, watched.clone(), &keys).await? else { return Ok((None, Vec::new())) };
         let mut conditions = watched.clone();
         conditions.extend(copies.iter().map(|(key, copy)| (key.clone(), unchanged(copy))));
-        let decisions = decide(&plans, copies, gateway.now_ms())?;
+        let decisions = decide(plans, copies, gateway.now_ms())?;
         let steps: Vec<_> = decisions.iter().flat_map(|decision| decision.steps.iter().cloned()).collect();
         let (results, memory) = match steps.is_empty() {
             true => (Some(Vec::new()), Vec::new()),
@@ -44,7 +44,7 @@ pub(crate) async fn run(
         };
         if let Some(results) = results {
             let mut results = results.into_iter();
-            let replies = plans.into_iter().zip(decisions).map(|(plan, decision)| {
+            let replies = plans.iter().zip(decisions).map(|(plan, decision)| {
                 let own = results.by_ref().take(decision.steps.len()).collect();
                 decision.reply.unwrap_or_else(|| (plan.reply)(own))
             });

@@ -7,7 +7,7 @@ use crate::reply::{Protocol, Reply};
 use crate::statistics::Statistics;
 
 /// The version of Redis whose commands and replies clients can expect.
-const REDIS_VERSION: &str = "7.4.0";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 pub(crate) fn hello(protocol: Protocol, connection: u64) -> Reply {
     Reply::Map(vec![

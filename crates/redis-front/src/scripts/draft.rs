@@ -27,6 +27,30 @@ const TOO_LARGE: &str =
 const TOO_LATE: &str =
     "UNAVAILABLE nothing was done: the script took 3 seconds with its waits; try again, or declare its keys";
 const MUST_RUN_ALONE: &str = "ERR the script would delay others";
+/// The beginnings of the errors that Redis gives in the same cases. Those about floats and bit offsets are missing, because Redis
+/// takes more of both.
+const REDIS_ERRORS: &[&str] = &[
+    "WRONGTYPE",
+    "NOPERM",
+    "ERR syntax error",
+    "ERR Unsupported option",
+    "ERR wrong number of arguments",
+    "ERR Wrong number of args",
+    "ERR Write commands are not allowed",
+    "ERR This Redis command is not allowed",
+    "ERR value is not an integer",
+    "ERR hash value is not an integer",
+    "ERR bit is not an integer",
+    "ERR increment or decrement would overflow",
+    "ERR decrement would overflow",
+    "ERR invalid expire time",
+    "ERR offset is out of range",
+    "ERR DB index is out of range",
+    "ERR no such key",
+    "ERR source and destination",
+    "ERR NX and XX",
+    "ERR GT and LT",
+];
 
 pub(super) struct Draft {
     gateway: Arc<Gateway>,
@@ -108,7 +132,7 @@ impl Draft {
             }
             Work::Script(call) => {
                 let mut database = call.database;
-                lua::run(call, self.turn, &mut |words| self.command(call, &mut database, words))?
+                lua::run(call, self.turn, &mut |words| self.command(call, &mut database, words).and_then(as_in_redis))?
             }
         };
         self.progress.reply_bytes += reply.bytes();
@@ -149,8 +173,12 @@ impl Draft {
                 .database_number()
                 .map(|selected| *database = selected)
                 .map_or_else(Reply::from, |()| Reply::OK),
+            Task::AllKeys(_)
+            | Task::Connection(Word::Cluster | Word::Command | Word::Info | Word::ReadOnly | Word::Wait) => {
+                return Err(Reply::error(format!("ERR the script had no effect: it can't use {} here", command.name)));
+            }
             Task::Connection(word) => server_info::plain_reply(word, arguments).unwrap_or_else(not_allowed),
-            Task::AllKeys(_) | Task::Script { .. } => not_allowed(),
+            Task::Script { .. } => not_allowed(),
         })
     }
 
@@ -237,5 +265,15 @@ impl Draft {
         });
         let writes = writes.collect();
         Ok(self.gateway.transact(conditions, writes).await?.0.is_some())
+    }
+}
+
+/// Lets a script see only those errors that Redis would give too. After any other, Redis would have gone on.
+fn as_in_redis(reply: Reply) -> Result<Reply, Reply> {
+    match reply {
+        Reply::Error(text) if !REDIS_ERRORS.iter().any(|known| text.starts_with(known)) => {
+            Err(Reply::error(format!("ERR the script had no effect: {}", text.trim_start_matches("ERR "))))
+        }
+        reply => Ok(reply),
     }
 }

@@ -58,6 +58,9 @@ impl Scripts {
             Task::Script { by_digest: true } => self.store.find(&name)?,
             _ => self.store.cache(Script::new(&name)?),
         };
+        if !command.writes && !script.parts().0.is_empty() && script.may_write() {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
         let mut keys = arguments.rest();
         let arguments = keys.split_off(count);
         Ok(Call { may_write: command.writes && script.may_write(), script, keys, arguments, database })
@@ -105,7 +108,7 @@ impl Scripts {
     }
 }
 
-/// `EXEC` with at least one script.
+/// `EXEC` on copies of the keys: with a script, or with replies that are too large to be stored.
 pub(crate) async fn run_transaction(gateway: &Gateway, watched: Conditions, works: Vec<Work>) -> Answer {
     answer(match batch::run(Job::new(gateway, watched, works), lua::Turn::Alone).await {
         Outcome::Done(replies) => Reply::List(replies),

@@ -13,6 +13,8 @@ const SCRIPT_BYTES_MAX: usize = 128 << 10;
 const SHELF_BYTES_MAX: usize = 8 << 20;
 /// What a script takes besides its text.
 const ENTRY_BYTES: usize = 256;
+/// Only the first one matters here.
+const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 #[derive(Clone)]
 pub(super) struct Script {
@@ -31,7 +33,20 @@ impl Script {
         if text.len() > SCRIPT_BYTES_MAX {
             return Err("ERR script exceeds maximum allowed size (128 KiB); pass data as arguments".into());
         }
-        Ok(Script { digest: digest(text).into(), text: Bytes::copy_from_slice(text) })
+        let script = Script { digest: digest(text).into(), text: Bytes::copy_from_slice(text) };
+        let is_valid = script.flags().iter().all(|flag| FLAGS.contains(&flag.as_str()));
+        if is_valid { Ok(script) } else { Err("ERR Unexpected option or flag in script shebang".into()) }
+    }
+
+    /// Words of the first line that are no flags keep their space, so they are no valid flags either.
+    fn flags(&self) -> Vec<String> {
+        let line = String::from_utf8_lossy(self.parts().0);
+        let of_option = |option: &str| match option.strip_prefix("flags=") {
+            Some(flags) => flags.split(',').filter(|_| !flags.is_empty()).map(str::to_owned).collect(),
+            None if option == "#!lua" => Vec::new(),
+            None => vec![format!(" {option}")],
+        };
+        line.split_whitespace().flat_map(of_option).collect()
     }
 
     /// A first line such as `#!lua flags=no-writes`, and the Lua code.
@@ -41,7 +56,7 @@ impl Script {
     }
 
     pub(super) fn may_write(&self) -> bool {
-        !String::from_utf8_lossy(self.parts().0).contains("no-writes")
+        !self.flags().iter().any(|flag| flag == "no-writes")
     }
 }
 

@@ -1,53 +1,137 @@
 //! `cjson.encode` and `cjson.decode`. Programs compare and hash the text, so it has cjson's own form.
 
 use super::meter;
-use super::values::{DEPTH_MAX, list};
+use super::values::DEPTH_MAX;
 use mlua::{Error, Lua, LuaString, Table, Value};
-use serde_json::Value as Json;
 use types::limits::VALUE_BYTES_MAX;
 
 const TEXT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
-/// The parser's tree is not in Lua's memory, so it has a limit of its own.
-const PARSED_BYTES_MAX: usize = 32 << 20;
-
-/// What a byte of JSON can add to that tree.
-fn parsed_bytes(byte: u8) -> usize {
-    match byte {
-        b'{' => 640,
-        b'[' => 128,
-        b',' | b':' => 64,
-        _ => 1,
-    }
-}
 
 fn check_length(bytes: usize) -> mlua::Result<()> {
     if bytes > TEXT_BYTES_MAX { Err(meter::refuse("JSON has at most 2 MiB")) } else { meter::check() }
+}
+
+fn deeper(depth: usize) -> mlua::Result<usize> {
+    if depth == DEPTH_MAX { Err(meter::refuse("JSON has at most 100 nested tables")) } else { Ok(depth + 1) }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "Lua calls it")]
 pub(super) fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     let text = text.as_bytes();
     check_length(text.len())?;
-    if text.iter().copied().map(parsed_bytes).sum::<usize>() > PARSED_BYTES_MAX {
-        return Err(meter::refuse("the JSON has so many parts that it needs more than 32 MiB of memory"));
-    }
-    to_lua(lua, serde_json::from_slice(&text).map_err(|error| Error::runtime(format!("invalid JSON: {error}")))?)
+    // A zero byte ends the text, unless it comes so early that the text looks like UTF-16.
+    let end = text.iter().position(|byte| *byte == 0).map_or(text.len(), |at| if at < 2 { 0 } else { at });
+    let mut decoder = Decoder { lua, text: &text[..end], at: 0 };
+    let value = decoder.value(0)?;
+    if decoder.peek().is_none() { Ok(value) } else { Err(decoder.expected("the end")) }
 }
 
-fn to_lua(lua: &Lua, json: Json) -> mlua::Result<Value> {
-    meter::check()?;
-    Ok(match json {
-        Json::Null => Value::NULL,
-        Json::Bool(value) => Value::Boolean(value),
-        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
-        Json::String(text) => Value::String(lua.create_string(text)?),
-        Json::Array(items) => list(lua, items.into_iter().map(|item| to_lua(lua, item)))?,
-        Json::Object(fields) => {
-            let table = lua.create_table()?;
-            fields.into_iter().try_for_each(|(name, value)| table.raw_set(name, to_lua(lua, value)?))?;
-            Value::Table(table)
+/// cjson takes more than JSON: any bytes in strings, and all numbers that C can read. And the order in which fields enter a table
+/// decides the order in which `encode` writes them.
+struct Decoder<'a> {
+    lua: &'a Lua,
+    text: &'a [u8],
+    at: usize,
+}
+
+impl Decoder<'_> {
+    fn expected(&self, what: &str) -> Error {
+        Error::runtime(format!("Expected {what} at character {}", self.at + 1))
+    }
+
+    fn peek(&mut self) -> Option<u8> {
+        self.at += self.text[self.at..].iter().take_while(|byte| b" \t\n\r".contains(byte)).count();
+        self.text.get(self.at).copied()
+    }
+
+    fn takes(&mut self, byte: u8) -> bool {
+        let is_next = self.peek() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    fn need(&mut self, byte: u8, what: &str) -> mlua::Result<()> {
+        if self.takes(byte) { Ok(()) } else { Err(self.expected(what)) }
+    }
+
+    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+        meter::check()?;
+        match self.peek() {
+            Some(b'"') => self.string().map(Value::String),
+            Some(b'[') => self.table(b']', deeper(depth)?).map(Value::Table),
+            Some(b'{') => self.table(b'}', deeper(depth)?).map(Value::Table),
+            _ => self.word(),
         }
-    })
+    }
+
+    fn table(&mut self, end: u8, depth: usize) -> mlua::Result<Table> {
+        self.at += 1;
+        let (table, mut count) = (self.lua.create_table()?, 0);
+        while !self.takes(end) {
+            if count > 0 {
+                self.need(b',', "comma or the end of the table")?;
+            }
+            count += 1;
+            if end == b']' {
+                table.raw_set(count, self.value(depth)?)?;
+            } else {
+                let name = self.string()?;
+                self.need(b':', "colon")?;
+                table.raw_set(name, self.value(depth)?)?;
+            }
+        }
+        Ok(table)
+    }
+
+    fn word(&mut self) -> mlua::Result<Value> {
+        let rest = &self.text[self.at..];
+        let word =
+            &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count()];
+        let value = match word {
+            b"null" => Some(Value::NULL),
+            b"true" | b"false" => Some(Value::Boolean(word == b"true")),
+            [] | [b'.', ..] => None,
+            _ => self.lua.coerce_number(Value::String(self.lua.create_string(word)?))?.map(Value::Number),
+        };
+        value.ok_or_else(|| self.expected("value")).inspect(|_| self.at += word.len())
+    }
+
+    fn string(&mut self) -> mlua::Result<LuaString> {
+        self.need(b'"', "string")?;
+        let mut bytes = Vec::new();
+        loop {
+            let mut length = 2;
+            match &self.text[self.at..] {
+                [] | [b'\\'] => return Err(self.expected("the end of the string")),
+                [b'"', ..] => break,
+                [b'\\', b'u', ..] => {
+                    let letter = self.escaped_letter().ok_or_else(|| self.expected("valid unicode escape code"))?;
+                    bytes.extend(letter.encode_utf8(&mut [0; 4]).bytes());
+                    length = 6 * letter.len_utf16();
+                }
+                [b'\\', code, ..] => {
+                    let known = b"\"\\/btnfr".iter().position(|known| known == code);
+                    bytes.push(b"\"\\/\x08\t\n\x0c\r"[known.ok_or_else(|| self.expected("valid escape code"))?]);
+                }
+                [byte, ..] => {
+                    bytes.push(*byte);
+                    length = 1;
+                }
+            }
+            self.at += length;
+        }
+        self.at += 1;
+        self.lua.create_string(bytes)
+    }
+
+    /// `\uXXXX`, or a pair of them.
+    fn escaped_letter(&self) -> Option<char> {
+        let units = self.text[self.at..].chunks_exact(6).map_while(|escape| {
+            let digits = escape.strip_prefix(b"\\u").filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
+            u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
+        });
+        char::decode_utf16(units).next()?.ok()
+    }
 }
 
 pub(super) fn encode(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
@@ -73,8 +157,7 @@ impl Encoder<'_> {
             Value::Number(number) if !number.is_finite() => return Err(refusal("number: must not be NaN or Inf")),
             Value::Integer(_) | Value::Number(_) => self.text.extend(&*self.lua.unpack::<LuaString>(value)?.as_bytes()),
             Value::String(text) => self.string(&text.as_bytes())?,
-            Value::Table(_) if depth == DEPTH_MAX => return Err(refusal("table: excessive nesting")),
-            Value::Table(table) => self.table(&table, depth + 1)?,
+            Value::Table(table) => self.table(&table, deeper(depth)?)?,
             other => return Err(refusal(&format!("{}: type not supported", other.type_name()))),
         }
         check_length(self.text.len())
@@ -89,6 +172,9 @@ impl Encoder<'_> {
         }
         for field in table.pairs::<Value, Value>().take_while(|_| length == 0) {
             let (name, value) = field?;
+            if name.as_f64().is_some_and(|number| !number.is_finite()) {
+                return Err(refusal("number: must not be NaN or Inf"));
+            }
             let name = self.lua.coerce_string(name)?.ok_or_else(|| refusal("table: key must be a number or string"))?;
             self.string(&name.as_bytes())?;
             self.text.push(b':');

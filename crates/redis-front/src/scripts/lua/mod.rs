@@ -1,10 +1,11 @@
 //! Runs Lua 5.1 without files, network or bytecode, and within limits on time and memory.
 //!
-//! `sandbox.lua` lists all that a script can see. `values` and `json` convert Lua's values, `patterns` searches strings, and `meter`
+//! `sandbox.lua` lists all that a script can see. `values`, `numbers` and `json` convert Lua's values, `patterns` searches strings, and `meter`
 //! ends scripts.
 
 mod json;
 mod meter;
+mod numbers;
 mod patterns;
 mod values;
 
@@ -81,11 +82,19 @@ fn cause(error: &mlua::Error) -> &mlua::Error {
     if let mlua::Error::CallbackError { cause: inner, .. } = error { cause(inner) } else { error }
 }
 
-/// What `pcall` returns for an error. It can't catch the end of the time or the memory.
+/// A script that has not set a seed gets a random one.
+fn random(_: &Lua, state: Option<u64>) -> mlua::Result<(u64, f64)> {
+    state.map_or_else(getrandom::u64, Ok).map(numbers::random).map_err(mlua::Error::runtime)
+}
+
+/// What `pcall` returns for an error. It can't catch the end of the time, the memory or the stack.
 fn caught(lua: &Lua, error: Value) -> mlua::Result<Value> {
     meter::check()?;
     let text = match &error {
         Value::String(text) if *text == "not enough memory" => return Err(meter::halt(Reply::error(NO_MEMORY))),
+        Value::String(text) if text.as_bytes().ends_with(b"stack overflow") => {
+            return Err(meter::refuse("its calls are nested too deeply"));
+        }
         Value::Error(error) => match cause(error) {
             mlua::Error::MemoryError(_) => return Err(meter::halt(Reply::error(NO_MEMORY))),
             mlua::Error::RuntimeError(text) => text.clone(),
@@ -112,15 +121,19 @@ impl Sandbox {
         let native = lua.create_table_from([
             ("caught", lua.create_function(caught)?),
             ("halt", lua.create_function(|_, why: String| Err::<(), _>(meter::refuse(&why)))?),
-            ("seed", lua.create_function(|_, ()| getrandom::u32().map_err(mlua::Error::runtime))?),
+            ("seed", lua.create_function(|_, seed| Ok(numbers::seed(seed)))?),
+            ("random", lua.create_function(random)?),
             ("find", lua.create_function(patterns::find)?),
             ("encode", lua.create_function(json::encode)?),
             ("decode", lua.create_function(json::decode)?),
             ("sha1hex", lua.create_function(|lua, text: LuaString| lua.create_string(digest(&text.as_bytes())))?),
         ])?;
         lua.load(include_str!("strings.lua")).set_name("@string").call::<()>(&native)?;
-        let (run, environment) =
-            lua.load(include_str!("sandbox.lua")).set_name("@redis").call((native, Value::NULL))?;
+        let (run, environment) = lua.load(include_str!("sandbox.lua")).set_name("@redis").call((
+            native,
+            Value::NULL,
+            crate::server_info::REDIS_VERSION,
+        ))?;
         let often = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
         lua.set_global_hook(often, |_, _| meter::check().map(|()| VmState::Continue))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -172,6 +185,8 @@ mod tests {
     /// Guards against a script that takes a thread forever, or ends the node.
     #[test]
     fn no_script_escapes_the_limits() {
+        let powers: Vec<_> = (0..30).map(|bits| format!("[{}] = 1", 1 << bits)).collect();
+        let sparse = format!("table.remove({{{}}}, 1)", powers.join(","));
         let scripts = [
             ("while true do pcall(function() while true do end end) end", "second"),
             ("xpcall(function() while true do end end, function() while true do end end)", "second"),
@@ -182,10 +197,19 @@ mod tests {
             ("local t = {} t[1] = t return t", "nested"),
             ("local s, t = ('a'):rep(1e6), {} for i = 1, 1e4 do t[i] = s end return t", "8 MiB"),
             ("local s, t = ('a'):rep(1e6), {} for i = 1, 5e3 do t[i] = s end redis.call(unpack(t))", "8 MiB"),
-            ("pcall(cjson.decode, '[' .. ('{\"\":0},'):rep(299000) .. '0]')", "JSON"),
+            (
+                "local s, t = '[' .. ('{},'):rep(6e5) .. '0]', {} for i = 1, 9 do t[i] = cjson.decode(s) end",
+                "no effect",
+            ),
             ("pcall(cjson.encode, ('a'):rep(3e6))", "JSON"),
-            ("return cmsgpack.pack(1)", "cmsgpack"),
-            ("return loadstring('return 1')", "loadstring"),
+            ("local t = {} t[1] = t return cjson.encode(t)", "nested"),
+            ("return cjson.decode(('['):rep(1e5))", "nested"),
+            (&sparse, "list"),
+            ("return unpack({}, -2^31, 2^31 - 1)", "unpack"),
+            ("table.insert({}, -2^31 + 1, 1)", "table.insert"),
+            ("return (('a'):rep(1e5)):find(('a?'):rep(1e5))", "pattern"),
+            ("local function f() string.gsub('a', 'a', f) end f()", "nested"),
+            ("local function f() local _, e = pcall(f) error(e, 0) end f()", "nested"),
             ("\x1bLuaQ", "compiling"),
         ];
         for (script, expected) in scripts {
@@ -194,29 +218,28 @@ mod tests {
         }
     }
 
+    /// Guards against a script that Redis would finish, and that ends here after its first writes.
+    #[test]
+    fn missing_names_end_a_script_without_effect() {
+        let uses = "os.clock cjson.new redis.acl_check_cmd table.foreach bit cmsgpack loadstring getfenv setfenv newproxy \
+                    collectgarbage ('').dump redis.setresp(3) pairs(redis) rawget(_G,'bit') getmetatable('')";
+        for name in uses.split(' ') {
+            let ended = reply(&format!("pcall(function() return {name} end)"));
+            assert!(matches!(&ended, Err(Reply::Error(text)) if text.contains("no effect")), "{name}: {ended:?}");
+        }
+    }
+
     /// Guards against a way out of the sandbox, or into the scripts of other users.
     #[test]
     fn forbidden_things_are_errors() {
-        let names = "io os debug require loadfile dofile getfenv setfenv newproxy print";
-        let powers: Vec<_> = (0..30).map(|bits| format!("[{}] = 1", 1 << bits)).collect();
-        let sparse = format!("table.remove({{{}}}, 1)", powers.join(","));
+        let names = "io debug require loadfile dofile print";
         let scripts = [
-            &sparse,
             "leak = 1",
             "_G.leak = 1",
             "rawset(_G, 'leak', 1)",
             "redis.call = 1",
             "table.insert(math, 1)",
             "setmetatable(string, {})",
-            "getmetatable('').__index.len = 1",
-            "return ('').dump(function() end)",
-            "return unpack({}, -2^31, 2^31 - 1)",
-            "table.insert({}, -2^31 + 1, 1)",
-            "return (('a'):rep(1e5)):find(('a?'):rep(1e5))",
-            "local function f() string.gsub('a', 'a', f) end f()",
-            "local function f() local _, e = pcall(f) error(e, 0) end f()",
-            "local t = {} t[1] = t return cjson.encode(t)",
-            "return cjson.decode(('['):rep(1e5))",
         ];
         for script in names.split(' ').map(|name| format!("return {name}")).chain(scripts.map(String::from)) {
             assert!(matches!(reply(&script), Ok(Reply::Error(_))), "{script}: {:?}", reply(&script));

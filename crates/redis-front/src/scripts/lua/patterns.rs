@@ -1,9 +1,11 @@
 //! `string.find`, with the patterns of Lua 5.1's manual, section 5.4.1.
 //!
 //! Lua's own search can't be interrupted and recurses without a limit, so a short script could take a core forever, or end the node.
+//!
+//! Lua notices a mistake in a pattern only if the search gets that far. So here a malformed pattern ends the script without effect.
 
-use super::meter;
-use mlua::{Error, Lua, LuaString, MultiValue, Value};
+use super::meter::{self, refuse};
+use mlua::{Lua, LuaString, MultiValue, Value};
 use std::ops::Range;
 
 /// The search recurses once for each item that repeats.
@@ -42,7 +44,7 @@ impl Class {
     fn take(pattern: &mut &[u8]) -> mlua::Result<Class> {
         let class;
         (class, *pattern) = match *pattern {
-            [] | [b'%'] => return Err(Error::runtime("malformed pattern (ends with '%')")),
+            [] | [b'%'] => return Err(refuse("malformed pattern (ends with '%')")),
             [b'[', b'^', rest @ ..] => Class::set(rest, false)?,
             [b'[', rest @ ..] => Class::set(rest, true)?,
             [b'%', byte, rest @ ..] => (Class::Escaped(*byte), rest),
@@ -57,7 +59,7 @@ impl Class {
         loop {
             let (bytes, class);
             (bytes, class, left) = match left {
-                [] => return Err(Error::runtime("malformed pattern (missing ']')")),
+                [] => return Err(refuse("malformed pattern (missing ']')")),
                 [b']', rest @ ..] if left.len() < pattern.len() => return Ok((Class::Set(set), rest)),
                 [b'%', byte, rest @ ..] => (0..=255, Class::Escaped(*byte), rest),
                 [low, b'-', high, rest @ ..] if *high != b']' => (*low..=*high, Class::Any, rest),
@@ -103,18 +105,16 @@ fn parse(mut pattern: &[u8]) -> mlua::Result<(Vec<Item>, Vec<bool>)> {
                 captures.push(rest.starts_with(b")"));
                 (Item::Open(captures.len() - 1), rest)
             }
-            [b')', rest @ ..] => {
-                (Item::Close(open.pop().ok_or_else(|| Error::runtime("invalid pattern capture"))?), rest)
-            }
+            [b')', rest @ ..] => (Item::Close(open.pop().ok_or_else(|| refuse("invalid pattern capture"))?), rest),
             [b'%', b'b', first, last, rest @ ..] => (Item::Balanced(*first, *last), rest),
             [b'%', b'f', b'[', ..] => {
                 rest = &pattern[2..];
                 (Item::Frontier(Class::take(&mut rest)?), rest)
             }
-            [b'%', b'b' | b'f', ..] => return Err(Error::runtime("malformed pattern (incomplete '%b' or '%f')")),
+            [b'%', b'b' | b'f', ..] => return Err(refuse("malformed pattern (incomplete '%b' or '%f')")),
             [b'%', digit @ b'0'..=b'9', rest @ ..] => match usize::from(digit.wrapping_sub(b'1')) {
                 number if number < captures.len() && !open.contains(&number) => (Item::Again(number), rest),
-                _ => return Err(Error::runtime("invalid capture index")),
+                _ => return Err(refuse("invalid capture index")),
             },
             _ => match (Class::take(&mut pattern)?, pattern) {
                 (class, [how @ (b'?' | b'*' | b'+' | b'-'), rest @ ..]) => (Item::Repeat(class, *how), rest),
@@ -126,9 +126,9 @@ fn parse(mut pattern: &[u8]) -> mlua::Result<(Vec<Item>, Vec<bool>)> {
         pattern = rest;
     }
     if repeats > REPEATS_MAX || captures.len() > CAPTURES_MAX {
-        return Err(Error::runtime("pattern too complex"));
+        return Err(refuse("pattern too complex"));
     }
-    if open.is_empty() { Ok((items, captures)) } else { Err(Error::runtime("unfinished capture")) }
+    if open.is_empty() { Ok((items, captures)) } else { Err(refuse("unfinished capture")) }
 }
 
 struct Search<'a> {
@@ -212,14 +212,16 @@ pub(super) fn find(
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let from = from.map_or(1.0, f64::trunc);
     let from = (if from < 0.0 { text.len() as f64 + from } else { from - 1.0 } as usize).min(text.len());
+    // In Lua 5.1, a zero byte ends a pattern.
+    let pattern = &pattern[..pattern.iter().position(|byte| *byte == 0 && !is_plain).unwrap_or(pattern.len())];
     if !is_plain && pattern.len() > PATTERN_BYTES_MAX {
-        return Err(Error::runtime("pattern too complex"));
+        return Err(refuse("pattern too complex"));
     }
     let is_anchored = !is_plain && pattern.starts_with(b"^");
     let (items, positions) = if is_plain { Default::default() } else { parse(&pattern[usize::from(is_anchored)..])? };
     let mut search = Search { text: &text, captures: vec![0..0; positions.len()], unchecked_bytes: 0 };
     for start in from..=if is_anchored { from } else { text.len() } {
-        let Some(end) = if is_plain { search.literal(&pattern, start) } else { search.items(&items, start) }? else {
+        let Some(end) = if is_plain { search.literal(pattern, start) } else { search.items(&items, start) }? else {
             continue;
         };
         let position = |at: usize| Ok(Value::Number(at as f64));

@@ -23,8 +23,8 @@ end
 -- Fills in the %0 to %9 of a replacement.
 local function expand(template, whole, ...)
   local parts, from = {}, 1
-  for found in matches(template, '%%(.)') do
-    local value = found[3]
+  for found in matches(template, '%%(.?)') do
+    local value = found[3] == '' and '\0' or found[3]
     if tonumber(value) then
       value = select(tonumber(value) + 1, whole, ...) or error('invalid capture index', 3)
     end
@@ -35,7 +35,7 @@ local function expand(template, whole, ...)
 end
 
 function string.find(text, pattern, from, plain)
-  return find(text, pattern, from, plain or not find(pattern, '[$^*+?.([%%-]'))
+  return find(text, pattern, from, plain or not find(pattern, '^%Z-[$^*+?.([%%-]'))
 end
 
 function string.match(text, pattern, from)
@@ -51,15 +51,17 @@ function string.gmatch(text, pattern)
 end
 
 function string.gsub(text, pattern, replacement, most)
+  local kind = type(replacement)
+  assert(kind == 'string' or kind == 'number' or kind == 'function' or kind == 'table', 'invalid replacement')
   most = math.min(most or math.huge, sub(pattern, 1, 1) == '^' and 1 or math.huge)
   local parts, from = {}, 1
   for found in matches(text, pattern) do
     if #parts + 1 > most then break end
     local whole = sub(text, found[1], found[2])
     local value
-    if type(replacement) == 'function' then
+    if kind == 'function' then
       value = replacement(captures(text, unpack(found)))
-    elseif type(replacement) == 'table' then
+    elseif kind == 'table' then
       value = replacement[captures(text, unpack(found))]
     else
       value = expand(replacement, whole, captures(text, unpack(found)))
@@ -74,5 +76,5 @@ function string.rep(text, count)
   return text == '' and '' or rep(text, count)
 end
 
-string.dump, string.gfind = nil, nil
+string.dump, string.gfind = nil, string.gmatch
 getmetatable('').__metatable = false

@@ -1,6 +1,7 @@
 //! Redis's conversions between replies and Lua's values.
 
 use super::meter::{self, refuse};
+use super::numbers;
 use crate::reply::{Reply, decode_strings};
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
@@ -23,12 +24,24 @@ impl Room {
         let bytes = text.as_bytes();
         self.take(bytes.len()).map(|()| Bytes::copy_from_slice(&bytes))
     }
+
+    /// The text of an error or a status. It ends at a zero byte.
+    fn line(&mut self, text: &LuaString) -> mlua::Result<String> {
+        let line = self.copy(text)?.into_iter().take_while(|byte| *byte != 0).collect();
+        String::from_utf8(line).map_err(|_| refuse("the text of an error or a status is not UTF-8"))
+    }
 }
 
 /// The words of a command.
 pub(super) fn words(list: &Table) -> mlua::Result<Vec<Bytes>> {
     let mut room = Room(TRANSACTION_BYTES_MAX);
-    list.sequence_values().map(|word| room.copy(&word?)).collect()
+    let mut word = |value| match value {
+        Value::Integer(number) => Ok(numbers::text(number as f64).into()),
+        Value::Number(number) => Ok(numbers::text(number).into()),
+        Value::String(text) => room.copy(&text),
+        _ => Err(refuse("a command has a word that is no string")),
+    };
+    list.sequence_values().map(|value| value.and_then(&mut word)).collect()
 }
 
 /// A table of values that are made one by one.
@@ -66,7 +79,7 @@ fn convert(value: &Value, depth: usize, room: &mut Room) -> mlua::Result<Reply> 
     Ok(match value {
         Value::Boolean(true) => Reply::Integer(1),
         Value::Integer(number) => Reply::Integer(*number),
-        Value::Number(number) => Reply::Integer(*number as i64),
+        Value::Number(number) => Reply::Integer(numbers::truncate(*number)),
         Value::String(text) => Reply::Bytes(room.copy(text)?),
         Value::Table(_) if depth == DEPTH_MAX => return Err(refuse("the reply has more than 100 nested tables")),
         Value::Table(table) => convert_table(table, depth, room)?,
@@ -76,10 +89,10 @@ fn convert(value: &Value, depth: usize, room: &mut Room) -> mlua::Result<Reply> 
 
 fn convert_table(table: &Table, depth: usize, room: &mut Room) -> mlua::Result<Reply> {
     if let Value::String(text) = table.raw_get("err")? {
-        return Ok(Reply::error(String::from_utf8_lossy(&room.copy(&text)?).into_owned()));
+        return Ok(Reply::error(room.line(&text)?));
     }
     if let Value::String(text) = table.raw_get("ok")? {
-        return Ok(Reply::Status(String::from_utf8_lossy(&room.copy(&text)?).into_owned()));
+        return Ok(Reply::Status(room.line(&text)?));
     }
     for kind in ["double", "map", "set", "big_number", "verbatim_string"] {
         if !table.raw_get::<Value>(kind)?.is_nil() {

@@ -70,9 +70,25 @@ async fn replies_have_a_limit() {
         let reply = redis.insist(&format!("MGET{keys}")).await;
         assert!(reply.starts_with("(ERR") && reply.contains("8 MiB"), "{reply:.80}");
     }
-    assert!(redis.ask("GETDEL k0").await.starts_with("(ERR"), "a write returns at most 64 KiB");
     assert_eq!(redis.insist(&format!("WATCH{}", keys(9, ""))).await, "OK", "WATCH keeps no values");
     assert_eq!(redis.ask("EXISTS k0").await, "1");
+}
+
+/// Guards against a large session that can be stored, but not be read and renewed. The answer to a write can't hold it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_can_return_the_largest_value() {
+    let (_cluster, addresses) = cluster(1, 4).await;
+    let (mut redis, value) = (Redis::connect(&addresses[0]).await, "x".repeat(VALUE_BYTES_MAX));
+    for (command, check, expected) in
+        [("GETEX a EX 100", "PERSIST a", "1"), ("GETSET a 1", "GET a", "1"), ("GETDEL a", "EXISTS a", "0")]
+    {
+        redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${VALUE_BYTES_MAX}\r\n{value}\r\n").as_bytes()).await;
+        assert_eq!(redis.reply().await, "OK");
+        redis.expect(&[("MULTI", "OK"), ("GET a", "QUEUED"), (&format!("INCR n{}", command.len()), "QUEUED")]).await;
+        assert!(redis.ask("EXEC").await.contains(&value), "EXEC");
+        assert!(redis.ask(command).await == value, "{command}");
+        redis.expect(&[(check, expected), (&format!("GET n{}", command.len()), "1")]).await;
+    }
 }
 
 /// Guards against a transaction that is too large and takes effect in part.

@@ -30,7 +30,15 @@ async fn a_halted_script_leaves_no_trace_among_others() {
     let (_cluster, addresses) = cluster(1, 4).await;
     let mut redis = Redis::connect(&addresses[0]).await;
     let script = |rest| format!("EVAL \"local n = redis.call('incr', 'n') {rest} return n\" 1 n\r\n");
-    let scripts = [("", "1"), ("while true do end", "second"), ("redis.pcall('lpush', 'l', 1)", "unknown"), ("", "2")];
+    let scripts = [
+        ("", "1"),
+        ("while true do end", "second"),
+        ("redis.pcall('lpush', 'l', 1)", "unknown"),
+        ("os.clock()", "no effect"),
+        ("redis.call('set', ('k'):rep(2000), 1)", "no effect"),
+        ("redis.call('info')", "no effect"),
+        ("", "2"),
+    ];
     redis.send((scripts.map(|(rest, _)| script(rest)).concat() + "GET n\r\n").as_bytes()).await;
     for expected in scripts.map(|(_, expected)| expected).into_iter().chain(["2"]) {
         let reply = redis.reply().await;
