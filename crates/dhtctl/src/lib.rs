@@ -7,7 +7,7 @@
 //! Without a command, `dhtctl` opens a [`shell`] on a terminal.
 //!
 //! The binary contains both servers: `dhtctl viewleader` and `dhtctl storaged`. The playground starts itself under
-//! these names. `dhtctl lock` starts itself as the guard of its [`job`].
+//! these names, and a link with one of them is that server. `dhtctl lock` starts itself as the guard of its [`job`].
 
 mod cli;
 mod commands;
@@ -19,10 +19,17 @@ mod terminal;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Runs a command. The first argument is the program's name.
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
+    let program = arguments.first().and_then(|path| Path::new(path).file_name()?.to_str());
+    match program {
+        Some("viewleader") => return viewleader::cli::main(arguments),
+        Some("storaged") => return storaged::cli::main(arguments),
+        _ => {}
+    }
     match arguments.get(1).and_then(|word| word.to_str()) {
         Some("viewleader") => viewleader::cli::main(arguments.split_off(1)),
         Some("storaged") => storaged::cli::main(arguments.split_off(1)),

@@ -68,10 +68,8 @@ fn start(
     let listen = following(&nodes.listen, number)?;
     let redis = nodes.redis.as_ref().map(|address| following(address, number)).transpose()?;
     let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
-    // The program may be a part of `dhtctl`.
-    if std::env::args_os().nth(1).is_some_and(|word| word == "storaged") {
-        command.arg("storaged");
-    }
+    // The program may be `dhtctl`, which is this server under that name.
+    command.arg0("storaged");
     let mut child = command
         .args(for_all(&nodes.arguments))
         .args(["--count=1", "--exit-with-parent"])
