@@ -1,31 +1,38 @@
 # Alerts for Prometheus: add this file to `rule_files`. Each has a section in docs/operations.md.
+# The labels `cluster` and `namespace` (that of Kubernetes) tell clusters apart. Either may be missing.
 groups:
   - name: ringleader
     rules:
       # Users notice these. Wake somebody.
       - alert: RingleaderKeysUnavailable
-        expr: sum by (cluster) (viewleader_partitions{state=~"without_quorum|not_serving"}) > 0
+        expr: sum by (cluster, namespace) (viewleader_partitions{state=~"without_quorum|not_serving"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "Some keys can't be read or written: {{ $value }} partitions are not served"
           runbook: docs/operations.md#some-keys-cant-be-read-or-written
       - alert: RingleaderNoLeader
-        expr: sum by (cluster) (viewleader_leads) == 0 or absent(viewleader_leads)
+        # Every cluster of which there is any trace, unless it has a leader. The last line is for a Prometheus that knows none.
+        expr: |
+          group by (cluster, namespace) (
+            up{job=~"(.*/)?(ringleader|(ringleader.)?(viewleader|storaged)(.[0-9]+)?)"}
+            or last_over_time(build_info{program=~"viewleader|storaged"}[1h])
+          ) unless on (cluster, namespace) viewleader_leads == 1
+          or absent(last_over_time(build_info{program=~"viewleader|storaged"}[1h]))
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: The viewleaders have no leader. If a storage node fails now, no other takes over
           runbook: docs/operations.md#the-viewleaders-have-no-majority
       - alert: RingleaderRequestsFail
-        expr: sum by (cluster) (rate(storaged_request_errors_total{reason=~"Unavailable|Overloaded|DiskFull|Damaged|Internal"}[5m])) > 1
+        expr: sum by (cluster, namespace) (rate(storaged_request_errors_total{reason=~"Unavailable|Overloaded|DiskFull|Damaged|Internal"}[5m])) > 1
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanize }} requests per second fail"
           runbook: docs/operations.md#requests-fail-or-are-slow
       - alert: RingleaderTaskFails
-        expr: max by (cluster, kind, name) (viewleader_task_trouble{severity="failure"}) > 0
+        expr: max by (cluster, namespace, kind, name) (viewleader_task_trouble{severity="failure"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -34,7 +41,7 @@ groups:
 
       # Nobody notices these yet. Look at them today.
       - alert: RingleaderNodeSick
-        expr: max by (cluster, node) (viewleader_sick_node) > 0
+        expr: max by (cluster, namespace, node) (viewleader_sick_node) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.node }} is alive, but can't confirm writes; dhtctl status says why"
@@ -46,7 +53,7 @@ groups:
           summary: "{{ $labels.instance }} knows that something is wrong with it; dhtctl status says what"
           runbook: docs/operations.md#a-server-is-sick
       - alert: RingleaderNamespaceNeedsCare
-        expr: max by (cluster, name) (viewleader_task_trouble{kind="namespace", severity!="failure"}) > 0
+        expr: max by (cluster, namespace, name) (viewleader_task_trouble{kind="namespace", severity!="failure"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -59,28 +66,31 @@ groups:
           summary: "Nobody reads the log of {{ $labels.instance }}, so it drops lines"
           runbook: docs/operations.md#nobody-reads-a-log
       - alert: RingleaderNodeDead
-        expr: sum by (cluster) (viewleader_nodes{state="dead"}) > 0
+        expr: sum by (cluster, namespace) (viewleader_nodes{state="dead"}) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} storage nodes are dead"
           runbook: docs/operations.md#a-storage-node-is-dead
       - alert: RingleaderServerDown
-        expr: up{job="ringleader"} == 0
+        # A server is known by the name of its job, or by what it has answered before.
+        expr: |
+          up{job=~"(.*/)?(ringleader|(ringleader.)?(viewleader|storaged)(.[0-9]+)?)"} == 0
+          or (up == 0 and on (job, instance) last_over_time(build_info{program=~"viewleader|storaged"}[1d]))
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} doesn't answer"
           runbook: docs/operations.md#a-storage-node-is-dead
       - alert: RingleaderNextFailureHurts
-        expr: sum by (cluster) (viewleader_tolerated_node_failures) < 1 and sum by (cluster) (viewleader_leads) == 1
+        expr: sum by (cluster, namespace) (viewleader_tolerated_node_failures) < 1 and sum by (cluster, namespace) (viewleader_leads) == 1
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: If another storage node fails, some keys can't be read or written
           runbook: docs/operations.md#a-storage-node-is-dead
       - alert: RingleaderViewleaderMissing
-        expr: min by (cluster) (viewleader_reachable_members - viewleader_members) < 0
+        expr: min by (cluster, namespace) (viewleader_reachable_members - viewleader_members) < 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -107,7 +117,7 @@ groups:
           summary: "{{ $labels.instance }} has found damaged data on its disk"
           runbook: docs/operations.md#bits-rot-on-a-disk
       - alert: RingleaderDiskSlow
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(log_sync_duration_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (cluster, namespace, instance, le) (rate(log_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -127,7 +137,7 @@ groups:
           summary: "The certificate of {{ $labels.instance }} is not being renewed. It expires in {{ $value | humanizeDuration }}"
           runbook: docs/operations.md#a-certificate-has-expired
       - alert: RingleaderAuthorityExpires
-        expr: min by (cluster) (viewleader_authority_expiry_timestamp_seconds) - time() < 60 * 86400
+        expr: min by (cluster, namespace) (viewleader_authority_expiry_timestamp_seconds) - time() < 60 * 86400
         labels: { severity: warning }
         annotations:
           summary: "The cluster's authority expires in {{ $value | humanizeDuration }}: dhtctl cert rotate"

@@ -14,6 +14,12 @@ for unit in deploy/*.service; do systemd-analyze security --offline=true --thres
 say "Kubernetes: a real API server and scheduler"
 tests/deploy/kubernetes.py
 
+say "alerts for several clusters"
+promtool test rules tests/deploy/alerts.yml
+
+say "the packages"
+tests/deploy/packages.sh "$directory"
+
 say "Prometheus and Grafana: all queries against a real cluster"
 tests/deploy/monitoring.py "$directory/dhtctl"
 
