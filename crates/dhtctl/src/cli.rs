@@ -40,13 +40,13 @@ struct Cli {
 #[command(rename_all = "snake_case")]
 enum Command {
     /// Write a key.
-    #[command(visible_alias = "insert")]
+    #[command(visible_aliases = ["put", "insert"])]
     Setr(single_key::SetrFlags),
     /// Read a key.
     #[command(visible_alias = "search")]
     Getr(single_key::GetrFlags),
     /// Delete a key, or all keys with a prefix.
-    #[command(visible_alias = "delete")]
+    #[command(visible_aliases = ["del", "delete"], alias = "rm")]
     Delr(single_key::DelrFlags),
     /// Count all keys, or those with a prefix.
     Count(prefixes::CountFlags),
@@ -64,6 +64,8 @@ enum Command {
     RangeSearch(range::RangeFlags),
     /// List all keys, or those with a prefix, in order.
     Scan(scan::ScanFlags),
+    /// List the names of all keys, or of those with a prefix.
+    Ls(scan::LsFlags),
     /// Write all keys, or those with a prefix, as lines of JSON.
     Export(export::ExportFlags),
     /// Bring keys from an export, a spreadsheet, etcd, Consul or Redis.
@@ -160,6 +162,8 @@ enum Command {
     Completion(completion::CompletionFlags),
     /// Write manual pages for all commands.
     Man(man::ManFlags),
+    /// Print the version of this program.
+    Version,
 }
 
 /// All commands with their flags, for completion.
@@ -214,6 +218,7 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::RangeInsert(flags) => range::insert(globals, flags).await,
         Command::RangeSearch(flags) => range::search(globals, flags).await,
         Command::Scan(flags) => scan::run(globals, flags).await,
+        Command::Ls(flags) => scan::run(globals, flags.into()).await,
         Command::Export(flags) => export::run(globals, flags).await,
         Command::Import(flags) => import::run(globals, flags).await,
         Command::Backup(flags) => backup::run(globals, flags).await,
@@ -255,6 +260,11 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::Bench(flags) => bench::run(globals, flags).await,
         Command::Playground(flags) => playground::run(&flags).await,
         Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),
+        Command::Version => {
+            let version = env!("CARGO_PKG_VERSION");
+            let json = || serde_json::json!({ "version": version });
+            output::print(globals.output, || format!("dhtctl {version}"), json, || vec![version.to_owned()])
+        }
         Command::Completion(flags) => completion::run(&flags, &mut daemon::settings::command_of::<Cli>()),
     }
 }

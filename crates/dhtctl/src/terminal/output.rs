@@ -110,6 +110,18 @@ pub(crate) fn text_bytes(bytes: &[u8]) -> String {
     }
 }
 
+/// A value for people. A Redis hash appears as its fields.
+pub(crate) fn text_value(value: &[u8]) -> String {
+    let Ok(fields) = types::hash::decode(value) else { return text_bytes(value) };
+    let word = |bytes| match text_bytes(bytes) {
+        text if text.is_empty() || text.contains(|c: char| c.is_whitespace() || c == '"') => json_line(&text.into()),
+        text => text,
+    };
+    fields
+        .into_iter()
+        .fold("hash:".to_owned(), |text, (name, value)| text + &format!(" {}={}", word(name), word(value)))
+}
+
 /// A table without lines. Numbers are aligned to the right.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();

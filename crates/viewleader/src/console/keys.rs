@@ -53,7 +53,7 @@ async fn browse(
         let leaders = service.as_client()?.on_behalf_of(visitor.sender());
         let client = Client::connect_through(leaders, Options::default()).await?;
         match key {
-            Some(key) => Ok(json!({ "value": client.get(key).await?.map(|found| from_bytes(&found.value)) })),
+            Some(key) => describe(&client, key).await,
             None => list(&client.hiding_namespaces(), prefix, after.unwrap_or_default()).await,
         }
     };
@@ -65,6 +65,21 @@ async fn browse(
 fn parse_key(json: Option<&str>) -> Result<Option<Bytes>, Refusal> {
     let key = json.map(|json| serde_json::from_str(json).map(|JsonKey(key)| key)).transpose();
     key.map_err(|error| (StatusCode::BAD_REQUEST, format!("write a key as JSON: {error}")))
+}
+
+async fn describe(client: &Client, key: Bytes) -> Result<Value, Error> {
+    let (Some(found), Some(ttl)) = (client.get(key.clone()).await?, client.ttl(key).await?) else {
+        return Ok(json!({ "value": null }));
+    };
+    let mut answer = client::json::ttl(ttl);
+    answer["value"] = from_bytes(&found.value);
+    // As text, because a browser rounds long numbers.
+    answer["version"] = found.version.0.to_string().into();
+    if let Ok(fields) = types::hash::decode(&found.value) {
+        answer["fields"] =
+            fields.into_iter().map(|(name, value)| json!([from_bytes(name), from_bytes(value)])).collect();
+    }
+    Ok(answer)
 }
 
 async fn list(client: &Client, prefix: Bytes, after: Bytes) -> Result<Value, Error> {

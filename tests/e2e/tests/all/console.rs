@@ -116,5 +116,14 @@ fn show_a_hostile_lock(playground: &Playground) -> Result<()> {
     browser.evaluate("document.querySelector('#key-rows button').click()")?;
     browser.await_text("#value", |text| text == name)?;
     ensure!(browser.evaluate("document.querySelectorAll('img').length")? == 0, "the name has become markup");
+    browser.await_text("#key-facts", |text| text.starts_with("version ") && text.ends_with("no TTL"))?;
+
+    let node = playground.of(Role::Storaged)?.remove(0).redis.context("a node has a Redis port")?;
+    let mut redis = redis::Client::open(format!("redis://{node}"))?.get_connection()?;
+    redis::pipe().del(name).hset(name, "name", name).expire(name, 3 * 3600 + 600).exec(&mut redis)?;
+    browser.evaluate("document.querySelector('#key-rows button').click()")?;
+    browser.await_text("#value", |text| text == format!("name: {name}"))?;
+    browser
+        .await_text("#key-facts", |text| text.starts_with("a hash with 1 field") && text.ends_with("expires in 3 h"))?;
     Ok(())
 }

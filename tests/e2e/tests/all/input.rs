@@ -54,6 +54,18 @@ fn transactions_and_batches_do_what_they_say() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_words_of_other_stores_work() -> Result<()> {
+    let playground = small_playground()?;
+    let said = |line: &str| feed(&playground.leaders()?, line, "", 0);
+    ["put user/ann 1", "put user/bob 2", "put other 3", "del user/bob"]
+        .iter()
+        .try_for_each(|line| said(line).map(drop))?;
+    assert_eq!([said("ls user/")?, said("ls")?], ["user/ann\n", "other\nuser/ann\n"]);
+    assert_eq!(said("version")?, said("--version")?);
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn http_stores_what_was_sent_or_nothing() -> Result<()> {
     let playground = small_playground()?;

@@ -5,14 +5,14 @@ use clap::Command;
 /// A test in [`cli`](crate::cli) checks that each command is here once.
 pub(crate) const ALL: [(&str, &str); 10] = [
     ("First steps", "playground setr getr delr scan status"),
-    ("Keys", "count ttl incr txn batch watch"),
+    ("Keys", "ls count ttl incr txn batch watch"),
     ("Moving data", "import export backup restore"),
     ("Locks and leases", "lock elect observe lock_get lock_release locks lease"),
     ("Inspecting the cluster", "doctor top verify nodes leaders partitions ring route query_servers"),
     ("Changing the cluster", "add_server rm_server node cluster rebalance recover"),
     ("etcd's API", "etcd namespace"),
     ("Access", "user context cert token"),
-    ("Tools", "bench range_insert range_search completion man"),
+    ("Tools", "bench range_insert range_search completion man version"),
     ("Scratch memory of one node", "print set get query_all_keys"),
 ];
 
@@ -25,7 +25,8 @@ pub(crate) fn template(commands: &Command) -> String {
         text += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.split(' ').filter_map(|name| commands.find_subcommand(name)) {
             let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
-            let aliases: String = command.get_visible_aliases().map(|alias| format!(" [alias: {alias}]")).collect();
+            let aliases = command.get_visible_aliases().collect::<Vec<_>>().join(", ");
+            let aliases = if aliases.is_empty() { aliases } else { format!(" [alias: {aliases}]") };
             text += &format!("  {literal}{name:<14}{literal:#}  {about}{aliases}\n");
         }
     }

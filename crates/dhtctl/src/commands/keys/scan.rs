@@ -1,4 +1,4 @@
-//! `scan`: lists all keys, or those with a prefix, in order.
+//! `scan` and `ls`: list all keys, or those with a prefix, in order.
 
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -30,6 +30,21 @@ pub(crate) struct ScanFlags {
     keys_only: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "dhtctl scan also prints the values.")]
+pub(crate) struct LsFlags {
+    /// List only keys that begin with this.
+    prefix: Option<OsString>,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+impl From<LsFlags> for ScanFlags {
+    fn from(LsFlags { prefix, cluster }: LsFlags) -> ScanFlags {
+        ScanFlags { prefix: prefix.unwrap_or_default(), limit: None, keys_only: true, cluster }
+    }
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: ScanFlags) -> Result<Exit, Failure> {
@@ -65,7 +80,7 @@ fn line(format: Format, item: &ScanItem, keys_only: bool) -> Vec<u8> {
         Format::Raw if keys_only => item.key.to_vec(),
         Format::Raw => [&item.key[..], b"\t", &item.value].concat(),
         Format::Table if keys_only => output::text_bytes(&item.key).into_bytes(),
-        Format::Table => format!("{}\t{}", output::text_bytes(&item.key), output::text_bytes(&item.value)).into_bytes(),
+        Format::Table => format!("{}\t{}", output::text_bytes(&item.key), output::text_value(&item.value)).into_bytes(),
     }
 }
 
@@ -83,5 +98,8 @@ mod tests {
         assert_eq!(line(Format::Raw, &item, false), [b'k', b'\t', 0xff]);
         assert_eq!(line(Format::Json, &item, false), br#"{"key":"k","value":{"base64":"/w=="},"version":7}"#);
         assert_eq!(line(Format::Json, &item, true), br#"{"key":"k","version":7}"#);
+        let value = types::hash::encode(&[(&b"name"[..], &b"Ann\n"[..]), (b"pin", b"\xff")].into()).unwrap();
+        let shown = String::from_utf8(line(Format::Table, &ScanItem { value, ..item }, false)).unwrap();
+        assert_eq!(shown, "k\thash: name=\"Ann\\n\" pin=base64:/w==");
     }
 }

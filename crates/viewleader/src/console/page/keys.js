@@ -1,5 +1,6 @@
 // Lists keys by prefix, and shows a value. Both are users' text, and never become markup.
 
+import { counted, span } from "./format.js";
 import { $, put, rows } from "./rows.js";
 
 /** @typedef {string | {base64: string}} Bytes */
@@ -36,13 +37,21 @@ function addPage(page) {
   put($("keys-sum"), `${page.more ? "the first " : ""}${keys.length} ${keys.length === 1 ? "key" : "keys"}`);
 }
 
+/** @param {{value?: Bytes, fields?: [Bytes, Bytes][], version?: string, ttl_ms?: number, lease?: number}} key */
+function showKey({ value, fields, version, ttl_ms, lease }) {
+  const life = lease ? `lives as long as the lease l${lease}` : ttl_ms ? `expires in ${span(ttl_ms)}` : "no TTL";
+  const kind = fields ? `a hash with ${counted(fields.length, "field")} · ` : "";
+  put($("key-facts"), version ? `${kind}version ${version} · ${life}` : "");
+  put($("value"), fields ? fields.map(field => field.map(text).join(": ")).join("\n") : text(value ?? ""));
+}
+
 /** Begins to react to the form and the list. */
 export function browseKeys() {
   $("prefix-form").addEventListener("submit", event => {
     event.preventDefault();
     [prefix, keys] = [$("prefix").value, []];
     addPage({ keys: [], more: false });
-    put($("value"));
+    showKey({});
     put($("keys-sum"), "looking …");
     ask({ prefix }, addPage);
   });
@@ -50,8 +59,8 @@ export function browseKeys() {
   $("key-rows").addEventListener("click", ({ target }) => {
     if (!target.dataset.key) return;
     for (const row of $("key-rows").children) row.setAttribute("aria-pressed", row === target);
-    put($("value"));
-    ask({ key: target.dataset.key }, ({ value }) =>
-      value === null ? put($("keys-sum"), "this key no longer exists") : put($("value"), text(value)));
+    showKey({});
+    ask({ key: target.dataset.key }, key =>
+      key.value === null ? put($("keys-sum"), "this key no longer exists") : showKey(key));
   });
 }
