@@ -1,4 +1,6 @@
-"""Three machines for docs/operations.md, with the settings of deploy/. Each has an address and a small disk of its own."""
+"""Three machines for docs/operations.md, with the settings of deploy/. Each has an address and a small disk of its own.
+
+The cluster is encrypted and has users. The operator works with a token, and two machines run etcd fronts."""
 
 import re
 from pathlib import Path
@@ -7,6 +9,7 @@ from reader import ROOT, add_program
 
 ALL = (1, 2, 3)
 BOTH = "viewleader storaged"
+WITH_FRONT = (1, 2)
 # Starts, stops and kills the servers of the machine in $MACHINE.
 SYSTEMCTL = """
 cd "$MACHINE"
@@ -18,6 +21,9 @@ for server in "${@:2}"; do
     fi
     if [[ $1 = *start ]]; then (
         flock 1
+        if [ $server = ringleader-etcd ]; then
+            exec env -u DHT_IDENTITY_DIR $(cat etc/etcd.env) dhtctl etcd --listen 127.0.0.${MACHINE##*/}:2379
+        fi
         exec env -u DHT_TOKEN -u DHT_LEADERS -u DHT_IDENTITY_DIR $(cat etc/join-token) dhtctl $server --config etc/$server.toml
     ) >> $server.log 2>&1 & echo $! > $server.pid; fi
 done
@@ -42,13 +48,14 @@ class Machines:
             self.reader.type(f"export MACHINE=~/{number}; {commands}")
 
     def destroy(self, numbers):
-        self.on(numbers, f"systemctl kill {BOTH}; rm -rf ${{MACHINE:?}}/disk/*; : > /etc/ringleader/join-token")
+        self.on(numbers, f"systemctl kill {BOTH} ringleader-etcd; rm -rf ${{MACHINE:?}}/disk/*; : > /etc/ringleader/join-token")
 
     def admit(self, numbers):
         self.on(numbers, f'echo "DHT_TOKEN=$(dhtctl token create --join)" > /etc/ringleader/join-token; systemctl start {BOTH}')
 
     def create_cluster(self):
-        """Replaces whatever the machines have by an empty cluster."""
+        """Replaces whatever the machines have by an empty cluster without users."""
+        self.reader.type("unset DHT_TOKEN")
         self.destroy(ALL)
         for number in ALL:
             for server in BOTH.split():
@@ -60,6 +67,21 @@ class Machines:
         self.admit([2, 3])
         self.reader.type("mv 1/etc/viewleader.toml.all 1/etc/viewleader.toml")
         self.wait_until_whole()
+
+    def add_users(self):
+        add = "dhtctl user add {} --allow {} --output raw".format
+        self.reader.type(f"export DHT_TOKEN=$({add('root', 'read,write,watch,lock,operate')})")
+        self.reader.type(f"TENANT=$({add('tenant', 'read,write,watch:_etcd/{default}/')})")
+        self.reader.type(f"FRONT=$({add('front', 'operate --allow read,write,watch:_etcd/')})")
+        settings = "printf '%s\\n' DHT_LEADERS=$DHT_LEADERS DHT_TOKEN=$FRONT > /etc/ringleader/etcd.env"
+        self.on(WITH_FRONT, f"{settings}; systemctl restart ringleader-etcd")
+
+    def use_fronts(self, expected, new):
+        """The tenant finds her last value at both fronts, and writes another."""
+        etcdctl = "etcdctl --user tenant:$TENANT --command-timeout 2s --endpoints 127.0.0.{}:2379".format
+        for number in WITH_FRONT:
+            self.reader.until(f"echo found: $({etcdctl(number)} get last --print-value-only || echo nothing).", f"found: {expected}.")
+        self.reader.type(f"{etcdctl(1)} put last {new}")
 
     def wait_until_whole(self):
         self.reader.until("""echo members: $(dhtctl status --output json | grep -cE '"(leader|follower)",?$')""", "members: 3")

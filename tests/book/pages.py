@@ -1,9 +1,8 @@
 """How to follow each page: what it takes for granted, and what stands in for its example addresses."""
 
-import json
 import re
-from pathlib import Path
 
+from machines import ALL, WITH_FRONT, Machines
 from reader import ROOT
 
 
@@ -68,7 +67,11 @@ def grpc(reader):
 
 def backups(reader):
     reader.replacements = {"/backups/": "~/backups/"}
-    reader.type("dhtctl playground --data-dir old\ndhtctl range_insert 2000; dhtctl setr user/ann 1")
+    machines = Machines(reader)
+    machines.create_cluster()
+    machines.add_users()
+    machines.use_fronts("", "saved")
+    reader.type("dhtctl range_insert 2000; dhtctl setr user/ann 1")
     reader.read_on()
     reader.type("stat -c %a keys.jsonl /backups/monday/p0.jsonl", "600\n600")
     # A source that stalls, and a reader who presses Ctrl-C.
@@ -76,13 +79,22 @@ def backups(reader):
     reader.type(f"{stalls} | dhtctl import --timeout 3s", "imported 200 keys")
     reader.type(f"{stalls} | timeout --preserve-status -s INT 4 dhtctl import", "--from-line 201", code=4)
     # A backup that can't be complete must fail, and must not pass the check.
-    processes = json.loads(Path("old/cluster.json").read_text())["processes"]
-    reader.type(f"kill -9 {processes[-1]['pid']} {processes[-2]['pid']}")
+    machines.on([2, 3], "systemctl kill storaged")
     reader.type("timeout 60 dhtctl backup broken --timeout 2s", code=3)
     reader.type("dhtctl restore broken --check", "not a complete backup", code=2)
-    reader.type("dhtctl playground")
+    reader.type("OLD_TOKEN=$DHT_TOKEN")
+    machines.create_cluster()
     reader.type("dhtctl export keys.jsonl", "was not replaced", code=5)
+    restored = reader.type(reader.quote("dhtctl restore /backups/monday --leaders NEW:39000").replace("NEW", "10.0.0.1"))
+    fingerprint = re.search(r"\b[0-9a-f]{64}\b", restored)[0]
+    reader.type(f"DHT_TOKEN=${{OLD_TOKEN%.*}}.{fingerprint} dhtctl export | cmp - keys.jsonl")
+    machines.on(WITH_FRONT, rf"sed -i '/^DHT_TOKEN/s/\..*/.{fingerprint}/' /etc/ringleader/etcd.env; systemctl start ringleader-etcd")
+    machines.use_fronts("saved", "restored")
+    # Into a plain cluster.
+    machines.destroy(ALL)
+    reader.type("unset DHT_IDENTITY_DIR\ndhtctl playground")
     reader.type("dhtctl restore /backups/monday; dhtctl export | cmp - keys.jsonl")
+    reader.type(reader.quote("dhtctl user remove anyone") + "; DHT_TOKEN=${OLD_TOKEN%.*} dhtctl getr user/ann")
 
 
 def users(reader):

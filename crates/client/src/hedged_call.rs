@@ -218,9 +218,11 @@ fn common_error(servers: &ServerList, failures: &[(usize, CallFailure)]) -> Erro
     if let Some((index, _)) = failures.iter().find(|(_, why)| matches!(why, CallFailure::NotAServer)) {
         return Error::NotAServer { address: servers.at(*index).address.clone() };
     }
-    let unreachable = failures.iter().find_map(|(_, why)| match why {
-        CallFailure::Unreachable(why) | CallFailure::Untrusted(why) => Some(why.clone()),
-        _ => None,
+    // A server that answers says more than one that is down.
+    let unreachable = untrusted.first().map(|why| (*why).clone()).or_else(|| {
+        failures
+            .iter()
+            .find_map(|(_, why)| if let CallFailure::Unreachable(why) = why { Some(why.clone()) } else { None })
     });
     Error::NoViewleader { addresses, why: unreachable.unwrap_or_default() }
 }

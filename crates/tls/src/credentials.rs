@@ -213,6 +213,11 @@ impl Credentials {
         }
     }
 
+    /// The certificates of the trusted authorities, the newest last. None while only a fingerprint is known.
+    pub fn authorities(&self) -> Vec<Bytes> {
+        self.current().map(|current| current.trust.authorities.clone()).unwrap_or_default()
+    }
+
     /// To store them.
     pub fn to_file(&self) -> Option<CredentialsFile> {
         let current = self.current()?;

@@ -1,6 +1,6 @@
 //! Says in plain words why a server or a client was not trusted.
 
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, InvalidMessage};
 use std::io;
 
 /// Other errors stay as they are.
@@ -17,6 +17,10 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
         )) => "the server's certificate is not valid yet; compare the clocks of both machines",
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+            let why = "the server doesn't encrypt, but your token or certificate is that of an encrypted cluster";
+            return io::Error::new(error.kind(), why);
+        }
         _ => return error,
     };
     io::Error::new(io::ErrorKind::PermissionDenied, why)

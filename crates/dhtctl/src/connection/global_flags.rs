@@ -40,7 +40,7 @@ pub(crate) struct GlobalFlags {
     pub(crate) identity_dir: Option<PathBuf>,
     /// A file with your token, or - for standard input. The variable DHT_TOKEN can contain the token itself.
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
-    token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
     /// Use this context instead of the current one; `dhtctl context list` shows all.
     #[arg(long, value_name = "NAME", global = true, hide_short_help = true)]
     context: Option<String>,

@@ -11,11 +11,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use types::ErrorCode;
 use types::access::{ANYONE, Permission, TokenHash, User, Users};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
+/// A front reads its token only when it starts. So after this time it ends, and its supervisor starts it with the present one.
+const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// More denials between two reports are left out.
 const DENIALS_MAX: usize = 128;
 
@@ -45,12 +47,18 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// The future keeps the users up to date, and reports denials.
-    pub(super) fn new(leaders: Leaders) -> (Access, impl Future<Output = ()>) {
+    /// The future keeps the users up to date, and reports denials. It ends with the reason if the cluster keeps refusing the front.
+    pub(super) fn new(leaders: Leaders) -> (Access, impl Future<Output = String>) {
         let (sender, users) = watch::channel(Err(Refusal::Timeout));
         let (denials, unreported) = mpsc::channel(DENIALS_MAX);
-        let both = futures::future::join(follow_users(leaders.clone(), sender), report_denials(leaders, unreported));
-        (Access { users, denials }, both.map(drop))
+        let reports = report_denials(leaders.clone(), unreported).then(|()| std::future::pending());
+        let both = async {
+            tokio::select! {
+                why = follow_users(leaders, sender) => why,
+                never = reports => never,
+            }
+        };
+        (Access { users, denials }, both)
     }
 
     /// Returns when the front has read the users, or knows why it can't.
@@ -122,7 +130,8 @@ fn decide(users: &Users, caller: &Caller, needs: &[Permission], prefix: &str) ->
     if user.is_some_and(|user| may(user)) { Ok(()) } else { Err(otherwise) }
 }
 
-async fn follow_users(leaders: Leaders, known: watch::Sender<KnownUsers>) {
+async fn follow_users(leaders: Leaders, known: watch::Sender<KnownUsers>) -> String {
+    let (mut refused_since, mut last_failure) = (None, String::new());
     loop {
         let refuse = |why: &str| {
             let refusal = Refusal::Unusable(format!("this front can't read the cluster's users: {why}"));
@@ -130,7 +139,9 @@ async fn follow_users(leaders: Leaders, known: watch::Sender<KnownUsers>) {
                 tracing::error!("{refusal}");
             }
         };
-        match timeout(CALL_TIMEOUT, leaders.users_for_backup()).await {
+        let answer = timeout(CALL_TIMEOUT, leaders.users_for_backup()).await;
+        let since = refused_since.take();
+        match answer {
             // A deposed leader may know older ones.
             Ok(Ok(Some(users))) => known.send_modify(|known| {
                 if !known.as_ref().is_ok_and(|known| known.changed_at() > users.changed_at()) {
@@ -138,8 +149,16 @@ async fn follow_users(leaders: Leaders, known: watch::Sender<KnownUsers>) {
                 }
             }),
             Ok(Ok(None)) => refuse("upgrade the viewleaders"),
-            Ok(Err(client::Error::NotDone { code: ErrorCode::Refused, message })) => refuse(&message),
-            Ok(Err(_)) | Err(_) => tracing::debug!("no viewleader answers; the users stay as they are"),
+            Ok(Err(client::Error::NotDone { code: ErrorCode::Refused, message })) => {
+                refuse(&message);
+                if refused_since.insert(since.unwrap_or_else(Instant::now)).elapsed() > REFUSED_MAX {
+                    return message;
+                }
+            }
+            Ok(Err(error)) if std::mem::replace(&mut last_failure, error.to_string()) != last_failure => {
+                tracing::warn!(%error, "the users stay as they are");
+            }
+            Ok(Err(_)) | Err(_) => {}
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

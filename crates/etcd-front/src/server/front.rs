@@ -102,7 +102,7 @@ impl Front {
     /// Waits for the cluster, creates the namespaces that don't exist, and serves until `stop` resolves.
     ///
     /// # Errors
-    /// If the cluster refuses the front when it starts.
+    /// If the cluster refuses the front.
     pub async fn serve(self, leaders: Leaders, stop: impl Future<Output = ()>) -> Result<(), Failure> {
         let reporter = Reporter::new(leaders.clone(), Program::FRONT, &self.own_address());
         let files = Files::new(daemon::connections::files_max(), self.listeners.len());
@@ -137,7 +137,9 @@ impl Front {
                 Ok(())
             }
             never = reporter.keep_reporting(|| (tasks(), daemon::logging::troubles())) => match never {},
-            () = follow_users => Ok(()),
+            why = follow_users => {
+                Err(Failure::new(Exit::Denied, format!("the cluster no longer accepts this front: {why}; start it with a valid token")))
+            }
             Err(failure) = start_all => Err(failure),
             Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string())),
         }

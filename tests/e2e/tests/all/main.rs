@@ -17,6 +17,7 @@ mod full_disk;
 mod http_api;
 mod imports;
 mod input;
+mod lockouts;
 mod locks_and_leases;
 mod many_keys;
 mod many_watchers;

@@ -2,6 +2,7 @@
 
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::connection::tokens::{self, fingerprint_text};
 use crate::terminal::output;
 use clap::{Args, Subcommand};
 use client::{Error, Leaders, SecurityStep};
@@ -23,8 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) enum CertAction {
     /// Create the certificate authority of a new cluster on this host. Its first viewleader has to be started here.
     Init(InitFlags),
-    /// Show the certificates on this host, and when they expire.
-    Show,
+    /// Show the certificates on this host, and when they expire. With a token instead, show the cluster's authority.
+    Show(ClusterFlags),
     /// Replace the cluster's authority and all certificates, while the cluster serves.
     Rotate(ClusterFlags),
     /// Refuse all present certificates of somebody, also on open connections.
@@ -84,7 +85,7 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
             Ok(Exit::Done)
         }
         CertAction::Init(InitFlags { running: true, cluster }) => encrypt_running(globals, &cluster).await,
-        CertAction::Show => show(globals),
+        CertAction::Show(flags) => show(globals, &flags).await,
         CertAction::Rotate(flags) => rotate(globals, &flags).await,
         CertAction::Revoke(RevokeFlags { identity, cluster }) => {
             globals.leaders(&cluster)?.revoke(&identity).await.map_err(to_failure)?;
@@ -182,16 +183,56 @@ async fn rotate(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Fai
         "2/3 everybody gets a certificate from the new authority",
         "3/3 nobody trusts the old authority any more",
     ];
+    let credentials = leaders.connector().credentials;
+    let (old, mut new) = (credentials.authority().unwrap_or_default(), [0; 32]);
     for (step, explanation) in SecurityStep::NEW_AUTHORITY.into_iter().zip(explanations) {
         output::note(explanation);
         take_step(&leaders, step).await?;
         store_user(&directory, &leaders).await?;
+        new = credentials.authorities().last().map_or(new, |authority| fingerprint(authority));
+        match step {
+            // She needs it if this command is interrupted in the next step.
+            SecurityStep::AddAuthority => output::note(&format!("    its fingerprint is {}", fingerprint_text(new))),
+            SecurityStep::UseNewAuthority => {
+                update_own_tokens(globals, &[globals.addresses(flags)?, leaders.viewleaders()].concat(), old, new);
+            }
+            _ => {}
+        }
     }
-    output::text(
-        "The authority is replaced. Users who were not connected need new certificates. A token ends with the fingerprint of \
-         the authority, after the dot: tell its user the new one (dhtctl cert show).",
-    )?;
-    Ok(Exit::Done)
+    let new = fingerprint_text(new);
+    let text = || {
+        format!(
+            "The authority is replaced. Users who were not connected need new certificates.\n\
+             In every token, also those of etcd fronts, replace the part after the dot by {new}\n\
+             Programs that are running go on, and need that at their next start."
+        )
+    };
+    output::print(globals.output, text, || json!({ "authority": new }), || vec![new.clone()])
+}
+
+/// From now on, the servers show certificates that the old fingerprint doesn't match. A failure here must not stop the rotation.
+fn update_own_tokens(globals: &GlobalFlags, addresses: &[String], old: [u8; 32], new: [u8; 32]) {
+    match tokens::update_contexts(addresses, old, new) {
+        Ok(names) => {
+            names.iter().for_each(|name| output::note(&format!("    the context {name} has the new fingerprint")));
+        }
+        Err(failure) => output::note(&format!("warning: your contexts keep the old fingerprint: {failure}")),
+    }
+    let Ok(Some(token)) = globals.given_token() else { return };
+    output::note(&match &globals.token_file {
+        None => format!("    to go on working, run: export DHT_TOKEN=\"${{DHT_TOKEN%.*}}.{}\"", fingerprint_text(new)),
+        Some(path) => match tokens::update_file(path, &token, new) {
+            Ok(()) => format!("    {} has the new fingerprint", path.display()),
+            Err(error) => format!("warning: put the new fingerprint into {} yourself: {error}", path.display()),
+        },
+    });
+}
+
+/// The name of a certificate, and when it expires.
+fn describe(der: &[u8]) -> Result<(String, u64), tls::Error> {
+    let Certificate { identity, cluster, expires_s, .. } = Certificate::read(der)?;
+    let of_authority = || format!("authority {}", fingerprint_text(fingerprint(der)));
+    Ok((identity.map_or_else(of_authority, |identity| identity.uri(cluster)), expires_s))
 }
 
 /// The names of the certificates in a directory, and when each expires.
@@ -202,15 +243,7 @@ fn certificates(directory: &IdentityDirectory) -> Result<Vec<(String, u64)>, Fai
         let broken = |error: tls::Error| Failure::unavailable(format!("{}: {error}", directory.path().display()));
         let (trust, _, chain) = file.read().map_err(broken)?;
         for der in chain.iter().take(1).chain(&trust.authorities) {
-            let certificate = Certificate::read(der).map_err(broken)?;
-            let name = match certificate.identity {
-                Some(identity) => identity.uri(certificate.cluster),
-                None => {
-                    let digits: String = fingerprint(der).iter().map(|byte| format!("{byte:02x}")).collect();
-                    format!("authority {digits}")
-                }
-            };
-            found.push((name, certificate.expires_s));
+            found.push(describe(der).map_err(broken)?);
         }
     }
     found.sort();
@@ -232,9 +265,18 @@ pub(crate) fn expiry_warning(directory: &IdentityDirectory) -> Option<String> {
     (days < EXPIRES_SOON_DAYS).then(|| format!("{name} expires in {days} days; renew it with: dhtctl cert rotate"))
 }
 
-fn show(globals: &GlobalFlags) -> Result<Exit, Failure> {
-    let directory = globals.identity_directory_of(&ClusterFlags::default())?;
-    let found = certificates(&directory)?;
+async fn show(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let directory = globals.identity_directory_of(flags)?;
+    let mut found = certificates(&directory)?;
+    if found.is_empty()
+        && let leaders = globals.leaders(flags)?
+        && leaders.connector().credentials.are_installed()
+    {
+        leaders.renew_credentials().await.map_err(to_failure)?;
+        let authorities = leaders.connector().credentials.authorities();
+        let described: Result<_, _> = authorities.iter().map(|der| describe(der)).collect();
+        found = described.map_err(|error| Failure::unavailable(format!("the cluster's authority: {error}")))?;
+    }
     if found.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,

@@ -12,3 +12,5 @@ mod stored_keys;
 mod support;
 mod turns;
 mod two_fronts;
+
+pub(crate) use support::await_loaded;

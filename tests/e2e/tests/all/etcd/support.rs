@@ -57,7 +57,7 @@ impl Front {
     }
 }
 
-pub(super) fn await_loaded(address: &str) -> Result<()> {
+pub(crate) fn await_loaded(address: &str) -> Result<()> {
     let is_loaded = || {
         let mut socket = std::net::TcpStream::connect(address)?;
         socket.write_all(b"GET /health?serializable=true HTTP/1.0\r\n\r\n")?;

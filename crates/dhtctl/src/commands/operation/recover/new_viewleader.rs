@@ -2,6 +2,7 @@
 
 use super::confirmation::ask_for_confirmation;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
+use crate::connection::tokens::fingerprint_text;
 use crate::terminal::output::{self, counted, node_list, partition_list, print};
 use daemon::{Exit, Failure, new_authority};
 use serde::{Deserialize, Serialize};
@@ -115,12 +116,15 @@ pub(super) async fn found(
     let (mut authority, mut about_authority) = (None, String::new());
     if is_encrypted {
         let (directory, operator) = (globals.identity_directory()?, operator(&refounding.state.users));
-        authority = Some(new_authority::create_for(&directory, cluster, operator).await?);
+        let created = new_authority::create_for(&directory, cluster, operator).await?;
         about_authority = format!(
             "\nthe new authority is in {}, with certificates for this host and for the user {operator}; every storage node \
-             needs a new certificate, see docs/operations.md",
-            directory.path().display()
+             needs a new certificate, see docs/operations.md\n\
+             in every token, also those of etcd fronts, replace the part after the dot by {}",
+            directory.path().display(),
+            fingerprint_text(tls::fingerprint(created.certificate()))
         );
+        authority = Some(created);
     }
     let (epoch, missing, at_risk) = (refounding.state.epoch(), refounding.missing.clone(), refounding.at_risk.clone());
     let member = group.found(refounding, authority.as_ref()).await.map_err(to_failure)?;

@@ -1,6 +1,7 @@
 //! The users and settings in a backup.
 
 use crate::connection::admin::Admin;
+use crate::connection::tokens::fingerprint_text;
 use crate::terminal::output::{self, counted};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,7 +9,8 @@ use bytes::Bytes;
 use client::{Configure, Operation};
 use daemon::{Exit, Failure};
 use serde::{Deserialize, Serialize};
-use types::access::Users;
+use std::sync::Arc;
+use types::access::{self, ANYONE, Permissions, Users};
 use wire::v1;
 
 /// A part of `backup.json`. The names are those of the format.
@@ -21,6 +23,10 @@ pub(crate) struct Setup {
     users: Vec<User>,
     /// Of all fields before this one. Version 0.2 checks the rest of the file without knowing this part.
     crc32c: u32,
+    /// The fingerprint of the cluster's authority, or nothing in a cluster without encryption. Version 0.3 doesn't know it, so the
+    /// checksum leaves it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    authority: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -51,12 +57,13 @@ impl Setup {
             moves_per_node: settings.moves_per_node,
             users: v1::Users::from(&users).users.into_iter().map(user).collect(),
             crc32c: 0,
+            authority: Some(authority_of(admin)),
         };
         Ok(Setup { crc32c: setup.checksum(), ..setup })
     }
 
     fn checksum(&self) -> u32 {
-        crc32c::crc32c(&serde_json::to_vec(&Setup { crc32c: 0, ..self.clone() }).unwrap_or_default())
+        crc32c::crc32c(&serde_json::to_vec(&Setup { crc32c: 0, authority: None, ..self.clone() }).unwrap_or_default())
     }
 
     /// # Errors
@@ -76,8 +83,8 @@ impl Setup {
         Users::try_from(v1::Users { changed_at: 0, users }).map_err(|error| error.to_string())
     }
 
-    /// Users come last, because they may lock the caller out. Returns how many were added.
-    pub(crate) async fn restore(&self, admin: &Admin) -> Result<usize, Failure> {
+    /// Users come last, because they may lock the caller out. Returns how many were added, and a sentence about their tokens.
+    pub(crate) async fn restore(&self, admin: &Admin) -> Result<(usize, String), Failure> {
         let now = admin.moves_with_retries().await?;
         let settings = Configure {
             replication: None,
@@ -107,9 +114,38 @@ impl Setup {
             ));
         }
         let added = users.iter().len() - kept.len();
-        if added > 0 {
-            admin.restore_users(&users).await?;
+        if added == 0 {
+            return Ok((0, String::new()));
         }
-        Ok(added)
+        // Version 0.3 didn't note the authority. But only certificates give a user who has no token.
+        let has_certificate = |user: &Arc<access::User>| user.tokens.is_empty() && user.name != ANYONE;
+        let was_encrypted = self.authority.as_ref().map_or(users.iter().any(has_certificate), |it| !it.is_empty());
+        let (users, tokens) = match authority_of(admin) {
+            new if !new.is_empty() && self.authority.as_ref() != Some(&new) => {
+                (users, format!("; each token must now end with a dot and this cluster's fingerprint, {new}"))
+            }
+            new if new.is_empty() && was_encrypted => {
+                let tokens =
+                    "; this cluster is not encrypted, so their tokens work only without the dot and what follows it";
+                (if present.is_open() { left_open(&users)? } else { users }, tokens.to_owned())
+            }
+            _ => (users, ", with their old tokens".to_owned()),
+        };
+        admin.restore_users(&users).await?;
+        Ok((added, tokens))
     }
+}
+
+fn authority_of(admin: &Admin) -> String {
+    admin.authority().map(fingerprint_text).unwrap_or_default()
+}
+
+/// No certificate and no token of an encrypted cluster works in a plain one as it is, so its users would lock the operator out.
+fn left_open(users: &Users) -> Result<Users, Failure> {
+    output::note("warning: this cluster stays open to everyone; to close it, run: dhtctl user remove anyone");
+    let anyone = access::User { name: ANYONE.to_owned(), permissions: Permissions::all(), tokens: Vec::new() };
+    let others = users.iter().filter(|user| user.name != ANYONE).map(|user| access::User::clone(user));
+    let mut all: Vec<_> = others.chain([anyone]).collect();
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    Users::new(users.changed_at(), all).map_err(Failure::bug)
 }

@@ -53,7 +53,8 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
     A key with a TTL gets the time that it had left. Keys that depended on a lease are left out, because it has ended. \
     All fencing tokens of the new cluster are greater than those of the old one, and no old version matches a key.\n\n\
     If the command is interrupted, run it again with the same backup. It then writes only the keys that don't exist.\n\n\
-    The users come last. From then on, commands need a token of the old cluster."
+    The users come last. From then on, commands need a token of the old cluster, or your certificate. The command says \
+    whether the tokens need another fingerprint."
 )]
 pub(crate) struct RestoreFlags {
     /// The directory that dhtctl backup has written.
@@ -104,21 +105,20 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     let all = async {
         let restored = journal.during(restore_keys(&client, &directory, &manifest, &journal)).await?;
         let users = match manifest.setup.as_ref().filter(|_| !keys_only) {
-            None => 0,
+            None => (0, String::new()),
             Some(setup) => setup.restore(&admin).await?,
         };
         Ok::<_, Failure>((restored, users))
     };
     let outcome = all.await;
     journal.close(outcome.is_ok()).await;
-    let (Restored { keys, of_leases, .. }, users) = outcome.map_err(|Failure { exit, message }| {
+    let (Restored { keys, of_leases, .. }, (users, about_tokens)) = outcome.map_err(|Failure { exit, message }| {
         Failure::new(exit, format!("{message}; the backup is only partly restored: run this command again"))
     })?;
     if of_leases > 0 {
         output::note(&format!("left out {} that depended on leases", counted(of_leases as usize, "key")));
     }
-    let and_users =
-        if users == 0 { String::new() } else { format!(" and {}, with their old tokens", counted(users, "user")) };
+    let and_users = if users == 0 { String::new() } else { format!(" and {}{about_tokens}", counted(users, "user")) };
     output::print(
         globals.output,
         || format!("restored {}{and_users}", counted(keys as usize, "key")),
