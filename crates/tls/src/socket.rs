@@ -16,10 +16,6 @@ impl<IO: AsyncRead + Unpin> Socket<IO> {
         Socket(BufReader::with_capacity(BUFFER_BYTES, io))
     }
 
-    pub(crate) fn io_mut(&mut self) -> &mut IO {
-        self.0.get_mut()
-    }
-
     /// Waits until bytes have arrived, or the connection has ended.
     pub(crate) fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_fill_buf(context).map_ok(|_| ())

@@ -40,17 +40,6 @@ impl<IO> Stream<IO> {
         let why = "the certificate of the other side is not valid any more, or the cluster now demands encryption";
         if self.place.is_refused() { Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)) } else { Ok(()) }
     }
-
-    /// The connection below. Reading from it or writing to it would break the encryption.
-    pub fn io_mut(&mut self) -> &mut IO
-    where
-        IO: AsyncRead + Unpin,
-    {
-        match &mut self.io {
-            Io::Plain(io) => io,
-            Io::Encrypted(io) => io.get_mut().0.io_mut(),
-        }
-    }
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<IO> {

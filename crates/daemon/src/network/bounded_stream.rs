@@ -70,11 +70,6 @@ impl BoundedStream {
         }
     }
 
-    /// From now on, everything that arrives counts as use of the connection.
-    pub(crate) fn all_bytes_are_use(&mut self) {
-        self.limits.bytes_are_use = true;
-    }
-
     /// The first byte that the client sends. It can be read again.
     pub(crate) async fn first_byte(&mut self) -> io::Result<Option<u8>> {
         let mut byte = [0];

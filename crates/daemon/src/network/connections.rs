@@ -142,13 +142,6 @@ impl Connection {
         Ok(byte)
     }
 
-    /// From now on, everything that arrives counts as use of the connection.
-    pub fn all_bytes_are_use(&mut self) {
-        if let State::Open(stream) = &mut self.state {
-            stream.io_mut().all_bytes_are_use();
-        }
-    }
-
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut tls::Stream<BoundedStream>>>> {
         if let State::Opening(opening) = &mut self.state {
             match ready!(opening.as_mut().poll(context)) {

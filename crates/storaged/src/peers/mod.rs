@@ -1,6 +1,6 @@
 //! The streams between storage nodes: one per pair, opened by the node with the lower id.
 //!
-//! [`stream`] runs one stream, over gRPC or [`plain`] connections. [`supervisor`] keeps a stream to every peer up, and tells
+//! [`stream`] runs one gRPC stream. [`supervisor`] keeps a stream to every peer up, and tells
 //! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer,
 //! [`probes`] those that clients can't reach, and [`detours`] goes around cuts. What the streams send
 //! waits in [`crate::mail::outbox::peer`].
@@ -11,7 +11,6 @@
 //! - The messages of one stream reach each shard in the order in which they were sent.
 
 pub(crate) mod detours;
-pub(crate) mod plain;
 mod probes;
 pub(crate) mod silent_peers;
 pub(crate) mod stream;

@@ -4,7 +4,6 @@ use crate::mail::codec::{replication, transactions};
 use crate::mail::outbox::peer::{PeerOutbox, StreamNumber};
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::shard_inbox::{ShardInput, Shards};
-use crate::peers::plain::PlainInbound;
 use futures::Stream;
 use metrics::counter;
 use replcore::{Body, Message};
@@ -21,22 +20,9 @@ use wire::v1;
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// What the peer sends.
-pub(crate) enum Inbound {
-    Grpc(Streaming<v1::PeerBatch>),
-    Plain(PlainInbound),
-}
+pub(crate) type Inbound = Streaming<v1::PeerBatch>;
 
-impl Inbound {
-    /// The next batch, or `None` at the end.
-    async fn message(&mut self) -> Result<Option<v1::PeerBatch>, String> {
-        match self {
-            Inbound::Grpc(stream) => stream.message().await.map_err(|status| status_text(&status)),
-            Inbound::Plain(connection) => connection.message().await,
-        }
-    }
-}
-
-/// What the stream sends with gRPC: everything that waits in the outbox.
+/// What the stream sends: everything that waits in the outbox.
 pub(crate) struct Outbound {
     outbox: Arc<PeerOutbox>,
     number: StreamNumber,
@@ -80,7 +66,7 @@ impl Stream for OutboundAnswer {
 pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, String> {
     match tokio::time::timeout(GREETING_MAX, inbound.message()).await {
         Err(_) => Err("no greeting in time".to_owned()),
-        Ok(Err(why)) => Err(why),
+        Ok(Err(status)) => Err(status_text(&status)),
         Ok(Ok(None)) => Err("it ended before its greeting".to_owned()),
         Ok(Ok(Some(batch))) => Ok(batch),
     }
@@ -99,9 +85,6 @@ pub(crate) async fn run(
 ) -> String {
     if !outbox.open(number, from) {
         return "another stream took its place".to_owned();
-    }
-    if let Inbound::Plain(connection) = &mut inbound {
-        connection.has_greeted();
     }
     let peer = outbox.peer();
     shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
@@ -126,7 +109,7 @@ pub(crate) async fn run(
                 deliver(outbox, batch, shards, promises).await;
             }
             Ok(None) => return "the peer ended it".to_owned(),
-            Err(why) => return why,
+            Err(status) => return status_text(&status),
         }
     }
 }

@@ -9,7 +9,6 @@ use crate::mail::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::{ShardInput, Shards};
-use crate::peers::plain::{self, PlainInbound};
 use crate::peers::stream::{self, Inbound, Outbound};
 use crate::store::disk::own_history::OwnHistory;
 use daemon::{Calendar, KnownMarks};
@@ -150,38 +149,6 @@ impl PeerStreams {
     /// Connects, greets and runs the stream. Returns why it ended, once it was up.
     async fn dial(&self, outbox: &Arc<PeerOutbox>, address: &str) -> Result<String, NotDialled> {
         let connector = self.connector.expecting(Identity::Node(outbox.peer()));
-        let connected = plain::connect(address, &connector).await;
-        let connected = connected.map_err(|error| NotDialled {
-            refused: error.kind() == io::ErrorKind::ConnectionRefused,
-            why: connection::root_cause(&error),
-        })?;
-        let Some(connected) = connected else { return self.dial_grpc(outbox, address, &connector).await };
-        let number = outbox.attach();
-        let (reading, writing) = tokio::io::split(connected);
-        let mut inbound = Inbound::Plain(PlainInbound::new(reading));
-        let mut sending = std::pin::pin!(plain::send(writing, outbox, number));
-        let greeted = tokio::select! {
-            greeted = self.greet(outbox, &mut inbound) => greeted,
-            why = &mut sending => Err(why),
-        };
-        let ended = match greeted {
-            Ok(from) => Ok(tokio::select! {
-                why = self.exchange(outbox, number, from, inbound, address) => why,
-                why = &mut sending => why,
-            }),
-            Err(why) => Err(NotDialled::other(why)),
-        };
-        outbox.detach(number);
-        ended
-    }
-
-    /// As [`PeerStreams::dial`], to a node of an earlier version.
-    async fn dial_grpc(
-        &self,
-        outbox: &Arc<PeerOutbox>,
-        address: &str,
-        connector: &Connector,
-    ) -> Result<String, NotDialled> {
         let endpoint = connection::endpoint(address).map_err(NotDialled::other)?;
         let channel = connector.connect(&endpoint).await.map_err(|error| NotDialled {
             refused: connection::is_refused(&error),
@@ -192,24 +159,16 @@ impl PeerStreams {
         let number = outbound.number();
         let begun = async {
             let answer = client.exchange(outbound).await.map_err(|status| connection::status_text(&status))?;
-            let mut inbound = Inbound::Grpc(answer.into_inner());
-            Ok::<_, String>((self.greet(outbox, &mut inbound).await?, inbound))
+            let mut inbound = answer.into_inner();
+            let greeting = stream::greeting(&mut inbound).await?;
+            Ok::<_, String>((self.take_greeting(outbox, &greeting)?, inbound))
         };
         let ended = match begun.await {
-            Ok((from, inbound)) => Ok(self.exchange(outbox, number, from, inbound, address).await),
+            Ok((from, inbound)) => Ok(self.run(outbox, number, from, inbound).await),
             Err(why) => Err(NotDialled::other(why)),
         };
         outbox.detach(number);
         ended
-    }
-
-    /// Waits for the peer's greeting, and checks it. Returns which start of the peer this is.
-    ///
-    /// # Errors
-    /// One line that says why there is no greeting, or what does not match.
-    async fn greet(&self, outbox: &PeerOutbox, inbound: &mut Inbound) -> Result<Incarnation, String> {
-        let greeting = stream::greeting(inbound).await?;
-        self.take_greeting(outbox, &greeting)
     }
 
     /// Checks a peer's greeting, and returns which start of the peer this is.
@@ -240,6 +199,8 @@ impl PeerStreams {
         from: Incarnation,
         inbound: Inbound,
     ) -> String {
+        self.reports.trust(outbox.peer());
+        tracing::info!(peer = %outbox.peer(), address = self.address(outbox.peer()), "the stream with a peer is up");
         outbox.ask_clock(self.calendar.ask());
         let take_news = |batch: &v1::PeerBatch| {
             // Not from the greeting: a copy must hear the old mark before its own can replace it.
@@ -254,20 +215,6 @@ impl PeerStreams {
             }
         };
         stream::run(outbox, number, from, inbound, &self.shards, &self.promises, take_news).await
-    }
-
-    /// Runs the stream after the greetings. Returns why it ended.
-    async fn exchange(
-        &self,
-        outbox: &PeerOutbox,
-        number: StreamNumber,
-        from: Incarnation,
-        inbound: Inbound,
-        address: &str,
-    ) -> String {
-        self.reports.trust(outbox.peer());
-        tracing::info!(peer = %outbox.peer(), address, "the stream to a peer is up");
-        self.run(outbox, number, from, inbound).await
     }
 
     /// P20 (node registration): the view names a newer start of the peer, so this process should be gone.

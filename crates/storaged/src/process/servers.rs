@@ -5,7 +5,7 @@ use crate::basics::error::Error;
 use crate::grpc::held_answers::HeldAnswers;
 use crate::grpc::kv::KvService;
 use crate::grpc::leaders::KnownView;
-use crate::grpc::peer::{self, PeerService};
+use crate::grpc::peer::PeerService;
 use crate::grpc::scratch::ScratchMemory;
 use crate::grpc::verification::VerificationService;
 use crate::http;
@@ -24,9 +24,7 @@ use redis_front::RedisPort;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic_health::server::HealthReporter;
 use types::limits::MESSAGE_BYTES_MAX;
@@ -37,8 +35,6 @@ use wire::v1::scratch_server::ScratchServer;
 use wire::v1::verification_server::VerificationServer;
 use wire::{Connector, connection};
 
-/// New connections that may wait for the gRPC server.
-const CONNECTIONS_LENGTH: usize = 16;
 /// How long open connections may delay the end.
 const FINISH_MAX: Duration = Duration::from_millis(300);
 
@@ -97,14 +93,8 @@ impl Servers {
         let stop_grpc = stop.clone().cancelled_owned();
         let mut tasks = JoinSet::new();
         let address = grpc_listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
-        let (for_grpc, grpc_connections) = mpsc::channel(CONNECTIONS_LENGTH);
         let audit = gate.audit();
         let accepted = connections::accept(grpc_listener, connections::GRPC, credentials.clone(), audit.clone());
-        let serving_peers = peer::serve(accepted, for_grpc, admission.clone(), gate.clone(), stop.clone());
-        tasks.spawn(async move {
-            serving_peers.await;
-            Ok(())
-        });
         if let Some(port) = redis {
             let serving = redis_front::serve(port, door, gate.clone(), credentials.clone(), stop.clone());
             tasks.spawn(async move {
@@ -123,7 +113,7 @@ impl Servers {
                 .add_service(Guarded(gate.clone(), BoundedRequests(relay)))
                 .add_service(Guarded(gate.clone(), BoundedRequests(verification)))
                 .add_service(Guarded(gate, BoundedRequests(scratch)))
-                .serve_with_incoming_shutdown(ReceiverStream::new(grpc_connections), stop_grpc)
+                .serve_with_incoming_shutdown(accepted, stop_grpc)
                 .await
                 .map_err(|error| Error::Serve { address, reason: connection::root_cause(&error) })
         });

@@ -2,15 +2,12 @@
 
 use crate::support::leaders::{CLUSTER, FakeLeaders};
 use crate::support::nodes::{TestNode, await_audit_line, config};
-use prost::Message;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, fingerprint, now_s};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::{NodeId, Trust};
 use wire::convert::cluster_to_wire;
-use wire::{Connector, v1};
-
-const PREAMBLE: &[u8; 8] = b"RLpeers\x01";
+use wire::v1::peer_client::PeerClient;
+use wire::{Connector, connection, v1};
 
 /// The stand-in for the viewleaders does not encrypt, so this is a cluster that is being moved to TLS.
 fn credentials(authority: &Authority, identity: &Identity) -> Credentials {
@@ -21,9 +18,9 @@ fn credentials(authority: &Authority, identity: &Identity) -> Credentials {
     credentials
 }
 
-/// Whether node 2 answers someone who claims to be node 1, on a connection without gRPC.
+/// Whether node 2 answers someone who claims to be node 1.
 async fn is_taken_for_node_1(address: &str, credentials: &Credentials) -> bool {
-    let mut stream = Connector::new(None, credentials.clone()).stream(address).await.unwrap();
+    let channel = Connector::new(None, credentials.clone()).connect(&connection::endpoint(address).unwrap()).await;
     let greeting = v1::PeerBatch {
         cluster: cluster_to_wire(CLUSTER),
         from_node: 1,
@@ -31,18 +28,10 @@ async fn is_taken_for_node_1(address: &str, credentials: &Credentials) -> bool {
         to_node: 2,
         ..Default::default()
     };
-    let greeting = greeting.encode_to_vec();
-    let length = (greeting.len() as u32).to_le_bytes();
-    stream.write_all(&[PREAMBLE, &length[..], &greeting].concat()).await.unwrap();
-    stream.flush().await.unwrap();
-    let mut answer = [0; PREAMBLE.len()];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, PREAMBLE);
-    stream.read_u8().await.is_ok()
+    PeerClient::new(channel.unwrap()).exchange(tokio_stream::once(greeting)).await.is_ok()
 }
 
-/// Guards against everybody with a certificate who can change replicas. gRPC has a gate before its services, but the streams
-/// between nodes don't use gRPC.
+/// Guards against any holder of a certificate changing replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_node_1_speaks_for_node_1() {
     let authority = Authority::create(CLUSTER, now_s()).unwrap();

@@ -8,7 +8,6 @@ mod hidden_records;
 mod http_requests;
 mod local_files;
 mod log_replay;
-mod peer_connections;
 mod peer_messages;
 mod raft_messages;
 mod redis_requests;
@@ -35,7 +34,6 @@ pub const TARGETS: &[Target] = &[
     http_requests::TARGET,
     local_files::TARGET,
     log_replay::TARGET,
-    peer_connections::TARGET,
     peer_messages::TARGET,
     raft_messages::TARGET,
     redis_requests::TARGET,

@@ -67,7 +67,6 @@ targets! {
     http_requests,
     local_files,
     log_replay,
-    peer_connections,
     peer_messages,
     raft_messages,
     redis_requests,

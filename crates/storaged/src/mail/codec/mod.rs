@@ -1,5 +1,4 @@
 //! Translates what replicas send to and from protobuf, and tells how large it is.
 
-pub(crate) mod frames;
 pub(crate) mod replication;
 pub(crate) mod transactions;

@@ -321,13 +321,6 @@ impl PeerOutbox {
         Poll::Ready(Some(self.batch(&mut state, incarnation, messages)))
     }
 
-    /// Shows the peer that this node is alive. `None` if the stream is not up.
-    pub(crate) fn empty_batch(&self, stream: StreamNumber) -> Option<v1::PeerBatch> {
-        let mut state = self.lock();
-        let (is_up, incarnation) = (state.up && state.streams == stream.0, state.incarnation);
-        is_up.then(|| self.batch(&mut state, incarnation, Vec::new()))
-    }
-
     fn batch(&self, state: &mut State, to_incarnation: Incarnation, messages: Vec<v1::PeerMessage>) -> v1::PeerBatch {
         v1::PeerBatch {
             cluster: self.sender.cluster.clone(),
@@ -493,11 +486,12 @@ mod tests {
         deaf.open(stream, Incarnation(1));
         let (long, pong) = (Duration::from_secs(5), v1::PeerBatch { pong: true, ..Default::default() });
         let long_ago = Instant::now().checked_sub(long);
+        let empty_batch = || deaf.batch(&mut deaf.lock(), Incarnation(1), Vec::new());
         (witness.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
-        witness.heard(&deaf.empty_batch(stream).unwrap());
+        witness.heard(&empty_batch());
         assert!(witness.silence() >= Some(long / 2));
         deaf.heard(&pong);
-        witness.heard(&deaf.empty_batch(stream).unwrap());
+        witness.heard(&empty_batch());
         assert!(witness.silence() < Some(long / 2));
     }
 
