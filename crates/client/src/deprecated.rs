@@ -2,13 +2,13 @@
 
 #![allow(deprecated, missing_docs, clippy::missing_errors_doc, reason = "each name points to its successor")]
 
-use crate::client::Client;
 use crate::coordination::{Coordination, HeldLock, Lease, LockObserver, LockRequest};
 use crate::error::Error;
-use crate::node_streams::PendingResponse;
-use crate::outcome::PutOutcome;
-use crate::scan::ScanItem;
-use crate::watch::{ViewWatch, WatchTarget};
+use crate::keys::client::Client;
+use crate::keys::outcome::PutOutcome;
+use crate::keys::scan::ScanItem;
+use crate::keys::watch::{ViewWatch, WatchTarget};
+use crate::transport::node_streams::PendingResponse;
 use bytes::Bytes;
 use std::time::Duration;
 use types::{Condition, Fence, LeaseId};

@@ -5,10 +5,20 @@
 //! arrive in any order.
 //!
 //! ```text
-//! get, put, delete ──► retry ──► routes ──► node_stream ──► storage node
-//!                                  ▲
-//!                              view_cache ◄── leaders ◄── viewleaders
+//! keys        get, put, delete ──► retry
+//!                                    │
+//! transport                        routes ──► node_stream ──► storage node
+//!                                    ▲
+//!                                view_cache ◄── leaders ◄── viewleaders
 //! ```
+//!
+//! | folder | its job |
+//! | --- | --- |
+//! | `keys` | reads, writes, transactions, scans and watches |
+//! | `coordination` | leases, locks and elections, which the viewleaders manage: see [`Coordination`] |
+//! | `admin` | status, operators' orders, certificates and backups. No other folder uses it |
+//! | `transport` | the connections and the cached view. It uses no other folder |
+//! | [`json`] | requests and results in the words that `dhtctl` and HTTP share |
 //!
 //! Invariants:
 //! - A request takes effect at most once: all attempts carry the same request ID (P28, request IDs).
@@ -17,70 +27,40 @@
 //!   condition does not, because the lost attempt may still take effect.
 //! - A new view ends every wait for a node that is no longer the primary.
 //!
-//! Leases, locks and elections are managed by the viewleaders; see [`Coordination`].
-//!
 //! In an encrypted cluster, a [`Connector`] has the client's certificate: see [`Leaders::through`]. In a cluster with users,
 //! give [`Leaders::on_behalf_of`] a token, and create the other clients from it.
 
 #![warn(missing_docs)]
 
-mod address_cache;
-mod audit;
-mod batch_pacer;
-mod client;
+mod admin;
 mod coordination;
 mod deprecated;
 mod error;
-mod examination;
-mod hedged_call;
 pub mod json;
-mod leaders;
-mod node_stream;
-mod node_streams;
-mod one_instant;
-mod orders;
-mod outcome;
-mod pending;
-mod prefixes;
-mod rebalancing;
-mod receipts;
-mod reporter;
-mod request_clock;
-mod restoration;
-mod retry;
-mod routes;
-mod scan;
-mod scratch;
-mod security;
-mod server_list;
-mod status;
-mod transaction;
-mod ttls;
-mod verification;
-mod view_cache;
-mod watch;
+mod keys;
+mod transport;
 
-pub use audit::Denial;
-pub use client::{Client, Options};
+pub use admin::audit::Denial;
+pub use admin::examination::{Examination, Examined};
+pub use admin::reporter::Reporter;
+pub use admin::security::SecurityStep;
+pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, StatusDetails, TrafficSecond, Verdict, VerifiedAt};
+pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress};
 pub use coordination::{Coordination, HeldLock, Lease, LeaseStatus, LockObserver, LockRequest, LockStatus};
 #[allow(deprecated, reason = "this is where they are offered")]
 pub use deprecated::{Claimed, Item, LockGuard, Observed, Sent, WatchViews, WatchWhat};
 pub use error::{Error, Unanswered, UnansweredCause};
-pub use examination::{Examination, Examined};
-pub use leaders::Leaders;
-pub use node_stream::PendingReceipt;
-pub use node_streams::{NodeStreams, PendingResponse};
-pub use outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
-pub use reporter::Reporter;
-pub use scan::{Scan, ScanItem, ScanOptions};
-pub use scratch::Scratch;
-pub use security::SecurityStep;
-pub use status::{ClusterStatus, MemberStatus, NodeStatus, StatusDetails, TrafficSecond, Verdict, VerifiedAt};
-pub use transaction::TransactionBuilder;
-pub use ttls::Ttl;
+pub use keys::client::{Client, Options};
+pub use keys::outcome::{DeleteOutcome, Found, PutOutcome, Route, Transacted, Written};
+pub use keys::scan::{Scan, ScanItem, ScanOptions};
+pub use keys::scratch::Scratch;
+pub use keys::transaction::TransactionBuilder;
+pub use keys::ttls::Ttl;
+pub use keys::watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchTarget};
+pub use transport::leaders::Leaders;
+pub use transport::node_stream::PendingReceipt;
+pub use transport::node_streams::{NodeStreams, PendingResponse};
 pub use types::access::{Sender, Token};
 pub use types::rebalance::{Move, Moves, NodeMoves, Stranded};
 pub use types::{Configure, Operation};
-pub use verification::{CompactReply, Repair, Verification, VerifyProgress};
-pub use watch::{Cursor, ViewWatch, Watch, WatchEvent, WatchFrom, WatchTarget};
 pub use wire::Connector;

@@ -48,13 +48,38 @@
 //!
 //! [`Client::watch`] streams changes, and [`Coordination`] has leases, locks and elections. For an encrypted cluster, give
 //! [`Leaders::through`] a [`Connector`] with [`Credentials`]. For one with users, give [`Leaders::on_behalf_of`] a token.
+//! The calls for operators and their tools are in [`admin`].
 
 pub use bytes::Bytes;
-#[doc(inline)]
+#[doc(hidden)]
 pub use client::*;
+#[doc(inline)]
+pub use client::{
+    Client, Connector, Coordination, Cursor, DeleteOutcome, Error, Found, HeldLock, Leaders, Lease, LeaseStatus,
+    LockObserver, LockRequest, LockStatus, Options, PutOutcome, Scan, ScanItem, ScanOptions, Sender, Token, Transacted,
+    TransactionBuilder, Ttl, Watch, WatchEvent, WatchFrom, WatchTarget, Written, json,
+};
 pub use tls::{Credentials, CredentialsFile};
 pub use types;
 pub use types::{
     Condition, Edit, EditError, ErrorCode, Excerpt, Fence, FencingToken, HashEdit, LeaseId, Lifetime, NewLifetime,
     NodeId, OnlyIf, OperationResult, PartitionId, Record, Seq, Transaction, TransactionOperation, View, limits,
 };
+
+/// For tools that operate a cluster. [`Leaders`] has the calls. These names are also at the top of the crate.
+pub mod admin {
+    #[doc(inline)]
+    pub use client::{
+        ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, MemberStatus, Move, Moves, NodeMoves,
+        NodeStatus, Operation, Repair, Reporter, SecurityStep, StatusDetails, Stranded, TrafficSecond, Verdict,
+        Verification, VerifiedAt, VerifyProgress,
+    };
+}
+
+/// For programs that route and retry by themselves. These names are also at the top of the crate.
+pub mod transport {
+    #[doc(inline)]
+    pub use client::{
+        NodeStreams, PendingReceipt, PendingResponse, Route, Scratch, Unanswered, UnansweredCause, ViewWatch,
+    };
+}

@@ -14,7 +14,7 @@ mod mutation;
 mod targets;
 
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../crates/client/src/address_cache.rs"]
+#[path = "../../../crates/client/src/transport/address_cache.rs"]
 mod address_cache;
 #[path = "../../../crates/storaged/src/mail/codec/mod.rs"]
 mod codec;
@@ -26,7 +26,7 @@ mod identity {
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../crates/dhtctl/src/parsers.rs"]
 mod parsers;
-/// What the addresses that clients remember need of `crates/client/src/server_list.rs`.
+/// What the addresses that clients remember need of `crates/client/src/transport/server_list.rs`.
 mod server_list {
     pub(crate) struct Server {
         pub(crate) address: String,

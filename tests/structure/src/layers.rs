@@ -16,6 +16,15 @@ struct Layer {
 /// A crate that is listed here needs a row for each entry of its `src/`, except for `lib.rs`. Lower layers come first.
 #[rustfmt::skip]
 const LAYERS: &[(&str, &[Layer])] = &[
+    ("crates/client", &[
+        Layer { entry: "error.rs", may_import: &[], never: &[] },
+        Layer { entry: "transport/", may_import: &["error.rs"], never: &[] },
+        Layer { entry: "keys/", may_import: &["error.rs", "transport/"], never: &[] },
+        Layer { entry: "coordination/", may_import: &["error.rs", "transport/"], never: &[] },
+        Layer { entry: "admin/", may_import: &["error.rs", "transport/", "keys/"], never: &[] },
+        Layer { entry: "json/", may_import: &["error.rs", "keys/"], never: &["v1", "tonic"] },
+        Layer { entry: "deprecated.rs", may_import: &["error.rs", "transport/", "keys/", "coordination/"], never: &[] },
+    ]),
     ("crates/daemon", &[
         Layer { entry: "plain_text.rs", may_import: &[], never: &[] },
         Layer { entry: "input/", may_import: &[], never: &["v1", "tokio"] },

@@ -4,7 +4,7 @@
 //! request ID, a claim its number and a release its token, and everything else may be done twice. If the leader is
 //! silent for [`SILENCE_MAX`], another viewleader is asked, and names the new leader.
 
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

@@ -2,7 +2,7 @@
 
 use super::leader_connection::{Command, LeaderConnection};
 use crate::error::Error;
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

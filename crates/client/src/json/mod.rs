@@ -8,8 +8,8 @@ mod values;
 pub use transactions::{fence, results, transaction, transaction_request};
 pub use values::{JsonKey, JsonValue, encoded_bytes, from_base64, to_bytes};
 
-use crate::ttls::Ttl;
-use crate::watch::WatchEvent;
+use crate::keys::ttls::Ttl;
+use crate::keys::watch::WatchEvent;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};

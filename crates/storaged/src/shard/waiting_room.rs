@@ -22,7 +22,7 @@ pub(super) enum Reason {
     /// Another thread brings the request's records into the engine's caches. A replica reads its state in the middle of a step,
     /// and the whole shard would wait for the disk meanwhile.
     Disk,
-    /// A backup looks for a position in each partition that belongs to the same instant: see `client/src/one_instant.rs`.
+    /// A backup looks for a position in each partition that belongs to the same instant: see `client/src/admin/one_instant.rs`.
     Backup,
     /// The viewleaders have to confirm that they issued the write's fencing token. A partition that accepted a made-up token
     /// would reject all later holders of the lock. This costs the first write after a grant one round trip.

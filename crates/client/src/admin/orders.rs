@@ -4,8 +4,8 @@
 //! the leader. The leader refuses a ticket once it has accepted a newer one.
 
 use crate::error::Error;
-use crate::hedged_call::{CallFailure, in_time};
-use crate::leaders::{Leaders, check_error, check_refusal};
+use crate::transport::hedged_call::{CallFailure, in_time};
+use crate::transport::leaders::{Leaders, check_error, check_refusal};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -27,6 +27,19 @@ impl Leaders {
     /// not after a later one.
     pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
         self.order(&operation.into()).await
+    }
+
+    /// Removes a viewleader from the group. Repeating it is harmless.
+    ///
+    /// # Errors
+    /// [`Error::NotDone`] if the group refuses, with the reason; otherwise as [`Leaders::view`].
+    pub async fn remove_member(&self, member: u64) -> Result<(), Error> {
+        let outcome = self.ask_viewleaders(|mut client| async move {
+            let request = self.request(v1::RemoveMemberRequest { member });
+            let reply = client.remove_member(request).await.map_err(|status| CallFailure::from(&status))?;
+            check_refusal(reply.into_inner().error)
+        });
+        outcome.await?
     }
 
     pub(crate) async fn order(&self, order: &v1::OperateRequest) -> Result<Epoch, Error> {

@@ -4,7 +4,7 @@
 //! [`HEDGE_DELAY`], after which the next one is asked as well.
 
 use crate::error::Error;
-use crate::server_list::{Server, ServerList};
+use crate::transport::server_list::{Server, ServerList};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::error::Error as _;

@@ -1,7 +1,7 @@
 //! Asks single servers how their machines are.
 
 use crate::error::Error;
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use types::ErrorCode;
 use wire::connection::{endpoint, root_cause, status_text};

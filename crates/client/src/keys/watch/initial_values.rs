@@ -2,9 +2,9 @@
 
 use super::events::{EventBatch, WatchEvent, WatchTarget};
 use super::queue;
-use crate::client::Client;
 use crate::error::Error;
-use crate::scan::PAGE_RECORDS_WITH_LIFETIMES;
+use crate::keys::client::Client;
+use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
 use bytes::Bytes;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use types::{Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
@@ -17,7 +17,7 @@ struct PageRange {
     at: Seq,
 }
 
-/// The pages that were read while the partition changed; see the [module](crate::watch).
+/// The pages that were read while the partition changed; see the [module](crate::keys::watch).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct InitialPages(Vec<PageRange>);
 

@@ -1,8 +1,8 @@
 //! A view prepared for routing: each node with its stream.
 
-use crate::node_stream::{NodeStream, PendingReceipt};
-use crate::node_streams::NodeStreams;
-use crate::receipts::Prefer;
+use crate::transport::node_stream::{NodeStream, PendingReceipt};
+use crate::transport::node_streams::NodeStreams;
+use crate::transport::receipts::Prefer;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::Arc;
 use tokio::time::Instant;

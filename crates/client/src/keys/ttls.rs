@@ -1,7 +1,7 @@
 //! Shows and changes how long a key lives.
 
-use crate::client::Client;
 use crate::error::Error;
+use crate::keys::client::Client;
 use bytes::Bytes;
 use std::time::Duration;
 use types::{

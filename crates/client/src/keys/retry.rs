@@ -6,11 +6,11 @@
 //! again (P28, request IDs).
 
 use crate::error::{Error, Unanswered, UnansweredCause};
-use crate::node_stream::{PendingReceipt, is_of_another_cluster};
-use crate::outcome::{CollectedKey, Found, Transacted, Written};
-use crate::pending::Reply;
-use crate::request_clock::RequestClock;
-use crate::view_cache::ViewCache;
+use crate::keys::outcome::{CollectedKey, Found, Transacted, Written};
+use crate::keys::request_clock::RequestClock;
+use crate::transport::node_stream::{PendingReceipt, is_of_another_cluster};
+use crate::transport::pending::Reply;
+use crate::transport::view_cache::ViewCache;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -1,13 +1,12 @@
-//! [`Client`]: reads and writes of single keys, and the cluster's status.
+//! [`Client`]: reads and writes of single keys.
 
 use crate::error::Error;
-use crate::leaders::Leaders;
-use crate::node_streams::NodeStreams;
-use crate::outcome::{DeleteOutcome, Found, PutOutcome, Route};
-use crate::request_clock::RequestClock;
-use crate::retry::{Answer, NO_MAP, RetriedRequest};
-use crate::status::ClusterStatus;
-use crate::view_cache::ViewCache;
+use crate::keys::outcome::{DeleteOutcome, Found, PutOutcome, Route};
+use crate::keys::request_clock::RequestClock;
+use crate::keys::retry::{Answer, NO_MAP, RetriedRequest};
+use crate::transport::leaders::Leaders;
+use crate::transport::node_streams::NodeStreams;
+use crate::transport::view_cache::ViewCache;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -298,18 +297,6 @@ impl Client {
         })
     }
 
-    /// The state of the cluster, from the leading viewleader.
-    ///
-    /// # Errors
-    /// As [`Leaders::status`].
-    pub async fn status(&self) -> Result<ClusterStatus, Error> {
-        let timeout = self.inner.options.timeout;
-        tokio::time::timeout(timeout, self.inner.leaders.status()).await.unwrap_or_else(|_| {
-            let why = format!("no answer within {} s", timeout.as_secs_f64());
-            Err(Error::NoViewleader { addresses: self.inner.leaders.addresses(), why })
-        })
-    }
-
     async fn mutate(
         &self,
         key: Bytes,
@@ -359,11 +346,9 @@ impl Client {
         match outcome {
             Err(Error::NotDone { code: ErrorCode::NotBootstrapped, message }) => {
                 // The viewleaders know how many storage nodes are missing.
-                Err(match self.status().await {
-                    Ok(status) if !status.has_map => Error::NotBootstrapped {
-                        registered: u32::try_from(status.nodes.len()).unwrap_or(u32::MAX),
-                        expected: status.expected_nodes,
-                    },
+                let counts = tokio::time::timeout(self.timeout(), inner.leaders.registered_and_expected()).await;
+                Err(match counts {
+                    Ok(Some((registered, expected))) => Error::NotBootstrapped { registered, expected },
                     _ => Error::NotDone { code: ErrorCode::NotBootstrapped, message },
                 })
             }

@@ -4,9 +4,9 @@
 //! epoch, or can't be reached, the client also asks for the view at once. If no viewleader answers, storage nodes are
 //! asked. If nothing answers, the client continues with the view that it has.
 
-use crate::leaders::Leaders;
-use crate::node_streams::NodeStreams;
-use crate::routes::Routes;
+use crate::transport::leaders::Leaders;
+use crate::transport::node_streams::NodeStreams;
+use crate::transport::routes::Routes;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -17,8 +17,8 @@
 //! If the nodes merged their partitions themselves, a scan would need only a few long streams. But each node would have
 //! to keep thousands of cursors per scan, and lose them whenever a partition moves.
 
-use crate::client::Client;
 use crate::error::Error;
+use crate::keys::client::Client;
 use bytes::Bytes;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

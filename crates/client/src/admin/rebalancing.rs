@@ -1,7 +1,7 @@
 //! Waits until data has moved.
 
 use crate::error::Error;
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use std::time::{Duration, Instant};
 use types::Epoch;
 use types::rebalance::Moves;

@@ -3,7 +3,7 @@
 //! There is one file per list of given addresses. It is only a hint: it may be missing, damaged or outdated, and
 //! failures to write it are ignored. The caller must check that the same cluster still answers at an address.
 
-use crate::server_list::Server;
+use super::server_list::Server;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

@@ -1,8 +1,8 @@
 //! Operators' calls about join tokens, certificates and the cluster's authority.
 
+use crate::admin::orders::refused_after_lost_answer;
 use crate::error::Error;
-use crate::leaders::Leaders;
-use crate::orders::refused_after_lost_answer;
+use crate::transport::leaders::Leaders;
 use std::time::Duration;
 use tls::{Identity, PrivateKey};
 use tonic::{Code, Status};

@@ -32,10 +32,10 @@
 //! would not let writes wait. Terms only grow, and each has one primary (P18). So if the viewleaders name the same terms
 //! after step 3, there was no successor.
 
-use crate::client::Client;
 use crate::error::Error;
-use crate::retry::NO_MAP;
-use crate::watch::Cursor;
+use crate::keys::client::Client;
+use crate::keys::retry::NO_MAP;
+use crate::keys::watch::Cursor;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Lines for a viewleader's audit log, from programs that have no disk. They need the permission `operate`.
 
 use crate::error::Error;
-use crate::hedged_call::CallFailure;
-use crate::leaders::{Leaders, check_error};
+use crate::transport::hedged_call::CallFailure;
+use crate::transport::leaders::{Leaders, check_error};
 use std::net::IpAddr;
 use wire::v1;
 

@@ -8,10 +8,10 @@
 //! Invariant: when a connection ends, requests that are still in the outbox were never sent. All other pending requests
 //! may or may not have arrived.
 
-use crate::batch_pacer::{BatchPacer, WAIT_MAX};
 use crate::error::{Unanswered, UnansweredCause};
-use crate::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
-use crate::receipts::{Prefer, Receipts};
+use crate::transport::batch_pacer::{BatchPacer, WAIT_MAX};
+use crate::transport::pending::{PendingRequest, PendingRequests, Reply, ReplyTo};
+use crate::transport::receipts::{Prefer, Receipts};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::poll_fn;

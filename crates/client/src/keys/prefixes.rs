@@ -1,9 +1,9 @@
 //! Counts and deletes all keys with a prefix. Like the scan that they use, neither happens at one instant.
 
-use crate::client::Client;
 use crate::error::Error;
-use crate::outcome::DeleteOutcome;
-use crate::scan::ScanOptions;
+use crate::keys::client::Client;
+use crate::keys::outcome::DeleteOutcome;
+use crate::keys::scan::ScanOptions;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt, stream};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,18 +4,16 @@
 //! or, in a process that has just started, from those that [`Leaders::remember_in`] has written to a file. Their view
 //! may be a little older, so several are asked and the newest view wins. Everything but the view needs a viewleader.
 
-use crate::address_cache::{AddressCache, KnownAddresses};
 use crate::error::Error;
-use crate::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, majority, newest_answer};
-use crate::server_list::{Server, ServerList};
-use crate::status::{ClusterStatus, StatusDetails, VerifiedAt};
+use crate::transport::address_cache::{AddressCache, KnownAddresses};
+use crate::transport::hedged_call::{CALL_TIMEOUT, CallFailure, first_answer, majority, newest_answer};
+use crate::transport::server_list::{Server, ServerList};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tonic::transport::Channel;
-use types::access::{Sender, Users};
-use types::rebalance::Moves;
-use types::{ClusterId, Epoch, ErrorCode, Operation, View};
+use types::access::Sender;
+use types::{ClusterId, Epoch, ErrorCode, View};
 use wire::Connector;
 use wire::connection::status_text;
 use wire::convert::{apply_view_update, cluster_from_wire};
@@ -156,8 +154,6 @@ impl Leaders {
         self.servers().addresses()
     }
 
-    // ------------------------------------------------------------------------------------------------ views
-
     /// The current view.
     ///
     /// # Errors
@@ -250,122 +246,15 @@ impl Leaders {
         }
     }
 
-    // ------------------------------------------------------------------------------------------------ operators
-
-    /// The state of the cluster, as the leading viewleader knows it.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status(&self) -> Result<ClusterStatus, Error> {
-        Ok(self.status_with_verifications().await?.0)
-    }
-
-    /// As [`Leaders::status`], and when the storage nodes have last verified their data.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status_with_verifications(&self) -> Result<(ClusterStatus, VerifiedAt), Error> {
-        self.status_in_detail().await.map(|(status, details)| (status, details.verified_at))
-    }
-
-    /// As [`Leaders::status`], with what `dhtctl status` shows besides.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status_in_detail(&self) -> Result<(ClusterStatus, StatusDetails), Error> {
-        self.ask_for_status(|reply| reply.error.clone()).await
-    }
-
-    /// What one viewleader knows by itself. It also answers if the viewleaders have no majority.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn status_without_majority(&self) -> Result<ClusterStatus, Error> {
-        // A storage node knows no members, and nothing else either.
-        Ok(self.ask_for_status(|reply| reply.error.clone().filter(|_| reply.members.is_empty())).await?.0)
-    }
-
-    /// `failure` tells which answers don't count.
-    async fn ask_for_status(
-        &self,
-        failure: fn(&v1::StatusReply) -> Option<v1::Error>,
-    ) -> Result<(ClusterStatus, StatusDetails), Error> {
-        self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::StatusRequest {});
-            let reply = client.status(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            check_error(failure(&reply))?;
-            let details = StatusDetails::of(&reply);
-            let status = ClusterStatus::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
-            Ok((status, details))
-        })
-        .await
-    }
-
-    /// The newest view, confirmed by a majority of the viewleaders.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn confirmed_view(&self) -> Result<View, Error> {
-        self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::GetViewRequest { have_epoch: 0, linearizable: true });
-            let reply = client.get_view(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            check_error(reply.error)?;
-            let failed = |why: String| CallFailure::Failed(why);
-            let update = reply.update.ok_or_else(|| failed("the answer contains no view".to_owned()))?;
-            apply_view_update(None, update).map_err(|error| failed(error.to_string()))
-        })
-        .await
-    }
-
-    /// Removes a viewleader from the group. Repeating it is harmless.
-    ///
-    /// # Errors
-    /// [`Error::NotDone`] if the group refuses, with the reason; otherwise as [`Leaders::view`].
-    pub async fn remove_member(&self, member: u64) -> Result<(), Error> {
-        let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::RemoveMemberRequest { member });
-            let reply = client.remove_member(request).await.map_err(|status| CallFailure::from(&status))?;
-            check_refusal(reply.into_inner().error)
+    /// Until partitions are assigned: how many storage nodes have registered, and how many must.
+    pub(crate) async fn registered_and_expected(&self) -> Option<(u32, u32)> {
+        let reply = self.ask_viewleaders(|mut client| async move {
+            let reply = client.status(self.request(v1::StatusRequest {})).await;
+            let mut reply = reply.map_err(|status| CallFailure::from(&status))?.into_inner();
+            check_error(reply.error.take()).map(|()| reply)
         });
-        outcome.await?
-    }
-
-    /// The replicas that are moving or about to move, and what blocks them. With an operation, the moves that it would
-    /// cause.
-    ///
-    /// # Errors
-    /// [`Error::NotDone`] if the operation would be refused, with the reason; otherwise as [`Leaders::view`].
-    pub async fn moves(&self, if_done: Option<&Operation>) -> Result<Moves, Error> {
-        let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::MovesRequest { if_done: if_done.map(Into::into) });
-            let reply = client.moves(request).await.map_err(|status| CallFailure::from(&status))?;
-            let mut reply = reply.into_inner();
-            match check_refusal(reply.error.take())? {
-                Ok(()) => Moves::try_from(reply).map(Ok).map_err(|error| CallFailure::Failed(error.to_string())),
-                Err(refused) => Ok(Err(refused)),
-            }
-        });
-        outcome.await?
-    }
-
-    /// The cluster's users, without their tokens.
-    ///
-    /// # Errors
-    /// As [`Leaders::view`].
-    pub async fn users(&self) -> Result<Users, Error> {
-        Ok(self.list_users(false).await?.0)
-    }
-
-    /// Also returns whether the users have the hashes of their tokens.
-    pub(crate) async fn list_users(&self, with_token_hashes: bool) -> Result<(Users, bool), Error> {
-        self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::ListUsersRequest { with_token_hashes });
-            let reply = client.list_users(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
-            check_error(reply.error)?;
-            let users = Users::try_from(reply.users.unwrap_or_default());
-            Ok((users.map_err(|error| CallFailure::Failed(error.to_string()))?, reply.has_token_hashes))
-        })
-        .await
+        let reply = reply.await.ok().filter(|reply| !reply.has_map)?;
+        Some((reply.nodes.len() as u32, reply.expected_nodes))
     }
 
     /// Asks the viewleaders that are known. If none can answer, looks for others and asks them. Several may get the call,

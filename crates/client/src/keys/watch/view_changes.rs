@@ -1,7 +1,7 @@
 //! A watch on the view: which nodes there are, and which partitions they store.
 
-use crate::client::Client;
-use crate::leaders::Leaders;
+use crate::keys::client::Client;
+use crate::transport::leaders::Leaders;
 use std::sync::Arc;
 use std::time::Duration;
 use types::View;

@@ -1,7 +1,7 @@
 //! What backups and restores need from the viewleaders. All of it needs the permission `operate`.
 
 use crate::error::Error;
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use types::Epoch;
 use types::access::Users;
 use wire::v1;

@@ -1,8 +1,8 @@
 //! P38 (tasks): how a program without a disk appears in `dhtctl status`. It needs the permission `operate`.
 
 use crate::error::Error;
-use crate::hedged_call::CallFailure;
-use crate::leaders::{Leaders, check_error};
+use crate::transport::hedged_call::CallFailure;
+use crate::transport::leaders::{Leaders, check_error};
 use std::convert::Infallible;
 use std::time::Duration;
 use types::health::{Program, Task, Trouble};

@@ -11,10 +11,10 @@
 //! the values are those of the instant between the two reads. If the keys keep changing, the client falls back to
 //! locks.
 
-use crate::client::Client;
 use crate::error::Error;
-use crate::outcome::{CollectedKey, Found, Transacted};
-use crate::retry::Answer;
+use crate::keys::client::Client;
+use crate::keys::outcome::{CollectedKey, Found, Transacted};
+use crate::keys::retry::Answer;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

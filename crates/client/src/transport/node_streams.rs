@@ -1,9 +1,9 @@
 //! The streams to all nodes, by address, and the task that fails requests whose deadline has passed.
 
 use crate::error::{Unanswered, UnansweredCause};
-use crate::node_stream::{NodeStream, PendingReceipt, StreamContext};
-use crate::pending::{PendingRequest, Reply, ReplyTo};
-use crate::receipts::Prefer;
+use crate::transport::node_stream::{NodeStream, PendingReceipt, StreamContext};
+use crate::transport::pending::{PendingRequest, Reply, ReplyTo};
+use crate::transport::receipts::Prefer;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

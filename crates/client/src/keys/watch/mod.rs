@@ -27,9 +27,9 @@ mod view_changes;
 pub use events::{Cursor, WatchEvent, WatchFrom, WatchTarget};
 pub use view_changes::ViewWatch;
 
-use crate::client::Client;
 use crate::error::Error;
-use crate::retry::NO_MAP;
+use crate::keys::client::Client;
+use crate::keys::retry::NO_MAP;
 use bytes::Bytes;
 use events::EventBatch;
 use std::collections::VecDeque;

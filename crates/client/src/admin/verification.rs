@@ -1,7 +1,7 @@
 //! Makes single storage nodes check or compact the data on their disks.
 
 use crate::error::Error;
-use crate::leaders::Leaders;
+use crate::transport::leaders::Leaders;
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};

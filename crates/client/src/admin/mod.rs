@@ -1,0 +1,13 @@
+//! What operators and their tools need: [`questions`], [`orders`], certificates, checks of disks, and backups.
+
+pub(crate) mod audit;
+pub(crate) mod examination;
+mod one_instant;
+pub(crate) mod orders;
+mod questions;
+mod rebalancing;
+pub(crate) mod reporter;
+mod restoration;
+pub(crate) mod security;
+pub(crate) mod status;
+pub(crate) mod verification;
