@@ -12,13 +12,13 @@
 //!
 //! # Where things are
 //!
-//! Each folder imports only folders below it.
+//! [`http_front`] and [`redis_front`] are crates of their own, and know only the node's [`door`]. Here, each folder imports only
+//! folders below it.
 //!
 //! | | |
 //! | --- | --- |
 //! | `process` | starts the node's parts in order, and ends them |
 //! | `stopped` | reads the directories of nodes that are not running, after a disaster |
-//! | `http` | a front, like the crate [`redis_front`]: [`door`] is all that they know of the node |
 //! | `grpc` | the services for clients and peers |
 //! | `routing` | permissions, and the way to each partition's primary |
 //! | `shard` | the replicas at work |
@@ -51,7 +51,6 @@
 mod basics;
 mod control;
 mod grpc;
-mod http;
 mod mail;
 mod peers;
 mod process;

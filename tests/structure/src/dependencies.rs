@@ -17,8 +17,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("engine", &["types"]),
     ("daemon", &["types", "wal", "tls", "wire"]),
     ("viewleader", &["types", "tls", "wire", "viewcore", "wal", "client", "daemon"]),
-    ("storaged", &["types", "tls", "wire", "replcore", "wal", "engine", "client", "daemon", "door", "redis-front"]),
+    (
+        "storaged",
+        &["types", "tls", "wire", "replcore", "wal", "engine", "client", "daemon", "door", "http-front", "redis-front"],
+    ),
     ("door", &["types", "wire", "replcore", "client", "daemon"]),
+    ("http-front", &["types", "client", "daemon", "door"]),
     ("redis-front", &["types", "tls", "client", "daemon", "door"]),
     ("etcd-front", &["types", "tls", "client", "daemon"]),
     ("client", &["types", "tls", "wire"]),

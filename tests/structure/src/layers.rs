@@ -44,9 +44,8 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "shard/", may_import: &["basics/", "mail/", "store/"], never: &["v1", "tonic", "tokio::net"] },
         Layer { entry: "routing/", may_import: &["basics/", "mail/", "store/", "control/", "peers/"], never: &[] },
         Layer { entry: "grpc/", may_import: &["basics/", "mail/", "store/", "peers/", "routing/"], never: &[] },
-        Layer { entry: "http/", may_import: &[], never: &["v1", "tonic"] },
         Layer { entry: "stopped/", may_import: &["basics/", "store/", "control/"], never: &["v1", "tonic"] },
-        Layer { entry: "process/", may_import: &["basics/", "mail/", "store/", "control/", "peers/", "shard/", "routing/", "grpc/", "http/"], never: &[] },
+        Layer { entry: "process/", may_import: &["basics/", "mail/", "store/", "control/", "peers/", "shard/", "routing/", "grpc/"], never: &[] },
     ]),
     ("crates/etcd-front", &[
         Layer { entry: "api.rs", may_import: &[], never: &[] },

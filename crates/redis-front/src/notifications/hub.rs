@@ -4,53 +4,31 @@ use super::mailbox::Mailbox;
 use super::topic::{self, Event, Topic};
 use crate::gateway::failure;
 use crate::reply::Reply;
-use bytes::Bytes;
-use client::{WatchEvent, WatchFrom, WatchTarget};
+use client::{Cursor, Error, WatchEvent, WatchTarget};
 use daemon::gate::Visitor;
 use door::ClusterClient;
-use door::feeds::{self, Feeds, covers};
+use door::feeds::{Audience, Feeds, Listeners, Seat};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use types::PartitionCount;
 use types::access::{Action, Sender};
 
-/// Each change is compared with every listener of its feed.
+/// One change may concern every listener.
 const LISTENERS_MAX: usize = 10_000;
 
 const TOO_MANY: &str = "ERR too many subscriptions at this node; use patterns, or another node";
 
 pub(crate) struct Hub {
-    cluster: Arc<ClusterClient>,
-    feeds: Feeds<Feed>,
+    feeds: Feeds<Mailboxes>,
     places: Arc<Semaphore>,
-    next_listener: AtomicU64,
     /// By client ID: the connections that have subscribed to something, with their users.
     subscribers: Mutex<BTreeMap<u64, (Sender, Weak<Mailbox>)>>,
 }
 
-struct Feed {
-    audience: Arc<Audience>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl feeds::Feed for Feed {
-    const MAX: usize = 64;
-
-    fn has_ended(&self) -> bool {
-        self.audience.error().is_some()
-    }
-}
-
-/// The part of a feed that its task uses.
+/// Each listener gets its own copy of a message, so a feed keeps nothing.
 #[derive(Default)]
-struct Audience {
-    /// `None` until the watch is set up, and an error once it has ended.
-    state: watch::Sender<Option<Result<(), Reply>>>,
-    listeners: Mutex<BTreeMap<u64, Listener>>,
-}
+struct Mailboxes;
 
 pub(super) struct Listener {
     pub(super) topic: Topic,
@@ -61,15 +39,8 @@ pub(super) struct Listener {
 
 /// A listener gets messages until this is dropped.
 pub(super) struct Listening {
-    feed: Arc<Feed>,
-    number: u64,
+    _seat: Seat<Mailboxes>,
     _place: OwnedSemaphorePermit,
-}
-
-impl Drop for Listening {
-    fn drop(&mut self) {
-        lock(&self.feed.audience.listeners).remove(&self.number);
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -90,10 +61,8 @@ impl Listener {
 impl Hub {
     pub(crate) fn new(cluster: Arc<ClusterClient>) -> Hub {
         Hub {
-            cluster,
-            feeds: Feeds::default(),
+            feeds: Feeds::new(cluster),
             places: Arc::new(Semaphore::new(LISTENERS_MAX)),
-            next_listener: AtomicU64::new(0),
             subscribers: Mutex::default(),
         }
     }
@@ -117,85 +86,49 @@ impl Hub {
     pub(super) async fn listen(&self, mut listener: Listener) -> Result<Listening, Reply> {
         listener.check()?;
         let place = self.places.clone().try_acquire_owned().map_err(|_| Reply::error(TOO_MANY))?;
-        let feed = self.feed_for(&mut listener)?;
-        // The feed holds the sender, so the channel stays open.
-        let _is_open = feed.audience.state.subscribe().wait_for(Option::is_some).await.is_ok();
-        let number = self.next_listener.fetch_add(1, Ordering::Relaxed);
-        feed.audience.join(number, listener)?;
-        Ok(Listening { feed, number, _place: place })
-    }
-
-    fn feed_for(&self, listener: &mut Listener) -> Result<Arc<Feed>, Reply> {
-        let start = |sender, target| {
-            let audience = Arc::new(Audience::default());
-            let task = tokio::spawn(audience.clone().serve(self.cluster.clone(), sender, target));
-            Feed { audience, _task: AbortOnDropHandle::new(task) }
-        };
-        self.feeds.covering(&mut listener.visitor, &listener.target, start).ok_or_else(|| Reply::error(TOO_MANY))
+        let feed =
+            self.feeds.covering(&mut listener.visitor, &listener.target).ok_or_else(|| Reply::error(TOO_MANY))?;
+        let seat = feed.join(listener.target.clone(), listener).await.map_err(|error| refusal(&error))?;
+        Ok(Listening { _seat: seat, _place: place })
     }
 }
 
-impl Audience {
-    fn error(&self) -> Option<Reply> {
-        self.state.borrow().clone()?.err()
-    }
+impl Audience for Mailboxes {
+    const FEEDS_MAX: usize = 64;
 
-    fn join(&self, number: u64, listener: Listener) -> Result<(), Reply> {
-        // Under the lock, so that a feed that is ending either refuses the listener or closes its mailbox.
-        let mut listeners = lock(&self.listeners);
-        if let Some(error) = self.error() {
-            return Err(error);
-        }
-        listeners.insert(number, listener);
-        Ok(())
-    }
+    type Listener = Listener;
 
-    async fn serve(self: Arc<Self>, cluster: Arc<ClusterClient>, sender: Sender, target: WatchTarget) {
-        let Err(error) = self.follow(&cluster, sender, target).await;
-        let error = match error {
-            client::Error::NotDone { code, message } => failure(code, &message),
-            other => Reply::error(format!("ERR the keys can't be watched: {other}")),
-        };
-        self.state.send_replace(Some(Err(error.clone())));
-        for mailbox in lock(&self.listeners).values().filter_map(|listener| listener.mailbox.upgrade()) {
-            mailbox.close(error.clone());
-        }
-    }
-
-    async fn follow(
-        &self,
-        cluster: &ClusterClient,
-        sender: Sender,
-        target: WatchTarget,
-    ) -> Result<Infallible, client::Error> {
-        let mut watch = cluster.client(sender).await?.watch(target, WatchFrom::Now)?;
-        loop {
-            match watch.next().await? {
-                WatchEvent::Watching => drop(self.state.send_replace(Some(Ok(())))),
-                WatchEvent::Changed { key, value: Some(_), .. } => self.deliver(key, Event::Set),
-                WatchEvent::Changed { key, expired: true, .. } => self.deliver(key, Event::Expired),
-                WatchEvent::Changed { key, .. } => self.deliver(key, Event::Deleted),
-                // Only watches that begin with the current values report these.
-                WatchEvent::Present { .. } | WatchEvent::Restarted { .. } => {}
-            }
-            // Lets connections empty their mailboxes during a burst.
-            tokio::task::coop::consume_budget().await;
+    fn publish(&mut self, to: &mut Listeners<Listener>, events: &[WatchEvent], _: &Cursor, _: PartitionCount) {
+        for event in events {
+            let (key, messages) = match event {
+                WatchEvent::Changed { key, value: Some(_), .. } => (key, topic::messages(key, Event::Set)),
+                WatchEvent::Changed { key, expired: true, .. } => (key, topic::messages(key, Event::Expired)),
+                WatchEvent::Changed { key, .. } => (key, topic::messages(key, Event::Deleted)),
+                _ => continue,
+            };
+            to.of_key(key, |listener| {
+                let Some(mailbox) = listener.mailbox.upgrade() else { return };
+                if let Err(denied) = listener.check() {
+                    listener.mailbox = Weak::new();
+                    return mailbox.close(denied);
+                }
+                for message in messages.iter().filter(|message| listener.topic.includes(message)) {
+                    mailbox.put((listener.topic.clone(), message.clone()));
+                }
+            });
         }
     }
 
-    fn deliver(&self, key: Bytes, event: Event) {
-        let messages = topic::messages(&key, event);
-        let key = WatchTarget::Key(key);
-        for listener in lock(&self.listeners).values_mut().filter(|listener| covers(&listener.target, &key)) {
-            let Some(mailbox) = listener.mailbox.upgrade() else { continue };
-            if let Err(denied) = listener.check() {
-                mailbox.close(denied);
-                listener.mailbox = Weak::new();
-                continue;
-            }
-            for message in messages.iter().filter(|message| listener.topic.includes(message)) {
-                mailbox.put((listener.topic.clone(), message.clone()));
-            }
+    fn end(listener: &Listener, error: &Error) {
+        if let Some(mailbox) = listener.mailbox.upgrade() {
+            mailbox.close(refusal(error));
         }
+    }
+}
+
+fn refusal(error: &Error) -> Reply {
+    match error {
+        Error::NotDone { code, message } => failure(*code, message),
+        other => Reply::error(format!("ERR the keys can't be watched: {other}")),
     }
 }

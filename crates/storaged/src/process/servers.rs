@@ -8,7 +8,6 @@ use crate::grpc::leaders::KnownView;
 use crate::grpc::peer::PeerService;
 use crate::grpc::scratch::ScratchMemory;
 use crate::grpc::verification::VerificationService;
-use crate::http;
 use crate::peers::detours::KnownServers;
 use crate::routing::admission::Admission;
 use daemon::Examiner;
@@ -86,7 +85,7 @@ impl Servers {
         let client = getrandom::u64()
             .map_err(|error| Error::System { action: "draw a random number", reason: error.to_string() })?;
         let door = Arc::new(Door::new(admission.clone(), cluster, client));
-        let gateway = http::router(door.clone(), gate.clone());
+        let gateway = http_front::router(door.clone(), gate.clone());
         let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
         let relay = RelayService::server(known_view.environment.connector(), move || servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);

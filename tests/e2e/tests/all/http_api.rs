@@ -154,7 +154,7 @@ async fn every_answer_is_as_described() -> Result<()> {
     let missing: Vec<String> = description.operations().difference(&exercised).cloned().collect();
     ensure!(missing.is_empty(), "this test exercises no {missing:?}");
     let mut served = BTreeSet::new();
-    for path in [routes_in("storaged/src/http/mod.rs")?, routes_in("daemon/src/network/admin.rs")?].concat() {
+    for path in [routes_in("http-front/src/lib.rs")?, routes_in("daemon/src/network/admin.rs")?].concat() {
         let answer = ask(node, "OPTIONS", &path.replace(['{', '}'], ""), &[], "").await?;
         let methods = answer.headers.get("allow").with_context(|| path.clone())?.to_str()?;
         served.extend(methods.split(',').filter(|method| *method != "HEAD").map(|method| format!("{method} {path}")));

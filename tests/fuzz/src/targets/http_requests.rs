@@ -9,13 +9,13 @@ use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 #[path = "../../../../crates/daemon/src/network/browser_guard.rs"]
 mod browser_guard;
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../../crates/storaged/src/http/conditions.rs"]
+#[path = "../../../../crates/http-front/src/conditions.rs"]
 mod conditions;
-#[path = "../../../../crates/storaged/src/http/watch/event_id.rs"]
+#[path = "../../../../crates/http-front/src/watch/event_id.rs"]
 #[allow(dead_code, reason = "only its parser gets input from outside")]
 mod event_id;
 #[expect(dead_code, reason = "only the decoders are used here")]
-#[path = "../../../../crates/storaged/src/http/input.rs"]
+#[path = "../../../../crates/http-front/src/input.rs"]
 mod input;
 
 use browser_guard::HostNames;

@@ -1,4 +1,4 @@
-//! The HTTP gateway: keys as JSON, for scripts and people with curl. Requests go through the node's door.
+//! The HTTP front of a storage node: keys as JSON, for scripts and people with curl. Requests go through the node's door.
 //!
 //! | request | what it does |
 //! | --- | --- |
@@ -46,7 +46,8 @@ use door::Door;
 use gateway::Gateway;
 use std::sync::Arc;
 
-pub(crate) fn router(door: Arc<Door>, gate: Gate) -> Router {
+/// The routes, for the HTTP port that the node serves.
+pub fn router(door: Arc<Door>, gate: Gate) -> Router {
     let watches = Arc::new(watch::Watches::new(door.cluster.clone()));
     let gateway = Arc::new(Gateway::new(door));
     let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));

@@ -1,18 +1,18 @@
 //! Sends the events of one request.
 //!
-//! A watcher normally listens to a [`Feed`]. If it needs anything from before, such as the current values, it first *catches up*
+//! A watcher normally listens to a [feed](door::feeds). If it needs anything from before, such as the current values, it first *catches up*
 //! with a watch of its own. Only a few do that at a time.
 
-use super::burst::{Burst, ready_events};
+use super::burst::Burst;
 use super::event_id::Watched;
-use super::feed::{Behind, Feed, Listener, Taken, is_through};
+use super::feed::{Behind, Changes, Listener, Taken, is_through};
 use bytes::Bytes;
 use client::json::watch_event;
 use client::{Error, WatchEvent, WatchFrom, WatchTarget};
 use daemon::connections::{ConnectionHandle, files_max};
 use daemon::gate::Visitor;
 use door::ClusterClient;
-use door::feeds::Feeds;
+use door::feeds::{Feeds, ready_events};
 use serde_json::json;
 use std::convert::Infallible;
 use std::pin::pin;
@@ -38,19 +38,19 @@ const UNREAD_MAX: Duration = Duration::from_secs(15);
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
 
 /// What all watchers of a node share.
-pub(in crate::http) struct Watches {
+pub(crate) struct Watches {
     cluster: Arc<ClusterClient>,
-    feeds: Feeds<Feed>,
+    feeds: Feeds<Changes>,
     pub(super) places: Arc<Semaphore>,
     catching_up: Semaphore,
     sending_bytes: Semaphore,
 }
 
 impl Watches {
-    pub(in crate::http) fn new(cluster: Arc<ClusterClient>) -> Watches {
+    pub(crate) fn new(cluster: Arc<ClusterClient>) -> Watches {
         Watches {
+            feeds: Feeds::new(cluster.clone()),
             cluster,
-            feeds: Feeds::default(),
             places: Arc::new(Semaphore::new(WATCHERS_MAX.min(files_max() / 2))),
             catching_up: Semaphore::new(CATCHING_UP_MAX),
             sending_bytes: Semaphore::new(SENDING_BYTES_MAX),
@@ -116,9 +116,8 @@ impl Watcher {
 
     /// Returns when the feed has all that the client lacks.
     async fn join(&mut self, after: Option<Vec<Seq>>, is_new: bool) -> Result<(Listener, Vec<Seq>), End> {
-        let start = |sender, target| Feed::start(self.all.cluster.clone(), sender, target);
-        let joined = match self.all.feeds.covering(&mut self.visitor, &self.target, start) {
-            Some(feed) => self.waiting_for(feed.listen(self.target.clone(), self.watched)).await?,
+        let joined = match self.all.feeds.covering(&mut self.visitor, &self.target) {
+            Some(feed) => self.waiting_for(Listener::join(feed, self.target.clone(), self.watched)).await?,
             None => None,
         };
         match joined {
@@ -143,7 +142,7 @@ impl Watcher {
         let too_many = |_| End::Failed("too many watches are catching up at this node; try again".to_owned());
         let _turn = self.waiting_for(timeout(TURN_WITHIN, all.catching_up.acquire())).await?.map_err(too_many)?;
         let client = match &joined {
-            Some((listener, _)) => listener.client.clone(),
+            Some((listener, _)) => listener.client(),
             None => all.cluster.client(self.visitor.sender()).await?,
         };
         let from = match &after {

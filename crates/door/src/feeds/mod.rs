@@ -1,8 +1,14 @@
-//! Which clients of a front share a watch.
+//! Hands the changes of one watch to many clients of a front.
 //!
-//! A watch has a connection to every primary, so a node can't afford one for each client. A shared watch is a *feed*. It belongs
-//! to one user, and ends with its last listener.
+//! A watch has a connection to every primary, so a node can't afford one for each client. A shared watch is a [`Feed`]. It belongs
+//! to one user, and ends with its last listener. This file chooses which clients share one. A front says in its [`Audience`] what
+//! a listener does with a change.
 
+mod feed;
+
+pub use feed::{Audience, BURST_BYTES, Feed, Listeners, Seat, ready_events};
+
+use crate::ClusterClient;
 use client::WatchTarget;
 use daemon::gate::Visitor;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -12,35 +18,27 @@ use types::namespaces;
 /// A user with this many feeds gets wider ones from then on.
 const NARROW_FEEDS_MAX: usize = 16;
 
-pub trait Feed {
-    /// How many a node may have. Each can hold a few mebibytes of changes.
-    const MAX: usize;
-
-    fn has_ended(&self) -> bool;
+pub struct Feeds<A: Audience> {
+    cluster: Arc<ClusterClient>,
+    feeds: Mutex<Vec<Started<A>>>,
 }
 
-pub struct Feeds<F>(Mutex<Vec<(Sender, WatchTarget, Weak<F>)>>);
+/// A feed with its user and its keys.
+type Started<A> = (Sender, WatchTarget, Weak<Feed<A>>);
 
-impl<F> Default for Feeds<F> {
-    fn default() -> Self {
-        Feeds(Mutex::default())
+impl<A: Audience> Feeds<A> {
+    pub fn new(cluster: Arc<ClusterClient>) -> Feeds<A> {
+        Feeds { cluster, feeds: Mutex::default() }
     }
-}
 
-impl<F: Feed> Feeds<F> {
-    /// A feed that covers `target`. `None` if there are too many to `start` another one.
-    pub fn covering(
-        &self,
-        visitor: &mut Visitor,
-        target: &WatchTarget,
-        start: impl FnOnce(Sender, WatchTarget) -> F,
-    ) -> Option<Arc<F>> {
+    /// A feed that covers `target`. `None` if there are too many to start another one.
+    pub fn covering(&self, visitor: &mut Visitor, target: &WatchTarget) -> Option<Arc<Feed<A>>> {
         let sender = visitor.sender();
-        let mut feeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         feeds.retain(|(.., feed)| feed.upgrade().is_some_and(|feed| !feed.has_ended()));
         let own = feeds.iter().filter(|(owner, ..)| *owner == sender);
         let existing = own.clone().filter(|(_, whole, _)| covers(whole, target)).find_map(|(.., feed)| feed.upgrade());
-        if existing.is_some() || feeds.len() >= F::MAX {
+        if existing.is_some() || feeds.len() >= A::FEEDS_MAX {
             return existing;
         }
         let names = names_of(target);
@@ -49,7 +47,7 @@ impl<F: Feed> Feeds<F> {
         let wider = (shortest..names.len()).map(|length| WatchTarget::Prefix(names.slice(..length)));
         let mut allowed = wider.filter(|it| covers(it, target) && visitor.may_see(&Action::Watch(names_of(it))));
         let target = allowed.next().unwrap_or_else(|| target.clone());
-        let feed = Arc::new(start(sender.clone(), target.clone()));
+        let feed = Arc::new(Feed::start(self.cluster.clone(), sender.clone(), target.clone()));
         feeds.push((sender, target, Arc::downgrade(&feed)));
         Some(feed)
     }
