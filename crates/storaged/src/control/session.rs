@@ -16,7 +16,9 @@ use crate::control::node_certificate::NodeCertificate;
 use crate::control::silence::Silence;
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
-use crate::mail::reports::Reports;
+use crate::mail::fencing_tokens::FencingTokens;
+use crate::mail::reports::{Reports, numbers};
+use crate::mail::standing::StandingWriter;
 use crate::store::disk_space::{DiskSpace, Room};
 use daemon::health::Health;
 use replcore::{Event, VersionOffset};
@@ -94,6 +96,8 @@ pub(crate) struct Session {
     pub(crate) users: UserTable,
     pub(crate) first_numbers: FirstNumbersFile,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) standing: StandingWriter,
+    pub(crate) tokens: Arc<FencingTokens>,
     pub(crate) storage_report: Arc<StorageReport>,
     /// This node tells how much room it has, and hears which other nodes have little.
     pub(crate) disk_space: Arc<watch::Sender<DiskSpace>>,
@@ -129,7 +133,7 @@ impl Session {
             let failed_before = failed_attempts;
             failed_attempts += 1;
             let Err(end) = self.hold(&address, &mut failed_attempts).await;
-            self.reports.end_session();
+            self.standing.set_has_session(false);
             if self.routes.relay_to(&address) != relay {
                 // Only the way to it has changed.
                 self.viewleaders.set_leader(&address);
@@ -210,7 +214,7 @@ impl Session {
             Down::Refused(error) => return Err(self.on_refused(error, address).await),
             Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader, address)),
             Down::KeptOut(why) => {
-                self.reports.symptoms.set_own_sickness(why.clone());
+                self.standing.set_sickness(why.clone());
                 self.viewleaders.set_leader(address);
                 tokio::time::sleep(KEPT_OUT_PAUSE).await;
                 return Err(SessionEnd::Broken(why));
@@ -221,7 +225,8 @@ impl Session {
         self.inquiry.on_registered();
         tracing::info!(address, "a viewleader has accepted this node");
         node_metrics::show_session(true);
-        self.reports.begin_session();
+        self.standing.set_has_session(true);
+        self.reports.send_again();
         self.talk(address, &up, &mut down).await
     }
 
@@ -251,7 +256,7 @@ impl Session {
                     continue;
                 }
                 _ = heartbeats.tick() => {}
-                () = reports.urgent() => {}
+                () = reports.hurry.notified() => {}
             }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
             let silent_for = silence.length(Instant::now());
@@ -261,7 +266,7 @@ impl Session {
                 return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
             }
             // Reports that find no room now go with the next heartbeat.
-            for message in self.reports.take_messages(up.capacity().saturating_sub(1)) {
+            for message in self.reports.incidents.take(up.capacity().saturating_sub(1)) {
                 send(up, message)?;
             }
             let mut heartbeat = self.heartbeat(round_trip_us);
@@ -271,7 +276,7 @@ impl Session {
                 self.routes.suspect(address);
             }
             heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
-            if self.reports.wants_ended_grants()
+            if self.tokens.wants_ended_grants()
                 && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)
             {
                 heartbeat.wants_ended_grants = true;
@@ -322,14 +327,14 @@ impl Session {
     }
 
     fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
-        let (storage, symptoms) = (self.storage_report.take(), &self.reports.symptoms);
+        let storage = self.storage_report.take();
         let compaction = self.storage_report.compactor.last();
-        let (token_question, unknown_token) = self.reports.token_questions.open().unwrap_or_default();
+        let (token_question, unknown_token) = self.tokens.open_question().unwrap_or_default();
         v1::Heartbeat {
             token_question,
             unknown_token,
             epoch: self.epoch().0,
-            serving: self.reports.take_serving(),
+            serving: self.reports.serving.take(),
             round_trip_us,
             filled_bytes: storage.sent_bytes,
             verified_at_ms: storage.verified_at_ms,
@@ -339,19 +344,19 @@ impl Session {
             surplus: storage.surplus,
             surplus_at: storage.surplus_at.0,
             sizes: storage.sizes,
-            doubts: self.reports.some_doubts(),
-            leases: self.reports.take_leases(),
+            doubts: self.reports.doubts.some(),
+            leases: self.reports.leases.take(),
             low_space: self.disk_space.borrow().here != Room::Enough,
             preferred_primary: self.description.preferred_primary,
-            served_for_ms: self.reports.served_for_ms(),
+            served_for_ms: self.reports.serving.served_for_ms(),
             traffic: self.reports.requests.take(),
-            silent_peers: self.reports.silent_peers(),
+            silent_peers: numbers(&*self.reports.silent_peers.borrow()),
             trust_generation: self.certificate.generation(),
             certificate_expires_s: self.certificate.expires_s(),
             synced: self.inquiry.history.position.get(),
             troubles: troubles_to_wire(self.health.troubles()),
-            unreachable_peers: symptoms.unreachable().iter().map(|node| node.0).collect(),
-            stuck_followers: symptoms.stuck_followers(Instant::now()).iter().map(|node| node.0).collect(),
+            unreachable_peers: numbers(&*self.reports.unreachable_peers.borrow()),
+            stuck_followers: numbers(&self.reports.serving.stuck_followers(Instant::now())),
             ..Default::default()
         }
     }
@@ -397,7 +402,7 @@ impl Session {
     /// P34 (versions after a restore): before the node answers anybody, or reports the epoch of a new offset.
     async fn learn_version_offset(&mut self, version_offset: u64) {
         self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
-        self.reports.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
+        self.standing.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
     }
 
     /// P5 (views move forward): an older view changes nothing.
@@ -438,12 +443,12 @@ impl Session {
             }
             Down::GrantsEnded(ended) => {
                 // First, so that a partition which asks from now on is not forgotten.
-                self.reports.set_wants_ended_grants(false);
+                self.tokens.set_wants_ended_grants(false);
                 self.tell(ViewleaderEvent::GrantsEnded(ended.into())).await
             }
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
-                self.reports.symptoms.set_own_sickness(reply.sickness);
+                self.standing.set_sickness(reply.sickness);
                 if reply.may_compact {
                     self.storage_report.compactor.take_turn();
                 }
@@ -453,9 +458,7 @@ impl Session {
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
                 let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
                 self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
-                // In this order: a shard that sees the answer must also see the tokens.
-                let are_new = self.reports.learn_tokens_issued(retired, newest);
-                if self.reports.token_questions.learn_answer(reply.token_answer) || are_new {
+                if self.tokens.learn(retired, newest, reply.token_answer) {
                     self.tell(ViewleaderEvent::TokensIssued).await?;
                 }
                 Ok(())

@@ -100,9 +100,9 @@ impl StorageCounter {
         metrics::gauge!("storaged_log_retained_bytes").set(log.retained_bytes as f64);
         self.memory.set_index(self.engine.statistics().index_bytes);
         node_metrics::show_memory(self.memory.budget(), self.memory.used());
-        let serving = self.reports.serving_partitions();
+        let serving = self.reports.serving.partitions();
         metrics::gauge!("storaged_serving_partitions").set(serving.len() as f64);
-        let (lagging, lag) = self.reports.lag();
+        let (lagging, lag) = self.reports.serving.lag();
         metrics::gauge!("storaged_lagging_replicas").set(lagging as f64);
         metrics::gauge!("storaged_replication_lag_seconds").set(lag);
         let sizes = stored_sizes(self.engine.as_ref()).into_iter();

@@ -2,19 +2,18 @@
 //!
 //! - [`shard_inbox`]: everything that reaches a shard, such as a [`client_request`] and its [`reply_to`].
 //! - [`outbox`]: what shards send to clients, watchers and peers. [`codec`] gives it its form on the wire.
-//! - [`reports`], [`request_counts`]: what the viewleaders should know.
+//! - [`reports`]: what the viewleaders should know. [`standing`], [`fencing_tokens`]: what they have said.
 //! - [`promise_counter`], [`voucher`]: what shards tell the streams, so that those can confirm reads.
 
 pub(crate) mod client_request;
 pub(crate) mod codec;
+pub(crate) mod fencing_tokens;
 pub(crate) mod log_position;
 pub(crate) mod outbox;
 pub(crate) mod portion;
 pub(crate) mod promise_counter;
 pub(crate) mod reply_to;
 pub(crate) mod reports;
-pub(crate) mod request_counts;
 pub(crate) mod shard_inbox;
-pub(crate) mod symptoms;
-pub(crate) mod token_questions;
+pub(crate) mod standing;
 pub(crate) mod voucher;

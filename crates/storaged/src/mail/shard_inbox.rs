@@ -9,6 +9,7 @@ use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use types::{EndedGrants, EntryId, Generation, LeaseId, NodeId, PartitionId, Seq, Term, View};
@@ -123,12 +124,17 @@ pub(crate) struct PersistedRecords {
 #[derive(Clone, Debug)]
 pub(crate) struct ShardHandle {
     inputs: mpsc::Sender<ShardInput>,
+    has_caught_up: Arc<AtomicBool>,
 }
 
 impl ShardHandle {
     pub(crate) fn channel() -> (ShardHandle, mpsc::Receiver<ShardInput>) {
         let (inputs, receiver) = mpsc::channel(QUEUE_LENGTH);
-        (ShardHandle { inputs }, receiver)
+        (ShardHandle { inputs, has_caught_up: Arc::default() }, receiver)
+    }
+
+    pub(crate) fn set_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Release);
     }
 
     /// Sends transaction messages if there is room. Their senders repeat what is lost.
@@ -164,6 +170,11 @@ impl Shards {
 
     pub(crate) fn count(&self) -> usize {
         self.0.len()
+    }
+
+    /// Whether all replicas have caught up since the node's start. It stays true.
+    pub(crate) fn have_caught_up(&self) -> bool {
+        self.0.iter().all(|shard| shard.has_caught_up.load(Ordering::Acquire))
     }
 
     pub(crate) fn index_of(&self, partition: PartitionId) -> usize {

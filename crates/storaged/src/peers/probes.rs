@@ -76,7 +76,7 @@ impl PeerStreams {
                 }
             }
             let unreachable = watched.iter().filter(|(_, peer)| peer.unanswered_looks >= Some(UNANSWERED_LOOKS_MAX));
-            self.reports.symptoms.set_unreachable(unreachable.map(|((node, ..), _)| *node).collect());
+            self.reports.unreachable_peers.send_replace(unreachable.map(|((node, ..), _)| *node).collect());
         }
     }
 }

@@ -52,7 +52,10 @@ impl PeerStreams {
             }
             looked = Instant::now();
             let silent = watched.iter_mut().filter_map(|peer| self.look_after(peer, late).then_some(peer.node));
-            self.reports.set_silent_peers(silent.collect::<BTreeSet<NodeId>>());
+            let silent: BTreeSet<NodeId> = silent.collect();
+            if self.reports.silent_peers.send_replace(silent.clone()) != silent {
+                self.reports.hurry.notify_one();
+            }
             self.suspect_late_peers();
             // P30 (agreed time).
             if self.calendar.ask_again(&mut clock_question) != 0 {

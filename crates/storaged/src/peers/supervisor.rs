@@ -133,7 +133,7 @@ impl PeerStreams {
                 }
                 Err(NotDialled { refused, why }) => {
                     if refused {
-                        self.reports.suspect(peer);
+                        self.reports.incidents.suspect(peer);
                     }
                     if !reported {
                         tracing::info!(%peer, address, why, "cannot reach a peer; trying again");
@@ -199,7 +199,7 @@ impl PeerStreams {
         from: Incarnation,
         inbound: Inbound,
     ) -> String {
-        self.reports.trust(outbox.peer());
+        self.reports.incidents.trust(outbox.peer());
         tracing::info!(peer = %outbox.peer(), address = self.address(outbox.peer()), "the stream with a peer is up");
         outbox.ask_clock(self.calendar.ask());
         let take_news = |batch: &v1::PeerBatch| {
@@ -242,7 +242,7 @@ impl PeerStreams {
             if let Ok(Err(error)) = outcome
                 && error.kind() == io::ErrorKind::ConnectionRefused
             {
-                self.reports.suspect(peer);
+                self.reports.incidents.suspect(peer);
                 return;
             }
         }

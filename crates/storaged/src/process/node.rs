@@ -21,7 +21,9 @@ use crate::control::session::{NodeDescription, Session};
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::grpc::leaders::KnownView;
+use crate::mail::fencing_tokens::FencingTokens;
 use crate::mail::reports::Reports;
+use crate::mail::standing::StandingWriter;
 use crate::peers::detours::{Detours, KnownServers};
 use crate::process::runtime::NodeRuntime;
 use crate::process::servers::{Ports, Servers};
@@ -132,7 +134,7 @@ async fn live(
     let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let disk_space = Arc::new(watch::Sender::new(DiskSpace::default()));
     let disk_monitor = DiskMonitor::begin(config, disk_space.clone()).await?;
-    let (admission, reports) = (Arc::new(Admission::closed()), Arc::new(Reports::default()));
+    let (admission, reports) = (Arc::new(Admission::closed()), Arc::new(Reports::new()));
     let known_view = KnownView {
         view: view.subscribe(),
         viewleaders: viewleaders.subscribe(),
@@ -173,6 +175,7 @@ async fn live(
     );
     let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
     let storage_report = Arc::new(StorageReport::default());
+    let ((standing_writer, standing), tokens) = (StandingWriter::new(), Arc::new(FencingTokens::default()));
     let session = Session {
         description,
         viewleaders,
@@ -185,6 +188,8 @@ async fn live(
         users,
         first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,
         reports: reports.clone(),
+        standing: standing_writer,
+        tokens: tokens.clone(),
         storage_report: storage_report.clone(),
         disk_space,
         health: health.clone(),
@@ -221,7 +226,7 @@ async fn live(
         view,
         &admission,
         routes,
-        reports,
+        (reports, standing, tokens),
         storage_report,
         health,
         disk_monitor,

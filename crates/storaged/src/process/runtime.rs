@@ -8,10 +8,12 @@ use crate::basics::identity::AcceptedIdentity;
 use crate::control::ViewleaderEvent;
 use crate::control::storage_report::{StorageCounter, StorageReport};
 use crate::control::view_installer::ViewInstaller;
+use crate::mail::fencing_tokens::FencingTokens;
 use crate::mail::outbox::peer::PeerOutboxes;
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::{ShardHandle, ShardInput, Shards};
+use crate::mail::standing::Standing;
 use crate::mail::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::process::own_troubles;
@@ -69,7 +71,7 @@ impl NodeRuntime {
         durable_view: watch::Sender<Arc<View>>,
         admission: &Admission,
         routes: Routes,
-        reports: Arc<Reports>,
+        (reports, standing, tokens): (Arc<Reports>, Arc<Standing>, Arc<FencingTokens>),
         storage_report: Arc<StorageReport>,
         health: Health,
         disk_monitor: DiskMonitor,
@@ -121,6 +123,8 @@ impl NodeRuntime {
                 promises: promises.clone(),
                 voucher: voucher.clone(),
                 reports: reports.clone(),
+                standing: standing.clone(),
+                tokens: tokens.clone(),
                 failure: failure.clone(),
                 clock: clock.clone(),
                 disk_space: disk_monitor.space(),
@@ -168,6 +172,7 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             voucher,
             reports: reports.clone(),
+            standing,
             peers: peers.clone(),
             streams: streams.clone(),
             engine: engine.clone(),

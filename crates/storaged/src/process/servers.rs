@@ -169,11 +169,11 @@ fn readiness(admission: Arc<Admission>, health: Health) -> Readiness {
             Some(node) if node.view.borrow().has_map() => (None, None),
             Some(_) => (None, Some("too few storage nodes have registered for a partition map".to_owned())),
         };
-        let is_behind = admission.node().is_some_and(|node| !node.reports.has_caught_up(node.shards.count()));
+        let is_behind = admission.node().is_some_and(|node| !node.shards.have_caught_up());
         let behind = is_behind.then(|| "some replicas have not caught up since the start".to_owned());
         let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
         let stalled = health.has(Source::StateStore).then(|| "a call to the state store hangs".to_owned());
-        let sickness = health.disabling().or_else(|| admission.node()?.reports.symptoms.own_sickness());
+        let sickness = health.disabling().or_else(|| admission.node()?.standing.sickness());
         vec![
             Check { name: "accepted", failing: accepted },
             Check { name: "partition-map", failing: has_map },

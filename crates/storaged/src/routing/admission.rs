@@ -7,6 +7,7 @@ use crate::basics::identity::AcceptedIdentity;
 use crate::mail::reply_to::refusal;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::Shards;
+use crate::mail::standing::Standing;
 use crate::mail::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::store::compaction::Compactor;
@@ -27,6 +28,7 @@ pub(crate) struct AcceptedNode {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) standing: Arc<Standing>,
     pub(crate) peers: Arc<PeerStreams>,
     /// For requests that another node must answer.
     pub(crate) streams: NodeStreams,

@@ -7,7 +7,7 @@
 use crate::control::storage_report::stored_sizes;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::portion::Portion;
-use crate::mail::request_counts::RequestCounts;
+use crate::mail::reports::request_counts::RequestCounts;
 use crate::mail::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
 use bytes::Bytes;
@@ -39,14 +39,14 @@ pub(crate) async fn recent(node: &AcceptedNode) -> v1::SizesReply {
     if !is_busy(&node.reports.requests).await {
         let _perhaps_late = timeout(APPLY_MAX, apply_acknowledged(node)).await;
     }
-    v1::SizesReply { sizes: stored(node, node.reports.serving_partitions()), databases: Vec::new() }
+    v1::SizesReply { sizes: stored(node, node.reports.serving.partitions()), databases: Vec::new() }
 }
 
 /// As [`recent`], with every acknowledged write. Leaves out the partitions for which that fails.
 pub(crate) async fn exact(node: &AcceptedNode) -> v1::SizesReply {
     let mut reply = v1::SizesReply::default();
     let counting = async {
-        let serving = node.reports.serving_partitions();
+        let serving = node.reports.serving.partitions();
         apply_acknowledged(node).await?;
         let count = |size: v1::PartitionSize| async move { Some((by_database(node, size.partition).await?, size)) };
         let mut counts = stream::iter(stored(node, serving)).map(count).buffer_unordered(PARTITIONS_AT_ONCE);
@@ -160,7 +160,7 @@ async fn ask(node: &AcceptedNode, address: &str) -> Option<v1::SizesReply> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mail::request_counts::Answered;
+    use crate::mail::reports::request_counts::Answered;
 
     /// Guards against old counts after an import has ended, and against `dhtctl top` slowing down a busy node.
     #[tokio::test(start_paused = true)]

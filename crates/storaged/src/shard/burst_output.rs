@@ -5,7 +5,7 @@ use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::outbox::peer::PeerOutbox;
 use crate::mail::outbox::peer_batch::PeerBatch;
 use crate::mail::reply_to::ReplyTo;
-use crate::mail::request_counts::Answered;
+use crate::mail::reports::request_counts::Answered;
 use crate::mail::shard_inbox::{Completion, PersistedRecords};
 use crate::store::disk::shared_log::{self, SharedLog};
 use door::Response;

@@ -1,29 +1,106 @@
 //! Hands committed changes to the engine, and trims the log that held them.
 
+use super::apply_backlog::ApplyBacklog;
 use super::worker::Shard;
+use crate::basics::clock::Moment;
 use crate::mail::portion::Portion;
-use crate::mail::shard_inbox::AppliedPositions;
+use crate::mail::shard_inbox::{AppliedPositions, PersistedRecords};
 use crate::shard::hosted_replica::HostedReplica;
+use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk_space::Room;
+use engine::Keyspace;
 use replcore::Event;
 use tokio::sync::oneshot;
+use types::EntryId;
 use wal::SegmentNumber;
 
+/// Gets the oldest segment of the write-ahead log that the shard still needs.
+type Trimmer = oneshot::Sender<Option<SegmentNumber>>;
+/// Waits for the engine to have what is committed.
+type Waiter = oneshot::Sender<AppliedPositions>;
+
+pub(super) struct Checkpoints {
+    backlog: ApplyBacklog<Waiter>,
+    /// Submissions to the write-ahead log. They become durable in order.
+    submitted: u64,
+    durable: u64,
+    /// The log trimmer waits until this submission, which holds the replicas' metadata, is durable.
+    trimming: Option<(u64, Trimmer)>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(unapplied_bytes_max: usize) -> Checkpoints {
+        Checkpoints { backlog: ApplyBacklog::new(unapplied_bytes_max), submitted: 0, durable: 0, trimming: None }
+    }
+
+    pub(super) fn backlog(&self) -> &ApplyBacklog<Waiter> {
+        &self.backlog
+    }
+
+    pub(super) fn count_submission(&mut self) {
+        self.submitted += 1;
+    }
+
+    /// Counts the replica's changes that the engine lacks.
+    pub(super) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica, now: Moment) {
+        let bytes = hosted.replica.unapplied_bytes();
+        if bytes != hosted.unapplied_bytes {
+            self.backlog.count(hosted.unapplied_bytes, bytes, now);
+            hosted.unapplied_bytes = bytes;
+        }
+        if bytes > 0 && !hosted.in_backlog {
+            hosted.in_backlog = true;
+            self.backlog.slots.push(slot);
+        }
+    }
+}
+
 impl Shard {
+    pub(super) fn apply_committed(&mut self, portion: Portion, done: Waiter) {
+        // Records that wait belong to the next submission, and their entries may be committed already.
+        let submission = self.checkpoints.submitted + u64::from(self.output.has_records());
+        self.checkpoints.backlog.ask(submission, portion, done);
+    }
+
+    pub(super) fn on_persisted(&mut self, segment: SegmentNumber, records: Vec<PersistedRecords>) {
+        self.checkpoints.durable += 1;
+        for PersistedRecords { partition, through, highest, reset } in records {
+            let slot = self.slot_of(partition);
+            if let Some(hosted) = self.replicas.get_mut(slot) {
+                if reset {
+                    hosted.segments = SegmentIndex::default();
+                }
+                if let Some(highest) = highest {
+                    hosted.segments.written(segment, highest);
+                }
+            }
+            self.step(slot, Event::Persisted { through });
+        }
+        self.answer_trimming();
+    }
+
+    pub(super) fn on_applied(&mut self, applied: Vec<(Keyspace, EntryId)>) {
+        for (Keyspace { partition, generation }, through) in applied {
+            self.step(self.slot_of(partition), Event::Applied { generation, through });
+        }
+        let waiters = self.checkpoints.backlog.applied();
+        self.answer_applied(waiters);
+    }
+
     /// Whether the engine gets committed changes now.
     pub(super) fn is_hand_over_due(&self) -> bool {
-        let is_due = self.backlog.is_due(self.now, self.submissions.durable());
+        let is_due = self.checkpoints.backlog.is_due(self.now, self.checkpoints.durable);
         match self.disk.here() {
             Room::Enough => is_due,
             // At once: what waits here can't be measured, and even deletes make the engine's file longer at first.
-            Room::Low => is_due || self.backlog.is_ready(),
+            Room::Low => is_due || self.checkpoints.backlog.is_ready(),
             Room::NoneLeft => false,
         }
     }
 
-    /// Gives the engine what is committed: everything, unless it is only the turn of some partitions.
+    /// Gives the engine what is committed: everything, unless only one group of partitions is asked for.
     pub(super) fn hand_over(&mut self) {
-        let asked_for = self.backlog.asked_for(self.submissions.durable());
+        let asked_for = self.checkpoints.backlog.asked_for(self.checkpoints.durable);
         let portion = asked_for.unwrap_or(Portion::All);
         let mut batches = Vec::new();
         let replicas = &mut self.replicas;
@@ -33,7 +110,7 @@ impl Shard {
                 batches.extend(hosted.replica.take_apply().map(|apply| (partition, apply)));
             }
         };
-        self.backlog.slots.retain(|slot| {
+        self.checkpoints.backlog.slots.retain(|slot| {
             let Some(hosted) = replicas.get_mut(*slot) else { return false };
             hosted.in_backlog = hosted.unapplied_bytes > 0;
             if hosted.in_backlog {
@@ -51,12 +128,12 @@ impl Shard {
             self.metrics.handed_over(batches.iter().map(|(_, apply)| apply.changes.len()).sum());
             self.context.applier.apply(batches, self.completions.clone());
         }
-        let waiters = self.backlog.handed_over(any, self.now, self.submissions.durable());
+        let waiters = self.checkpoints.backlog.handed_over(any, self.now, self.checkpoints.durable);
         self.answer_applied(waiters);
     }
 
     /// Answers those who waited for the engine to have everything.
-    pub(super) fn answer_applied(&self, waiters: Vec<oneshot::Sender<AppliedPositions>>) {
+    fn answer_applied(&self, waiters: Vec<Waiter>) {
         for waiter in waiters {
             let positions = self.replicas.iter().map(|hosted| {
                 let replica = &hosted.replica;
@@ -69,12 +146,7 @@ impl Shard {
 
     /// Trims the replicas' logs as far as the engine's state is durable, and writes their metadata again. Then older segments
     /// of the write-ahead log are not needed any more.
-    pub(super) fn trim(
-        &mut self,
-        checkpointed: &AppliedPositions,
-        room_before: SegmentNumber,
-        done: oneshot::Sender<Option<SegmentNumber>>,
-    ) {
+    pub(super) fn trim(&mut self, checkpointed: &AppliedPositions, room_before: SegmentNumber, done: Trimmer) {
         self.memory.limit_history(&mut self.replicas);
         for slot in self.replicas.slots() {
             let Some(hosted) = self.replicas.get_mut(slot) else { continue };
@@ -89,7 +161,8 @@ impl Shard {
             self.step(slot, Event::WriteMeta);
         }
         // The metadata leaves with this burst. A shard without replicas has written none.
-        self.submissions.await_next(self.replicas.iter().next().is_some(), done);
+        let awaited = if self.replicas.iter().next().is_some() { self.checkpoints.submitted + 1 } else { 0 };
+        self.checkpoints.trimming = Some((awaited, done));
     }
 
     fn trim_one(&mut self, slot: usize, checkpointed: &AppliedPositions, make_room: bool) {
@@ -99,7 +172,8 @@ impl Shard {
     }
 
     pub(super) fn answer_trimming(&mut self) {
-        let Some(trimmer) = self.submissions.take_trimmer() else { return };
+        let Checkpoints { trimming, durable, .. } = &mut self.checkpoints;
+        let Some((_, trimmer)) = trimming.take_if(|(awaited, _)| awaited <= durable) else { return };
         let oldest = self.replicas.iter_mut().filter_map(|hosted| {
             let first_kept = hosted.replica.first_kept();
             hosted.segments.oldest_needed(first_kept)

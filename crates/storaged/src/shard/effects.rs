@@ -2,8 +2,8 @@
 
 use super::watch_feeds::LogReader;
 use super::worker::Shard;
+use crate::mail::reports::serving::Followers;
 use crate::mail::shard_inbox::Completion;
-use crate::shard::hosted_replica::FollowerReport;
 use crate::store::engine_threads::applier::SnapshotPart;
 use crate::store::engine_threads::scan_reader::ScanPage;
 use crate::store::engine_threads::snapshot_reader::SnapshotPage;
@@ -12,30 +12,29 @@ use replcore::{Effect, Event};
 use types::{ErrorCode, PartitionId, Term};
 
 impl Shard {
-    pub(super) fn execute(&mut self, slot: usize, partition: PartitionId) {
-        let mut effects = std::mem::take(&mut self.effects);
+    pub(super) fn execute(&mut self, slot: usize, partition: PartitionId, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Persist { index, record } => self.output.persist(partition, index, &record),
                 Effect::Send { to, message } => self.send(to, partition, message),
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
                 Effect::Reply { token, answer } => self.reply(token, answer),
-                Effect::ReportActivated { term } => self.context.reports.activated(partition, term),
+                Effect::ReportActivated { term } => self.context.reports.incidents.activated(partition, term),
                 Effect::ReportStuck { term, unreachable, holder } => {
                     tracing::warn!(%partition, %term, ?unreachable, ?holder, "the primary makes no progress");
-                    self.context.reports.stuck(partition, term, unreachable, holder);
+                    self.context.reports.incidents.stuck(partition, term, unreachable, holder);
                 }
                 Effect::ReportDamaged => {
                     self.replicas.awaiting_view.insert(slot);
                     tracing::error!(%partition, "the replica is out of service: its data on this node is damaged");
                     let configuration = self.context.view.configuration(partition);
                     let term = configuration.map_or_else(Default::default, |configuration| configuration.term);
-                    self.context.reports.damaged(partition, term);
+                    self.context.reports.incidents.damaged(partition, term);
                 }
-                Effect::WantView => self.context.reports.want_view(),
+                Effect::WantView => self.context.reports.hurry.notify_one(),
                 Effect::WantEndedGrants => {
                     self.replicas.awaiting_grants.insert(slot);
-                    self.context.reports.set_wants_ended_grants(true);
+                    self.context.tokens.set_wants_ended_grants(true);
                 }
                 Effect::Serving { term } => self.on_serving(slot, partition, term),
                 Effect::DeleteData { generation } => self.context.applier.delete(Keyspace { partition, generation }),
@@ -48,39 +47,31 @@ impl Shard {
                     let page = ScanPage { keyspace: Keyspace { partition, generation }, token, query };
                     self.context.scan_reader.read(page, self.completions.clone());
                 }
-                Effect::StartKeyTimer { key, expiry } => {
-                    // Counted from now, not from the burst's beginning, and rounded up: a key never expires early.
-                    let from = self.context.clock.now().after_ms(1);
-                    self.timers.begin(slot, &key, expiry, from);
-                    self.expiry_pace.lifetime_begins();
-                    self.make_room_for_timers();
-                }
-                Effect::StopKeyTimers { keys } => self.timers.over(slot, &keys),
+                Effect::StartKeyTimer { key, expiry } => self.start_timer(slot, &key, expiry),
+                Effect::StopKeyTimers { keys } => self.expiry.timers.over(slot, &keys),
                 Effect::Install { generation, number, records, start } => {
                     let part = SnapshotPart { keyspace: Keyspace { partition, generation }, number, records, start };
                     self.context.applier.install(part, self.completions.clone());
                 }
             }
         }
-        self.effects = effects;
     }
 
     /// The replica begins or ceases to serve as primary.
     fn on_serving(&mut self, slot: usize, partition: PartitionId, term: Option<Term>) {
         tracing::debug!(%partition, ?term, "serving");
-        let mut followers = FollowerReport::default();
+        let mut followers = Followers::default();
         if let Some(hosted) = self.replicas.get_mut(slot) {
             if term.is_some() {
-                followers = FollowerReport { filled: None, ..FollowerReport::of(&hosted.replica) };
+                followers = Followers { filled: None, ..Followers::of(&hosted.replica) };
             }
             hosted.serving = term;
             hosted.reported.clone_from(&followers);
         }
-        self.context.reports.symptoms.set_lagging(partition, &followers.confirmed, std::time::Instant::now());
-        self.context.reports.serving(partition, term, followers.behind);
+        self.context.reports.serving.set_term(partition, term.zip(Some(followers)), std::time::Instant::now());
         if term.is_none() {
             self.feeds.end(slot, ErrorCode::NotPrimary);
-            self.timers.end(slot);
+            self.expiry.timers.end(slot);
         }
     }
 
@@ -96,16 +87,16 @@ impl Shard {
         }
         self.replicas.end_burst();
         if self.catch_up.take_news() {
-            self.context.reports.shard_has_caught_up();
+            self.context.shards.at(self.context.index).set_caught_up();
         }
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.reports.version_offset() };
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.standing.version_offset() };
         self.feeds.catch_up(reader, |slot| Some(&self.replicas.get(slot)?.replica));
         if self.feeds.wants_to_wake() {
             // This shard holds the receiver.
             let _sent = self.completions.send(Completion::CatchUpWatchers);
         }
         self.output.bytes = 0;
-        if self.failed {
+        if self.has_failed() {
             return;
         }
         if self.is_hand_over_due() {
@@ -114,8 +105,8 @@ impl Shard {
         self.send_transaction_messages();
         self.ask_for_confirmations();
         self.memory.report(&mut self.replicas);
-        for (lease, begins) in self.timers.take_lease_changes() {
-            self.context.reports.relies_on_lease(self.context.index, lease, begins);
+        for (lease, begins) in self.expiry.timers.take_lease_changes() {
+            self.context.reports.leases.rely(self.context.index, lease, begins);
         }
         let counts = self.output.send_out(self.context.log.as_ref(), &self.completions);
         if !self.output.answered.is_empty() {
@@ -123,35 +114,28 @@ impl Shard {
             self.context.reports.requests.count(&mut self.output.answered);
         }
         if counts.log_records > 0 {
-            self.submissions.one_is_made();
+            self.checkpoints.count_submission();
         }
-        self.metrics.burst(counts, self.backlog.bytes(), self.pending.len(), self.timers.len());
+        self.metrics.burst(
+            counts,
+            self.checkpoints.backlog().bytes(),
+            self.requests.pending().len(),
+            self.expiry.timers.len(),
+        );
         self.answer_trimming();
     }
 
     /// Updates what the shard remembers of a replica, after its flush.
     fn settle(&mut self, slot: usize) {
-        let now = self.now;
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.reports.version_offset() };
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.standing.version_offset() };
         self.feeds.feed(slot, &hosted.replica, reader);
         self.catch_up.look_at(slot, &hosted.replica);
         // The viewleader waits for a learner to catch up, so this is reported at once.
         let report = hosted.serving.is_some() && hosted.reported.filled != hosted.replica.caught_up_learner();
-        if !hosted.ticking && hosted.replica.needs_tick() {
-            hosted.ticking = true;
-            self.ticker.slots.push(slot);
-        }
+        self.ticker.look_at(slot, hosted);
         self.memory.count(hosted);
-        let bytes = hosted.replica.unapplied_bytes();
-        if bytes != hosted.unapplied_bytes {
-            self.backlog.count(hosted.unapplied_bytes, bytes, now);
-            hosted.unapplied_bytes = bytes;
-        }
-        if bytes > 0 && !hosted.in_backlog {
-            hosted.in_backlog = true;
-            self.backlog.slots.push(slot);
-        }
+        self.checkpoints.look_at(slot, hosted, self.now);
         if report {
             self.report_followers(slot);
         }

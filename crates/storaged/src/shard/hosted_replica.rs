@@ -1,9 +1,10 @@
 //! One partition's replica in its shard, and what the shard remembers of it between bursts.
 
 use crate::basics::clock::{Clock, Moment};
+use crate::mail::reports::serving::Followers;
 use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{MemoryUse, Replica, StampClock, StampWindow};
-use types::{ErrorCode, NodeId, Seq, Stamp, Term, Time};
+use types::{ErrorCode, Stamp, Term, Time};
 use wire::requests::ClientOperation;
 
 #[derive(Debug)]
@@ -21,26 +22,9 @@ pub(crate) struct HostedReplica {
     pub(crate) segments: SegmentIndex,
     /// The term in which it serves as primary.
     pub(crate) serving: Option<Term>,
-    pub(crate) reported: FollowerReport,
+    /// What the viewleader was last told of its followers.
+    pub(crate) reported: Followers,
     stamp_clock: StampClock,
-}
-
-/// What the viewleader was last told of a primary's followers.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct FollowerReport {
-    pub(crate) behind: Vec<NodeId>,
-    /// Those of them that vote, and how far each has confirmed the log.
-    pub(crate) confirmed: Vec<(NodeId, Seq)>,
-    /// The learner that has caught up.
-    pub(crate) filled: Option<NodeId>,
-}
-
-impl FollowerReport {
-    pub(super) fn of(replica: &Replica) -> FollowerReport {
-        let behind = replica.lagging_followers();
-        let confirmed = behind.iter().filter_map(|node| Some((*node, replica.confirmed_by(*node)?))).collect();
-        FollowerReport { behind, confirmed, filled: replica.caught_up_learner() }
-    }
 }
 
 impl HostedReplica {
@@ -53,7 +37,7 @@ impl HostedReplica {
             memory: MemoryUse::default(),
             segments,
             serving: None,
-            reported: FollowerReport::default(),
+            reported: Followers::default(),
             stamp_clock: StampClock::default(),
         }
     }

@@ -1,10 +1,27 @@
 //! Messages from peers, and between the primaries of partitions.
 
 use super::worker::Shard;
+use crate::mail::outbox::peer::DeliveryPeriod;
 use crate::mail::shard_inbox::Completion;
 use crate::shard::withheld_data::without_entries;
-use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
+use replcore::{
+    Body, CountAnswer, Event, Message, NodeRounds, PromiseCount, TransactionMessage, Verdict, check_message,
+};
+use std::collections::BTreeMap;
 use types::{NodeId, PartitionId};
+
+#[derive(Default)]
+pub(super) struct Peers {
+    /// As the replicas know them; `None`: down.
+    periods: BTreeMap<NodeId, Option<DeliveryPeriod>>,
+    rounds: NodeRounds,
+}
+
+impl Peers {
+    pub(super) fn down(&self) -> Vec<NodeId> {
+        self.periods.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect()
+    }
+}
 
 impl Shard {
     pub(super) fn on_message(&mut self, from: NodeId, partition: PartitionId, message: Message) {
@@ -19,7 +36,7 @@ impl Shard {
         let configuration = view.configuration(partition).map(AsRef::as_ref);
         match check_message(from, &message, view.epoch, configuration) {
             Verdict::Accept => {}
-            Verdict::TooEarly => return self.context.reports.want_view(),
+            Verdict::TooEarly => return self.context.reports.hurry.notify_one(),
             Verdict::Impossible => {
                 metrics::counter!("storaged_impossible_messages_total").increment(1);
                 tracing::warn!(%from, %partition, term = %message.term, kind = message.body.name(), "dropped a message that no correct node sends");
@@ -34,10 +51,11 @@ impl Shard {
             _ => 0,
         };
         // The primary may have a faster engine, or more memory.
-        let is_full = self.backlog.is_overloaded() || (self.backlog.is_large() && self.context.memory.is_overdrawn());
+        let backlog = self.checkpoints.backlog();
+        let is_full = backlog.is_overloaded() || (backlog.is_large() && self.context.memory.is_overdrawn());
         let message = if is_full { without_entries(message) } else { message };
         let Some(message) = self.disk.to_take(message) else { return };
-        self.rounds.on_receive(from, partition, &message);
+        self.peers.rounds.on_receive(from, partition, &message);
         let slot = self.slot_of(partition);
         // P4 (removed replicas): a replica that no view names answers that it is no member.
         if self.replicas.get(slot).is_none() && !self.create(slot, partition) {
@@ -53,7 +71,7 @@ impl Shard {
 
     /// A replica sends a message to a peer.
     pub(super) fn send(&mut self, to: NodeId, partition: PartitionId, message: Message) {
-        let message = self.rounds.on_send(to, partition, message, self.context.promises.get());
+        let message = self.peers.rounds.on_send(to, partition, message, self.context.promises.get());
         if let Some(message) = message.and_then(|message| self.disk.to_send(&self.context.view, partition, to, message))
         {
             self.output.send(to, partition, message);
@@ -64,14 +82,14 @@ impl Shard {
     pub(super) fn ask_for_confirmations(&mut self) {
         // The answer comes back to this shard.
         let own_partition = self.partition_at(0);
-        for (peer, question) in self.rounds.begin() {
+        for (peer, question) in self.peers.rounds.begin() {
             self.output.send(peer, own_partition, question);
         }
     }
 
     /// P17 (confirmed reads): a peer's count confirms the reads of many partitions.
     fn on_promises_counted(&mut self, from: NodeId, round: u64, promises: PromiseCount) {
-        let CountAnswer { confirmed, unconfirmed } = self.rounds.on_counted(from, round, promises);
+        let CountAnswer { confirmed, unconfirmed } = self.peers.rounds.on_counted(from, round, promises);
         for (partition, message) in confirmed {
             self.step(self.slot_of(partition), Event::Message { from, message });
         }
@@ -120,12 +138,12 @@ impl Shard {
     pub(super) fn on_peer_stream_changed(&mut self, peer: NodeId) {
         self.output.set_peers(self.context.peers.all());
         let period = self.output.peer(peer).and_then(|outbox| outbox.delivery_period());
-        let event = match (self.peers.insert(peer, period), period) {
+        let event = match (self.peers.periods.insert(peer, period), period) {
             (Some(known), now) if known == now => return,
             (_, Some(_)) => Event::PeerUp { peer },
             (_, None) => Event::PeerDown { peer },
         };
-        self.rounds.on_stream_changed(peer);
+        self.peers.rounds.on_stream_changed(peer);
         for slot in self.replicas.slots() {
             self.step(slot, event.clone());
         }

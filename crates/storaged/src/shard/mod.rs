@@ -10,7 +10,7 @@
 //! A burst takes what is in the queue, up to a bound, and steps the replica of each event. Then it flushes every replica
 //! that had events, so that one fsync, one message and one wake-up serve everything that arrived together.
 //!
-//! [`worker`] has the shard and its loop. Six files say what it does:
+//! [`worker`] has the shard and its loop. Seven files say what it does, each with the state that only it needs:
 //!
 //! | | |
 //! | --- | --- |
@@ -19,7 +19,8 @@
 //! | [`effects`] | carries out what replicas ask for, and ends the burst |
 //! | [`views`] | tells replicas of new views |
 //! | [`checkpoints`] | hands committed changes to the engine, and trims the log |
-//! | [`ticks`] | deadlines, TTLs and reports |
+//! | [`expiry`] | ends keys whose TTL or lease is over |
+//! | [`ticks`] | deadlines and reports |
 //!
 //! Every other file is a part with its own state, which knows nothing of the shard.
 //!
@@ -36,6 +37,7 @@ mod checkpoints;
 mod disk_room;
 mod distant_timers;
 mod effects;
+mod expiry;
 mod expiry_pace;
 mod expiry_timers;
 mod hosted_replica;
@@ -46,12 +48,10 @@ mod pending_requests;
 mod replicas;
 mod requests;
 mod slow_requests;
-mod submissions;
 #[cfg(test)]
 mod test_bench;
 #[cfg(test)]
 mod tests;
-mod ticker;
 mod ticks;
 mod views;
 mod waiting_room;

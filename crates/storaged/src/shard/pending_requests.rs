@@ -6,7 +6,7 @@
 use crate::basics::clock::Moment;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::reply_to::ReplyTo;
-use crate::mail::request_counts::Answered;
+use crate::mail::reports::request_counts::Answered;
 use bytes::Bytes;
 use replcore::Token;
 use std::cell::Cell;

@@ -1,14 +1,16 @@
 //! Clients' requests on their way to the replicas, and the answers on their way back.
 
 use super::partition_state::PartitionState;
-use super::pending_requests::{PendingRequest, ReadKeys};
-use super::waiting_room::{News, Parked, Reason};
+use super::pending_requests::{PendingRequest, PendingRequests, ReadKeys};
+use super::ticks::TICK_MS;
+use super::waiting_room::{News, Parked, Reason, WaitingRoom};
 use super::worker::{BURST_BYTES_MAX, Shard};
+use crate::basics::clock::Moment;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::reply_to::{ReplyTo, refusal};
-use crate::mail::request_counts::Answered;
+use crate::mail::reports::request_counts::Answered;
 use crate::mail::shard_inbox::{HeldPartition, HeldWrites};
-use crate::store::engine_threads::prefetcher::Prefetch;
+use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use door::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
@@ -16,6 +18,9 @@ use replcore::{Answer, Event, Proposal, RoleSummary, Token, TransactionProposal}
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
+
+/// When the node stops, pending requests may still be answered for this long.
+const STOP_MAX_MS: u64 = 500;
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
 const DIRECTORY_LOST: &str =
@@ -31,13 +36,58 @@ enum Verdict {
     Refuse(ErrorCode, Option<&'static str>),
 }
 
+pub(super) struct Requests {
+    /// Those that no replica has seen yet.
+    waiting: WaitingRoom,
+    /// Those that wait for their replica's answer.
+    pending: PendingRequests,
+    /// When the shard ends, once the node is told to stop.
+    stops_at: Option<Moment>,
+}
+
+impl Requests {
+    pub(super) fn new(prefetcher: Prefetcher) -> Requests {
+        Requests { waiting: WaitingRoom::new(prefetcher), pending: PendingRequests::default(), stops_at: None }
+    }
+
+    pub(super) fn pending(&self) -> &PendingRequests {
+        &self.pending
+    }
+
+    pub(super) fn want_ticks(&self) -> bool {
+        !self.pending.is_empty() || !self.waiting.is_empty() || self.is_stopping()
+    }
+
+    /// When the waiting room needs a look.
+    pub(super) fn next_due(&self, now: Moment) -> Option<Moment> {
+        self.waiting.next_due(now)
+    }
+
+    pub(super) fn stop(&mut self, now: Moment) {
+        let latest = now.after_ms(STOP_MAX_MS);
+        self.stops_at = Some(latest.after_ms(10 * TICK_MS));
+        self.pending.expire_by(latest);
+        self.waiting.hold_for(None, now);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stops_at.is_some()
+    }
+
+    pub(super) fn has_stopped(&self, now: Moment) -> bool {
+        let is_idle = || self.pending.is_empty() && self.waiting.is_idle();
+        // Waiting requests are refused in the next bursts, however late it is.
+        self.stops_at.is_some_and(|latest| is_idle() || now >= latest && self.waiting.is_empty())
+    }
+}
+
 impl Shard {
     /// A request has arrived, or has left the waiting room.
     pub(super) fn admit(&mut self, reply_to: ReplyTo, mut request: ClientRequest, waited_for: Option<Reason>) {
         match self.check(&mut request, waited_for) {
             Verdict::Go(forget_before) => self.pass_to_replica(reply_to, request, forget_before),
-            Verdict::Wait(reason) => self.waiting.park(reason, reply_to, request, self.now),
-            Verdict::Prefetch(records) => self.waiting.prefetch(records, reply_to, request, self.now),
+            Verdict::Wait(reason) => self.requests.waiting.park(reason, reply_to, request, self.now),
+            Verdict::Prefetch(records) => self.requests.waiting.prefetch(records, reply_to, request, self.now),
             Verdict::Refuse(code, detail) => self.refuse(reply_to, request.partition, code, detail),
         }
     }
@@ -45,7 +95,7 @@ impl Shard {
     /// All checks before a replica sees a request, in their order.
     fn check(&mut self, request: &mut ClientRequest, waited_for: Option<Reason>) -> Verdict {
         let (slot, changes) = (self.slot_of(request.partition), request.operation.changes());
-        if self.stops_at.is_some() {
+        if self.requests.is_stopping() {
             return Verdict::Refuse(ErrorCode::ShuttingDown, None);
         }
         // A request waits for the engine and for the disk once. It may wait for a backup again.
@@ -56,7 +106,7 @@ impl Shard {
         }
         if changes
             && is_before(Reason::Engine)
-            && (self.waiting.has_any(Reason::Engine) || self.context.memory.fills_too_fast())
+            && (self.requests.waiting.has_any(Reason::Engine) || self.context.memory.fills_too_fast())
         {
             counter!("storaged_paced_writes_total").increment(1);
             return Verdict::Wait(Reason::Engine);
@@ -67,29 +117,32 @@ impl Shard {
             counter!("storaged_prefetches_total").increment(1);
             return Verdict::Prefetch(records);
         }
-        let is_answered = self.context.reports.token_questions.is_answered(request.token_question);
+        let is_answered = self.context.tokens.is_answered(request.token_question);
         let has_token = self.is_token_confirmed(request);
         if is_answered && !has_token {
             counter!("storaged_unconfirmed_tokens_total").increment(1);
             return Verdict::Refuse(ErrorCode::Refused, Some(NEVER_ISSUED));
         }
-        if !is_before(Reason::Token) && (is_late || !has_token) || !has_token && self.waiting.is_full(Reason::Token) {
+        if !is_before(Reason::Token) && (is_late || !has_token)
+            || !has_token && self.requests.waiting.is_full(Reason::Token)
+        {
             counter!("storaged_unconfirmed_tokens_total").increment(1);
             return Verdict::Refuse(ErrorCode::Unavailable, Some(UNCONFIRMED));
         }
         // Transactions that only read wait too, because they lock their keys.
-        if request.operation.stamp().is_some() && self.waiting.holder(self.now).is_some() {
-            return match self.waiting.is_full(Reason::Backup) {
+        if request.operation.stamp().is_some() && self.requests.waiting.holder(self.now).is_some() {
+            return match self.requests.waiting.is_full(Reason::Backup) {
                 true => Verdict::Refuse(ErrorCode::Overloaded, Some("many writes wait for a backup; try again")),
                 false => Verdict::Wait(Reason::Backup),
             };
         }
         if !has_token {
-            request.token_question = request.operation.fence().map(|it| self.context.reports.ask_about_token(it.token));
+            request.token_question = request.operation.fence().map(|it| self.context.tokens.ask(it.token));
+            self.context.reports.hurry.notify_one();
             return Verdict::Wait(Reason::Token);
         }
         let Some(hosted) = self.replicas.get_mut(slot) else { return Verdict::Refuse(ErrorCode::NotPrimary, None) };
-        if changes && self.backlog.is_overloaded() {
+        if changes && self.checkpoints.backlog().is_overloaded() {
             return Verdict::Refuse(ErrorCode::Overloaded, None);
         }
         if let Some(code) = self.disk.refusal(&self.context.view, hosted, &request.operation) {
@@ -104,7 +157,7 @@ impl Shard {
     /// The records for which the request would probably have to wait.
     fn records_on_disk(&self, request: &ClientRequest) -> Option<Prefetch> {
         let (engine, partition) = (&self.context.engine, request.partition);
-        if !engine.reads_slowly() || self.waiting.is_full(Reason::Disk) {
+        if !engine.reads_slowly() || self.requests.waiting.is_full(Reason::Disk) {
             return None;
         }
         let names = match &request.operation {
@@ -128,12 +181,13 @@ impl Shard {
     /// Whether the viewleaders are known to have issued the request's fencing token, if it has one. A token that the partition
     /// has seen counts too, so the holders of locks continue to write while no viewleader can be reached.
     fn is_token_confirmed(&mut self, request: &ClientRequest) -> bool {
-        let fence = request.operation.fence().filter(|fence| !self.context.reports.is_issued(fence.token));
+        let fence = request.operation.fence().filter(|fence| !self.context.tokens.is_issued(fence.token));
         let Some(fence) = fence else { return true };
         let slot = self.slot_of(request.partition);
         let Some(hosted) = self.replicas.get(slot) else { return true };
-        let timers = self.timers.of(slot, &self.context.clock);
-        let state = PartitionState::new(self.context.engine.as_ref(), request.partition, &self.pending, timers);
+        let timers = self.expiry.timers.of(slot, &self.context.clock);
+        let state =
+            PartitionState::new(self.context.engine.as_ref(), request.partition, &self.requests.pending, timers);
         let has_seen = hosted.replica.has_seen_token(fence, &state);
         if let Some(error) = state.into_failure() {
             self.fail(error.into());
@@ -143,46 +197,54 @@ impl Shard {
 
     /// Admits the requests whose wait is over.
     pub(super) fn continue_waiting_requests(&mut self) {
-        if self.waiting.is_empty() {
+        if self.requests.waiting.is_empty() {
             return;
         }
         let news = News {
-            is_stopping: self.stops_at.is_some(),
-            engine_has_room: self.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
+            is_stopping: self.requests.is_stopping(),
+            engine_has_room: self.requests.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
             is_token_settled: |request: &ClientRequest| {
-                request.operation.fence().is_some_and(|fence| self.context.reports.is_issued(fence.token))
-                    || self.context.reports.token_questions.is_answered(request.token_question)
+                request.operation.fence().is_some_and(|fence| self.context.tokens.is_issued(fence.token))
+                    || self.context.tokens.is_answered(request.token_question)
             },
         };
-        for Parked { reply_to, request, reason, .. } in self.waiting.take_ready(self.now, &news, BURST_BYTES_MAX) {
+        for Parked { reply_to, request, reason, .. } in
+            self.requests.waiting.take_ready(self.now, &news, BURST_BYTES_MAX)
+        {
             self.admit(reply_to, request, Some(reason));
         }
-        self.waiting.start_prefetching(self.now);
+        self.requests.waiting.start_prefetching(self.now);
+    }
+
+    pub(super) fn time_out_requests(&mut self) {
+        for (partition, tokens) in self.requests.pending.expired(self.now) {
+            self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
+        }
     }
 
     /// A backup begins, continues or ends its hold, and learns how far each partition is that this shard serves.
     pub(super) fn hold_writes(&mut self, backup: u64, release: bool) -> HeldWrites {
-        let held_since = self.waiting.holder(self.now) == Some(backup);
-        let offset = self.context.reports.version_offset();
+        let held_since = self.requests.waiting.holder(self.now) == Some(backup);
+        let offset = self.context.standing.version_offset();
         let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
             let RoleSummary::Serving(term) = replica.role() else { return None };
             let (partition, in_transaction) = (replica.partition(), !replica.in_doubt().is_empty());
             Some(HeldPartition { partition, term, through: offset.serves_through(replica)?, in_transaction })
         });
         let reply = HeldWrites { held_since, partitions: partitions.collect() };
-        let begins = !release && !held_since && self.stops_at.is_none();
+        let begins = !release && !held_since && !self.requests.is_stopping();
         if begins || release && held_since {
             // If another backup has held the writes, it finds out, and begins again.
-            self.waiting.hold_for(None, self.now);
+            self.requests.waiting.hold_for(None, self.now);
             self.continue_waiting_requests();
-            self.waiting.hold_for(begins.then_some(backup), self.now);
+            self.requests.waiting.hold_for(begins.then_some(backup), self.now);
         }
         reply
     }
 
     fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp) {
         let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
-        let token = self.pending.insert(PendingRequest {
+        let token = self.requests.pending.insert(PendingRequest {
             reply_to,
             partition,
             deadline,
@@ -190,7 +252,7 @@ impl Shard {
             reads: ReadKeys::of(&operation),
             no_room: Cell::new(false),
         });
-        let offset = self.context.reports.version_offset();
+        let offset = self.context.standing.version_offset();
         let event = match operation {
             ClientOperation::Get(key) => Event::read(token, key, vouched_term),
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
@@ -213,7 +275,7 @@ impl Shard {
     /// A replica answers.
     pub(super) fn reply(&mut self, token: Token, mut answer: Answer) {
         // A request that was answered already is gone.
-        let Some(request) = self.pending.take(token).and_then(PendingRequest::give_back) else { return };
+        let Some(request) = self.requests.pending.take(token).and_then(PendingRequest::give_back) else { return };
         match &mut answer {
             Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
             Answer::Cancelled(step) => {
@@ -226,7 +288,7 @@ impl Shard {
             }
             _ => {}
         }
-        self.context.reports.version_offset().show(&mut answer);
+        self.context.standing.version_offset().show(&mut answer);
         self.output.answered.push(request.arrived);
         self.output.answer(request.reply_to, Response { node: self.context.identity.node, result: Ok(answer) });
     }

@@ -145,7 +145,7 @@ impl Bench {
         let log = Arc::new(HeldLog::default());
         log.let_through(true);
         log.begin_segment(1);
-        let reports = Arc::new(Reports::default());
+        let reports = Arc::new(Reports::new());
         let (shard, inputs) = ShardHandle::channel();
         let disk_space = watch::Sender::new(DiskSpace::default());
         let memory = Arc::new(MemoryAccount::new(budget));
@@ -174,6 +174,8 @@ impl Bench {
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
             reports: reports.clone(),
+            standing: Arc::default(),
+            tokens: Arc::default(),
             failure: failure.clone(),
             clock: Clock::start(&Environment::default()),
             disk_space: disk_space.subscribe(),

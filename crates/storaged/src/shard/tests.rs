@@ -169,7 +169,7 @@ async fn an_absent_follower_is_reported_as_behind() {
     };
     let next_report = async || {
         for _ in 0..2000 {
-            if let Some(serving) = bench.reports.take_serving().pop() {
+            if let Some(serving) = bench.reports.serving.take().pop() {
                 return serving.behind;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -244,10 +244,10 @@ async fn a_damaged_partition_goes_out_of_service_alone() {
     bench.engine.corrupt(Keyspace { partition: PartitionId(1), generation: Generation(1) });
     assert_eq!(bench.ask(get(1, "other")).await, Answer::Error(ErrorCode::Damaged));
     assert!(matches!(bench.ask(get(2, "key")).await, Answer::Found(_)));
-    let expected = crate::mail::reports::Reports::default();
-    expected.damaged(PartitionId(1), types::Term(5));
-    let told = bench.reports.take_messages(usize::MAX);
-    assert_eq!(told, expected.take_messages(usize::MAX));
+    let expected = crate::mail::reports::Reports::new();
+    expected.incidents.damaged(PartitionId(1), types::Term(5));
+    let told = bench.reports.incidents.take(usize::MAX);
+    assert_eq!(told, expected.incidents.take(usize::MAX));
 }
 
 /// Guards P2 (durable before answered) against a failing disk that is taken for a damaged partition.
@@ -261,7 +261,7 @@ async fn an_engine_that_fails_ends_the_node() {
     assert!(matches!(error, crate::Error::Engine(_)), "{error}");
     bench.task.await.unwrap();
     assert_eq!(bench.log.submissions(), before, "the ending node writes nothing");
-    assert!(bench.reports.take_messages(usize::MAX).is_empty());
+    assert!(bench.reports.incidents.take(usize::MAX).is_empty());
 }
 
 /// Guards against changes that are lost because applying them failed.

@@ -1,36 +1,55 @@
-//! What happens by the clock: ticks, deadlines, expired keys, and requests that need not be remembered any more.
+//! What happens by the clock: ticks, deadlines, reports, and requests that need not be remembered any more.
 //!
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
-use super::ticker::TICK_MS;
+use super::hosted_replica::HostedReplica;
 use super::worker::Shard;
 use crate::basics::clock::Moment;
-use crate::mail::reports::DOUBTS_MAX;
-use crate::shard::hosted_replica::FollowerReport;
-use bytes::Bytes;
-use engine::{EngineError, Keyspace};
+use crate::mail::reports::doubts::DOUBTS_MAX;
+use crate::mail::reports::serving::Followers;
 use replcore::{DoubtStage, Event, InDoubt};
-use types::{PartitionId, RecordKey, RecordKind, Seq};
+use types::PartitionId;
 
+/// How often deadlines are checked, and replicas that ask for ticks get one.
+pub(super) const TICK_MS: u64 = 20;
 /// Followers that are behind are reported every so many ticks.
 const REPORT_EVERY_TICKS: u64 = 25;
 /// A transaction that is not over after so many ticks is in doubt.
 const DOUBT_TICKS: u64 = 50;
 
+#[derive(Debug, Default)]
+pub(super) struct Ticker {
+    /// Slots of the replicas that want ticks.
+    slots: Vec<usize>,
+    last: Moment,
+    count: u64,
+}
+
+impl Ticker {
+    pub(super) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica) {
+        if !hosted.ticking && hosted.replica.needs_tick() {
+            hosted.ticking = true;
+            self.slots.push(slot);
+        }
+    }
+}
+
 impl Shard {
-    /// Whether a replica, a pending request or waiting changes need the ticker.
+    /// Whether a replica, a request or waiting changes need the ticker.
     pub(super) fn wants_ticks(&self) -> bool {
-        let any_request = !self.pending.is_empty() || !self.waiting.is_empty();
-        !self.ticker.slots.is_empty() || any_request || self.backlog.bytes() > 0 || self.stops_at.is_some()
+        !self.ticker.slots.is_empty() || self.requests.want_ticks() || self.checkpoints.backlog().bytes() > 0
     }
 
-    pub(super) fn on_tick(&mut self) {
-        let number = self.ticker.tick(self.now);
+    pub(super) fn tick_if_due(&mut self) {
+        if self.now < self.ticker.last.after_ms(TICK_MS) || !self.wants_ticks() {
+            return;
+        }
+        (self.ticker.last, self.ticker.count) = (self.now, self.ticker.count + 1);
         let ticking = std::mem::take(&mut self.ticker.slots);
         for slot in &ticking {
             self.step(*slot, Event::Tick);
         }
-        let report = number.is_multiple_of(REPORT_EVERY_TICKS);
+        let report = self.ticker.count.is_multiple_of(REPORT_EVERY_TICKS);
         if report {
             self.report_transactions_in_doubt(&ticking);
         }
@@ -49,9 +68,7 @@ impl Shard {
         if self.ticker.slots.is_empty() {
             self.report_transactions_in_doubt(&[]);
         }
-        for (partition, tokens) in self.pending.expired(self.now) {
-            self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
-        }
+        self.time_out_requests();
     }
 
     /// Logs each transaction that takes long once, and reports some to the viewleader.
@@ -75,7 +92,7 @@ impl Shard {
             }
         }
         self.metrics.in_doubt(count);
-        self.context.reports.doubts(self.context.index, lines);
+        self.context.reports.doubts.replace(self.context.index, lines);
     }
 
     /// One line for people.
@@ -104,63 +121,12 @@ impl Shard {
         if hosted.serving.is_none() {
             return;
         }
-        let now = FollowerReport::of(&hosted.replica);
+        let now = Followers::of(&hosted.replica);
         if now != hosted.reported {
             hosted.reported.clone_from(&now);
             let partition = hosted.replica.partition();
-            self.context.reports.symptoms.set_lagging(partition, &now.confirmed, std::time::Instant::now());
-            self.context.reports.followers(partition, now.behind, now.filled);
+            self.context.reports.serving.set_followers(partition, now, std::time::Instant::now());
         }
-    }
-
-    /// When the first key expires, or the waiting room needs a look.
-    pub(super) fn next_due(&self) -> Option<Moment> {
-        [self.next_expiry(), self.waiting.next_due(self.now)].into_iter().flatten().min()
-    }
-
-    /// P30 (agreed time): only a time that has certainly come ends a TTL.
-    fn next_expiry(&self) -> Option<Moment> {
-        let due = self.timers.next(self.now, || self.context.clock.time().earliest_ms);
-        due.map(|due| self.expiry_pace.next_look(due))
-    }
-
-    /// Proposes to delete keys whose time is over. Their replicas decide.
-    pub(super) fn propose_expired(&mut self) {
-        if let Err(source) = self.read_distant_timers() {
-            let path = self.context.data_dir.clone();
-            return self.fail(EngineError::Io { action: "read the timers of TTLs in", path, source }.into());
-        }
-        if self.next_expiry().is_none_or(|due| due > self.now) || self.stops_at.is_some() {
-            return;
-        }
-        if !self.expiry_pace.allows(self.now, self.context.memory.is_busy() || self.backlog.is_large()) {
-            return;
-        }
-        for (slot, keys) in self.timers.take_due(self.now, self.context.clock.time().earliest_ms) {
-            self.expiry_pace.deleted(self.now, keys.len());
-            self.step(slot, Event::KeysExpired { keys });
-        }
-    }
-
-    pub(super) fn make_room_for_timers(&mut self) {
-        let keys = || self.context.engine.statistics().keyspaces.values().map(|it| it.user_records as usize).sum();
-        self.timers.make_room(self.now, keys);
-    }
-
-    fn read_distant_timers(&mut self) -> std::io::Result<()> {
-        let is_replaced = |slot, key: &Bytes, version| {
-            let Some(replica) = self.replicas.get(slot).map(|hosted| &hosted.replica) else { return true };
-            let keyspace = Keyspace { partition: replica.partition(), generation: replica.meta().generation };
-            let hidden = RecordKey { kind: RecordKind::Expiry, name: key.clone() };
-            let is_other = |stored: Option<Seq>| stored.is_none_or(|stored| stored > version);
-            replica.applied().seq >= version && self.context.engine.version(keyspace, &hidden).is_ok_and(is_other)
-        };
-        self.timers.sift(self.now, is_replaced)?;
-        self.make_room_for_timers();
-        if self.next_expiry().is_some_and(|due| due <= self.now) {
-            self.timers.fetch_due(self.now, self.context.clock.time().earliest_ms)?;
-        }
-        Ok(())
     }
 
     /// P28 (request IDs): forgets old requests, even if there are no writes, and divides the memory for them.

@@ -8,7 +8,7 @@ use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{Event, Replica};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{NodeId, PartitionId, View};
+use types::{PartitionId, View};
 
 impl Shard {
     /// The shard begins with the node's view: all of it is news.
@@ -67,9 +67,7 @@ impl Shard {
     pub(super) fn host(&mut self, slot: usize, hosted: HostedReplica) {
         self.context.voucher.replica_changed(false, hosted.replica.is_out_of_service());
         self.replicas.insert(slot, hosted);
-        let down: Vec<NodeId> =
-            self.peers.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect();
-        for peer in down {
+        for peer in self.peers.down() {
             self.step(slot, Event::PeerDown { peer });
         }
     }

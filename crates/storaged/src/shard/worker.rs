@@ -4,28 +4,29 @@ use crate::basics::clock::{Clock, Moment};
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::basics::node_metrics::ShardMetrics;
-use crate::mail::outbox::peer::{DeliveryPeriod, PeerOutboxes};
+use crate::mail::fencing_tokens::FencingTokens;
+use crate::mail::outbox::peer::PeerOutboxes;
 use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reply_to::ReplyTo;
 use crate::mail::reports::Reports;
-use crate::mail::shard_inbox::{AppliedPositions, Completion, PersistedRecords, ShardInput, Shards};
+use crate::mail::shard_inbox::{Completion, ShardInput, Shards};
+use crate::mail::standing::Standing;
 use crate::mail::voucher::Voucher;
-use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::burst_output::BurstOutput;
 use crate::shard::catch_up::CatchUp;
+use crate::shard::checkpoints::Checkpoints;
 use crate::shard::disk_room::DiskRoom;
-use crate::shard::expiry_pace::ExpiryPace;
+use crate::shard::expiry::Expiry;
 use crate::shard::expiry_timers::ExpiryTimers;
 use crate::shard::hosted_replica::HostedReplica;
 use crate::shard::memory::ShardMemory;
+use crate::shard::messages::Peers;
 use crate::shard::partition_state::PartitionState;
-use crate::shard::pending_requests::PendingRequests;
 use crate::shard::replicas::Replicas;
+use crate::shard::requests::Requests;
 use crate::shard::slow_requests::SlowRequests;
-use crate::shard::submissions::Submissions;
-use crate::shard::ticker::{TICK_MS, Ticker};
-use crate::shard::waiting_room::WaitingRoom;
+use crate::shard::ticks::{TICK_MS, Ticker};
 use crate::shard::watch_feeds::WatchFeeds;
 use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk::shared_log::SharedLog;
@@ -35,22 +36,19 @@ use crate::store::engine_threads::prefetcher::Prefetcher;
 use crate::store::engine_threads::scan_reader::ScanReader;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::memory_account::MemoryAccount;
-use engine::{Engine, Keyspace};
-use replcore::{Effect, Event, NodeRounds, Replica, Settings};
-use std::collections::BTreeMap;
+use engine::Engine;
+use replcore::{Effect, Event, Replica, Settings};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
-use types::{ErrorCode, NodeId, PartitionId, View};
+use types::{ErrorCode, PartitionId, View};
 
 /// A burst ends after this many inputs, so that its answers leave.
 const BURST_INPUTS_MAX: usize = 256;
 /// Or after events with about this many bytes: they become one submission to the log.
 pub(super) const BURST_BYTES_MAX: usize = 4 << 20;
-/// When the node stops, pending requests may still be answered for this long.
-const STOP_MAX_MS: u64 = 500;
 /// How often old requests are forgotten, and the memory for them is divided again.
 const FORGET_EVERY: Duration = Duration::from_secs(5);
 
@@ -79,6 +77,8 @@ pub(crate) struct ShardContext {
     pub(crate) promises: Arc<PromiseCounter>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) standing: Arc<Standing>,
+    pub(crate) tokens: Arc<FencingTokens>,
     pub(crate) failure: Arc<NodeFailure>,
     pub(crate) clock: Clock,
     pub(crate) disk_space: watch::Receiver<DiskSpace>,
@@ -96,53 +96,45 @@ pub(crate) struct RecoveredReplica {
 pub(crate) struct Shard {
     pub(super) context: ShardContext,
     pub(super) replicas: Replicas,
-    /// Requests that no replica has seen yet, and those that wait for their replica's answer.
-    pub(super) waiting: WaitingRoom,
-    pub(super) pending: PendingRequests,
-    /// What the present burst sends out.
+    /// When the burst began.
+    pub(super) now: Moment,
+    /// What the burst sends out.
     pub(super) output: BurstOutput,
-    pub(super) submissions: Submissions,
-    pub(super) backlog: ApplyBacklog<oneshot::Sender<AppliedPositions>>,
-    pub(super) catch_up: CatchUp,
-    pub(super) feeds: WatchFeeds,
-    pub(super) timers: ExpiryTimers,
-    pub(super) expiry_pace: ExpiryPace,
+    pub(super) completions: mpsc::UnboundedSender<Completion>,
+
+    // The parts. Each keeps its state to itself.
+    pub(super) requests: Requests,
+    pub(super) peers: Peers,
+    pub(super) checkpoints: Checkpoints,
+    pub(super) expiry: Expiry,
     pub(super) ticker: Ticker,
-    /// Peers as the replicas know them; `None`: down.
-    pub(super) peers: BTreeMap<NodeId, Option<DeliveryPeriod>>,
-    pub(super) rounds: NodeRounds,
+    pub(super) feeds: WatchFeeds,
+    pub(super) catch_up: CatchUp,
     pub(super) disk: DiskRoom,
     pub(super) memory: ShardMemory,
     pub(super) metrics: ShardMetrics,
     pub(super) slow_requests: SlowRequests,
-    pub(super) completions: mpsc::UnboundedSender<Completion>,
+
     completed: mpsc::UnboundedReceiver<Completion>,
     /// Empty between steps.
-    pub(super) effects: Vec<Effect>,
-    /// When the burst began.
-    pub(super) now: Moment,
-    /// When the shard ends, once the node is told to stop.
-    pub(super) stops_at: Option<Moment>,
-    pub(super) failed: bool,
+    effects: Vec<Effect>,
+    failed: bool,
 }
 
 impl Shard {
     pub(crate) fn new(context: ShardContext, recovered: Vec<RecoveredReplica>) -> Shard {
         let (completions, completed) = mpsc::unbounded_channel();
+        let timer_bytes = context.memory.budget().timers() / context.count;
         let mut shard = Shard {
             replicas: Replicas::default(),
-            waiting: WaitingRoom::new(Prefetcher::new(&context.engine, completions.clone())),
-            pending: PendingRequests::default(),
             output: BurstOutput::default(),
-            submissions: Submissions::default(),
-            backlog: ApplyBacklog::new(context.unapplied_bytes_max),
-            catch_up: CatchUp::default(),
-            feeds: WatchFeeds::default(),
-            timers: ExpiryTimers::new(context.memory.budget().timers() / context.count, context.data_dir.clone()),
-            expiry_pace: ExpiryPace::default(),
+            requests: Requests::new(Prefetcher::new(&context.engine, completions.clone())),
+            peers: Peers::default(),
+            checkpoints: Checkpoints::new(context.unapplied_bytes_max),
+            expiry: Expiry::new(ExpiryTimers::new(timer_bytes, context.data_dir.clone())),
             ticker: Ticker::default(),
-            peers: BTreeMap::new(),
-            rounds: NodeRounds::default(),
+            feeds: WatchFeeds::default(),
+            catch_up: CatchUp::default(),
             disk: DiskRoom::new(context.identity.node, context.disk_space.clone()),
             memory: ShardMemory::new(context.memory.clone(), context.count),
             metrics: ShardMetrics::new(context.index),
@@ -151,7 +143,6 @@ impl Shard {
             completed,
             effects: Vec::new(),
             now: context.clock.now(),
-            stops_at: None,
             failed: false,
             context,
         };
@@ -173,9 +164,10 @@ impl Shard {
         let (mut alarm, mut rings_at) = (pin!(tokio::time::sleep(Duration::ZERO)), None);
         self.begin_with_view();
         self.end_burst();
-        while !self.failed && !self.is_finished() {
+        while !self.failed && !self.requests.has_stopped(self.now) {
             // An alarm that rings too early does no harm, and setting it for each burst would cost more.
-            if let Some(due) = self.next_due().filter(|due| rings_at.is_none_or(|rings_at| *due < rings_at)) {
+            let due = [self.next_expiry(), self.requests.next_due(self.now)].into_iter().flatten().min();
+            if let Some(due) = due.filter(|due| rings_at.is_none_or(|rings_at| *due < rings_at)) {
                 let wait = Duration::from_millis(due.0.saturating_sub(self.context.clock.now().0));
                 alarm.set(tokio::time::sleep(wait));
                 rings_at = Some(due);
@@ -204,9 +196,7 @@ impl Shard {
             tokio::task::yield_now().await;
             let began = Instant::now();
             self.drain_queues(&mut inputs);
-            if self.ticker.is_due(self.now) && self.wants_ticks() {
-                self.on_tick();
-            }
+            self.tick_if_due();
             self.continue_waiting_requests();
             self.propose_expired();
             self.end_burst();
@@ -229,12 +219,6 @@ impl Shard {
                 return;
             }
         }
-    }
-
-    fn is_finished(&self) -> bool {
-        let is_idle = || self.pending.is_empty() && self.waiting.is_idle();
-        // Waiting requests are refused in the next bursts, however late it is.
-        self.stops_at.is_some_and(|latest| is_idle() || self.now >= latest && self.waiting.is_empty())
     }
 
     fn on_input(&mut self, input: ShardInput) {
@@ -261,7 +245,7 @@ impl Shard {
             ShardInput::PeerStreamChanged(peer) => self.on_peer_stream_changed(peer),
             ShardInput::View(view) => self.change_view(&view),
             ShardInput::ForReplica(partition, event) => self.step(self.slot_of(partition), *event),
-            ShardInput::LeasesEnded(leases) => self.timers.leases_ended(&leases, self.now),
+            ShardInput::LeasesEnded(leases) => self.expiry.timers.leases_ended(&leases, self.now),
             ShardInput::GrantsEnded(ended) => {
                 for slot in std::mem::take(&mut self.replicas.awaiting_grants) {
                     self.step(slot, Event::GrantsEnded { ended: ended.clone() });
@@ -269,10 +253,7 @@ impl Shard {
             }
             // Each burst looks for the writes that wait for them.
             ShardInput::TokensIssued => {}
-            ShardInput::ApplyCommitted(portion, done) => {
-                // Records that wait belong to the next submission, and their entries may be committed already.
-                self.backlog.ask(self.submissions.made() + u64::from(self.output.has_records()), portion, done);
-            }
+            ShardInput::ApplyCommitted(portion, done) => self.apply_committed(portion, done),
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {
                 let reply = self.hold_writes(hold, release);
@@ -285,7 +266,10 @@ impl Shard {
             ShardInput::Watch { watcher, subscriptions } => self.watch(&watcher, subscriptions),
             ShardInput::WatcherHasRoom(watcher) => self.feeds.has_room(&watcher),
             ShardInput::ReportWatchProgress(watcher) => self.feeds.report_progress(&watcher),
-            ShardInput::Stop => self.stop(),
+            ShardInput::Stop => {
+                self.feeds.end_all(ErrorCode::ShuttingDown);
+                self.requests.stop(self.now);
+            }
         }
     }
 
@@ -293,29 +277,10 @@ impl Shard {
         match completion {
             Completion::Persisted { segment, records, took } => {
                 self.slow_requests.synced(took);
-                self.submissions.one_is_durable();
-                for PersistedRecords { partition, through, highest, reset } in records {
-                    let slot = self.slot_of(partition);
-                    if let Some(hosted) = self.replicas.get_mut(slot) {
-                        if reset {
-                            hosted.segments = SegmentIndex::default();
-                        }
-                        if let Some(highest) = highest {
-                            hosted.segments.written(segment, highest);
-                        }
-                    }
-                    self.step(slot, Event::Persisted { through });
-                }
-                self.answer_trimming();
+                self.on_persisted(segment, records);
             }
             Completion::TransactionMessages(messages) => self.on_transaction_messages(messages),
-            Completion::Applied(applied) => {
-                for (Keyspace { partition, generation }, through) in applied {
-                    self.step(self.slot_of(partition), Event::Applied { generation, through });
-                }
-                let waiters = self.backlog.applied();
-                self.answer_applied(waiters);
-            }
+            Completion::Applied(applied) => self.on_applied(applied),
             Completion::ForReplica(partition, event) => {
                 if let Event::StateRead { records, .. } = event.as_ref() {
                     self.output.bytes += records.iter().map(|(_, record)| record.value.len()).sum::<usize>();
@@ -331,7 +296,7 @@ impl Shard {
     fn watch(&mut self, watcher: &Arc<WatcherOutbox>, subscriptions: Vec<Subscription>) {
         for subscription in subscriptions {
             let slot = self.slot_of(subscription.partition);
-            if self.stops_at.is_some() {
+            if self.requests.is_stopping() {
                 watcher.refuse(subscription, ErrorCode::ShuttingDown, "the node is stopping; watch at another node");
             } else if self.replicas.get(slot).is_none() {
                 watcher.refuse(subscription, ErrorCode::NotPrimary, "this node has no replica; watch at the primary");
@@ -339,14 +304,6 @@ impl Shard {
                 self.feeds.subscribe(slot, watcher, subscription);
             }
         }
-    }
-
-    fn stop(&mut self) {
-        self.feeds.end_all(ErrorCode::ShuttingDown);
-        let latest = self.now.after_ms(STOP_MAX_MS);
-        self.stops_at = Some(latest.after_ms(10 * TICK_MS));
-        self.pending.expire_by(latest);
-        self.waiting.hold_for(None, self.now);
     }
 
     // ------------------------------------------------------------------------------------------------ replicas
@@ -366,8 +323,8 @@ impl Shard {
         let state = PartitionState::new(
             self.context.engine.as_ref(),
             partition,
-            &self.pending,
-            self.timers.of(slot, &self.context.clock),
+            self.requests.pending(),
+            self.expiry.timers.of(slot, &self.context.clock),
         );
         let confirmed_before = hosted.replica.confirms_from();
         let was_out_of_service = hosted.replica.is_out_of_service();
@@ -380,8 +337,14 @@ impl Shard {
             self.fail(error.into());
         }
         if !self.effects.is_empty() {
-            self.execute(slot, partition);
+            let mut effects = std::mem::take(&mut self.effects);
+            self.execute(slot, partition, &mut effects);
+            self.effects = effects;
         }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed
     }
 
     /// Ends the node. Nothing that this burst has collected leaves any more.

@@ -1,0 +1,51 @@
+//! What the viewleaders have told this node besides the view. Only the session has the [`StandingWriter`].
+
+use replcore::VersionOffset;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+#[derive(Debug, Default)]
+pub(crate) struct Standing {
+    has_session: AtomicBool,
+    version_offset: AtomicU64,
+    sickness: Mutex<String>,
+}
+
+impl Standing {
+    /// Without a session, this node may not know the latest view or users.
+    pub(crate) fn has_session(&self) -> bool {
+        self.has_session.load(Ordering::Relaxed)
+    }
+
+    /// P34 (versions after a restore).
+    pub(crate) fn version_offset(&self) -> VersionOffset {
+        VersionOffset(self.version_offset.load(Ordering::Acquire))
+    }
+
+    /// P37 (sick servers): why the viewleader doesn't rely on this node.
+    pub(crate) fn sickness(&self) -> Option<String> {
+        Some(self.sickness.lock().unwrap_or_else(PoisonError::into_inner).clone()).filter(|why| !why.is_empty())
+    }
+}
+
+pub(crate) struct StandingWriter(Arc<Standing>);
+
+impl StandingWriter {
+    pub(crate) fn new() -> (StandingWriter, Arc<Standing>) {
+        let standing = Arc::new(Standing::default());
+        (StandingWriter(standing.clone()), standing)
+    }
+
+    pub(crate) fn set_has_session(&self, has: bool) {
+        self.0.has_session.store(has, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_version_offset(&self, offset: VersionOffset) {
+        self.0.version_offset.store(offset.0, Ordering::Release);
+    }
+
+    /// Empty if the node is healthy.
+    pub(crate) fn set_sickness(&self, why: String) {
+        *self.0.sickness.lock().unwrap_or_else(PoisonError::into_inner) = why;
+    }
+}
