@@ -22,7 +22,7 @@ use types::{ErrorCode, Seq};
 /// A takeover is much shorter than either.
 const PATIENCE: Patience = Patience { retries: Duration::from_secs(5), answer: Duration::from_secs(10) };
 
-/// Lists of keys made at the same time. More requests wait for their turn.
+/// Lists of keys made at the same time. More requests wait for a permit.
 const LISTINGS_MAX: usize = 4;
 /// View changes that wait at the same time. More are refused.
 const VIEW_CHANGES_MAX: usize = 8;

@@ -56,7 +56,7 @@ pub(super) async fn list(
         return Ok(bad_request("GET", "cursor is not one of an earlier answer"));
     };
     // The semaphore is never closed.
-    let _turn = gateway.listings.acquire().await;
+    let _permit = gateway.listings.acquire().await;
     let page = list_page(&gateway, &visitor, prefix, after, limit).await?;
     let keys: Vec<Value> = page.keys.iter().map(|key| client::json::from_bytes(key)).collect();
     let mut body = json!({ "message": "Keys retrieved successfully", "keys": keys, "more": page.resume.is_some() });

@@ -37,7 +37,7 @@ pub(super) async fn count(
     Extension(visitor): Extension<Visitor>,
     Query(Counted { prefix }): Query<Counted>,
 ) -> Result<Response> {
-    let _turn = gateway.listings.acquire().await;
+    let _permit = gateway.listings.acquire().await;
     let client = gateway.client("GET", &visitor, &[Action::Read(prefix.as_bytes())]).await?;
     let count = client.count(prefix).await.map_err(|error| client_failure("GET", &error))?;
     Ok(answer(StatusCode::OK, json!({ "message": "Keys counted successfully", "count": count })))
@@ -59,7 +59,7 @@ pub(super) async fn delete(
         let refused = client::Error::NotDone { code: ErrorCode::Refused, message: namespaces::READ_ONLY.to_owned() };
         return Ok(client_failure("DELETE", &refused));
     }
-    let _turn = gateway.listings.acquire().await;
+    let _permit = gateway.listings.acquire().await;
     let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];
     let client = gateway.client("DELETE", &visitor, &actions).await?;
     let (message, count) = match dry_run {

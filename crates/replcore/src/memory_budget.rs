@@ -15,6 +15,27 @@
 
 use crate::settings::Settings;
 
+// Shares of the budget, in 64ths.
+const REPLICAS: usize = 32;
+const TRAFFIC: usize = 16;
+const CACHE: usize = 8;
+const PROGRAM: usize = 8;
+const TIMERS: usize = 1;
+/// Of the replicas' share.
+const INDEX_MAX: usize = 16;
+const _: () = assert!(REPLICAS + TRAFFIC + CACHE + PROGRAM == 64 && TIMERS < PROGRAM && 2 * INDEX_MAX <= REPLICAS);
+
+// Shares of the replicas' memory, in fifths.
+/// What is written between two trims.
+const WRITTEN: usize = 1;
+/// Up to this size, the log is trimmed group by group.
+const LOG_BY_GROUPS: usize = 2;
+/// What may stay after a trim.
+const KEPT: usize = 3;
+/// Beyond this, the log is trimmed at once.
+const NEARLY_FULL: usize = 4;
+const _: () = assert!(LOG_BY_GROUPS <= KEPT && KEPT + WRITTEN <= NEARLY_FULL && NEARLY_FULL < 5);
+
 /// The memory of a storage node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryBudget {
@@ -50,6 +71,10 @@ impl MemoryUse {
 }
 
 impl MemoryBudget {
+    /// The groups of partitions that are trimmed one after the other. Each trim costs a checkpoint. But with fewer groups, one
+    /// competes with the clients for so long that their writes queue up.
+    pub const GROUPS: u32 = 16;
+
     /// The budget of a node without data.
     pub const fn new(bytes: usize) -> MemoryBudget {
         MemoryBudget { bytes, index: 0 }
@@ -57,22 +82,22 @@ impl MemoryBudget {
 
     /// For the replicas.
     pub fn replicas(self) -> usize {
-        self.bytes / 2 - self.index.min(self.bytes / 4)
+        self.bytes / 64 * REPLICAS - self.index.min(self.bytes / 64 * INDEX_MAX)
     }
 
     /// For what clients and peers have in flight.
     pub fn traffic(self) -> usize {
-        self.bytes / 4
+        self.bytes / 64 * TRAFFIC
     }
 
     /// For the cache of the state.
     pub fn cache(self) -> usize {
-        self.bytes / 8
+        self.bytes / 64 * CACHE
     }
 
     /// For the timers of the TTLs that end first.
     pub fn timers(self) -> usize {
-        self.bytes / 64
+        self.bytes / 64 * TIMERS
     }
 
     /// The limits of a new replica.
@@ -90,33 +115,33 @@ impl MemoryBudget {
 
     /// The log's size at which it is trimmed, if the last time has left `kept` of it.
     pub fn trims_at(self, kept: usize) -> usize {
-        kept + self.replicas() / 5
+        kept + self.replicas() / 5 * WRITTEN
     }
 
-    /// The same if only one of 16 groups of partitions was trimmed the last time.
-    pub fn takes_turn_at(self, kept: usize) -> usize {
-        kept + self.replicas() / 40
+    /// The same if only one group was trimmed the last time. It had waited longest, so it had twice the average.
+    pub fn trims_group_at(self, kept: usize) -> usize {
+        kept + self.replicas() * WRITTEN * 2 / (5 * Self::GROUPS as usize)
     }
 
     /// Whether there is time to trim the partitions group by group.
-    pub fn allows_turns(self, used: MemoryUse) -> bool {
-        used.log <= self.replicas() / 5 * 2 && !self.needs_trim(used)
+    pub fn allows_groups(self, used: MemoryUse) -> bool {
+        used.log <= self.replicas() / 5 * LOG_BY_GROUPS && !self.needs_trim(used)
     }
 
     /// Whether writes may soon be refused because of the log.
     pub fn needs_trim(self, used: MemoryUse) -> bool {
-        used.needed() > self.replicas() / 5 * 4 && used.log > self.replicas() / 5
+        used.needed() > self.replicas() / 5 * NEARLY_FULL && used.log > self.replicas() / 5 * WRITTEN
     }
 
     /// How much of the log may stay for replicas that are behind. The rest of the account is for what is written until
     /// the log is trimmed again.
     pub fn log_max(self, used: MemoryUse) -> usize {
-        (self.replicas() / 5 * 3).saturating_sub(used.requests)
+        (self.replicas() / 5 * KEPT).saturating_sub(used.requests)
     }
 
     /// How much may stay for watchers.
     pub fn history_max(self, used: MemoryUse) -> usize {
-        (self.replicas() / 5 * 3).saturating_sub(used.needed()).min(self.replicas() / 8)
+        (self.replicas() / 5 * KEPT).saturating_sub(used.needed()).min(self.replicas() / 8)
     }
 
     /// P28 (request IDs): how much one of `partitions` may use to remember requests, if it uses `own` now.
@@ -201,7 +226,7 @@ mod tests {
         // Between two trims the log grows by less than what was left free.
         let kept = BUDGET.log_max(used(30, 0));
         assert!(30 * MIB + BUDGET.trims_at(kept) < BUDGET.replicas());
-        assert!(BUDGET.allows_turns(used(40, 35)) && !BUDGET.allows_turns(used(0, 60)));
-        assert!(!BUDGET.allows_turns(used(80, 30)), "little is free");
+        assert!(BUDGET.allows_groups(used(40, 35)) && !BUDGET.allows_groups(used(0, 60)));
+        assert!(!BUDGET.allows_groups(used(80, 30)), "little is free");
     }
 }

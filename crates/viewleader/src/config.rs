@@ -10,6 +10,7 @@ use types::PartitionCount;
 use types::limits::{HEARTBEAT_EVERY, REPLICATION_MAX};
 use viewcore::cluster_state::NODES_MAX;
 use wire::connection::check_address;
+use wire::timing::NODE_TIMEOUT_MIN;
 
 /// The most members of a group.
 pub(crate) const MEMBERS_MAX: usize = 7;
@@ -62,9 +63,6 @@ pub struct ClusterSettings {
     /// Storage nodes that must register before the first partition map.
     pub expect_nodes: u32,
 }
-
-/// Several heartbeats must fit into the timeout, or healthy nodes would count as dead.
-const NODE_TIMEOUT_MIN: Duration = HEARTBEAT_EVERY.saturating_mul(5);
 
 impl Config {
     /// The names under which this member is asked for HTTP.

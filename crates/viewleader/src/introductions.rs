@@ -153,10 +153,10 @@ impl Introductions {
 
     /// Asks all members again and again.
     pub(crate) async fn collect(self) {
-        let mut turn = tokio::time::interval(ASK_EVERY);
-        turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(ASK_EVERY);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            turn.tick().await;
+            ticks.tick().await;
             let addresses = self.group.addresses();
             self.environment.calendar().expect(self.group.address(), addresses.values().map(String::as_str));
             let answers = join_all(addresses.values().map(|address| self.ask(address))).await;

@@ -12,11 +12,10 @@ use tonic::Request;
 use types::{ClusterId, ErrorCode};
 use wire::convert::cluster_from_wire;
 use wire::strangers::{self, Majority};
+use wire::timing::JOIN_ANSWER_MAX;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
-/// How long one member may take to answer. The leader may have to finish another change of the members first.
-const ANSWER_MAX: Duration = Duration::from_secs(6);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// How many rounds pass between two warnings in the log.
 const ROUNDS_PER_WARNING: u32 = 25;
@@ -84,7 +83,7 @@ async fn ask(
     request: Request<v1::JoinRequest>,
 ) -> Result<v1::JoinReply, NotAdmitted> {
     let channel = network.channel(address).map_err(NotAdmitted::Yet)?;
-    let answer = timeout(ANSWER_MAX, LeadersClient::new(channel).join(request)).await;
+    let answer = timeout(JOIN_ANSWER_MAX, LeadersClient::new(channel).join(request)).await;
     let answer = answer.map_err(|_| NotAdmitted::Yet("it does not answer".into()))?;
     let reply = match answer {
         Ok(reply) => reply.into_inner(),

@@ -12,8 +12,9 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use wire::Connector;
 
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How soon a broken connection is noticed. Members depend on that for elections.
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a member reaches others.
 pub trait Network: Send + Sync + 'static {

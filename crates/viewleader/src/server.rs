@@ -4,6 +4,8 @@ use crate::certificates::{self, OwnCertificate};
 use crate::history_keeper::HistoryKeeper;
 use crate::identity::{self, Opened};
 use crate::introductions::Introductions;
+use crate::network::KEEPALIVE_INTERVAL;
+use crate::network::KEEPALIVE_TIMEOUT;
 use crate::network::{HostNetwork, Network};
 use crate::raft::{self, Group, GroupOptions};
 use crate::services::{CoordinationService, LeadersService, show_metrics};
@@ -41,9 +43,6 @@ use wire::v1::identity_server::IdentityServer;
 use wire::v1::leaders_server::LeadersServer;
 use wire::v1::raft_server::RaftServer;
 
-/// How soon a broken connection is noticed. Members depend on that for elections.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long open requests may take when the server stops.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 

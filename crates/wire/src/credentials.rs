@@ -3,6 +3,7 @@
 use crate::connection::{endpoint, is_untrusted, root_cause, status_text};
 use crate::convert::{Malformed, malformed, required};
 use crate::sender::signed;
+use crate::timing::JOIN_ANSWER_MAX;
 use crate::v1::identity_client::IdentityClient;
 use crate::{Connector, v1};
 use bytes::Bytes;
@@ -12,8 +13,6 @@ use tls::{Credentials, CredentialsFile, JoinToken, PrivateKey, fingerprint};
 use types::access::Sender;
 use types::{ErrorCode, Trust};
 
-/// How long a viewleader may take to admit a host, or to send the first credentials.
-const ANSWER_MAX: Duration = Duration::from_secs(6);
 /// The pause before the next viewleader is asked for credentials.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -89,7 +88,7 @@ pub async fn enrol(address: &str, token: &JoinToken, key: &PrivateKey) -> Result
             None => Ok(reply.credentials),
         }
     };
-    let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
+    let answer = tokio::time::timeout(JOIN_ANSWER_MAX, asking).await;
     let answer = answer.map_err(|_| NotEnrolled::Yet("it does not answer".to_owned()))??;
     let received = required(answer, "the certificate").and_then(from_wire);
     let (trust, chain) = received.map_err(|error| NotEnrolled::Yet(error.to_string()))?;
@@ -110,9 +109,9 @@ pub async fn keep_valid(
     mut addresses: impl FnMut() -> Vec<String>,
     mut changed: impl FnMut(&Credentials),
 ) -> Infallible {
-    for turn in 0usize.. {
+    for index in 0usize.. {
         let addresses = addresses();
-        if let Some(address) = addresses.get(turn % addresses.len().max(1))
+        if let Some(address) = addresses.get(index % addresses.len().max(1))
             && let Err(why) = follow(connector, sender, address, &mut changed).await
         {
             tracing::debug!(address, why, "no new credentials from this viewleader");
@@ -144,7 +143,7 @@ pub async fn renew(
                 }
             }
         };
-        match tokio::time::timeout(ANSWER_MAX, renewing).await {
+        match tokio::time::timeout(JOIN_ANSWER_MAX, renewing).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => failure = format!("{address}: {why}"),
             Err(_) => failure = format!("{address} does not answer"),

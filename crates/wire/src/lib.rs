@@ -5,6 +5,7 @@
 //! - [`operations`]: what operators send to the viewleaders
 //! - [`convert`]: views, nodes and log entries
 //! - [`connection`]: settings of connections between processes, and readable errors
+//! - [`timing`]: timeouts that two programs must agree on
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`pinger`]: finds out whether a server answers
@@ -33,6 +34,7 @@ pub mod requests;
 pub mod routes;
 pub mod sender;
 pub mod strangers;
+pub mod timing;
 pub mod transactions;
 pub mod tunnel;
 pub mod users;

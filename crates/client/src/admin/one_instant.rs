@@ -46,11 +46,10 @@ use types::limits::MESSAGE_BYTES_MAX;
 use types::{ErrorCode, NodeId, PartitionId, Seq, Term, View};
 use wire::connection::{endpoint, status_text};
 use wire::sender::signed;
+use wire::timing::HOLD_ANSWER_MAX;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 
-/// Nodes answer at once. The writes of all clients wait for the slowest one.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// The pause before primaries are asked again whether their transactions are over.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(2);
 /// The pause before another attempt doubles from the first value to the second, so that writes can catch up.
@@ -186,7 +185,7 @@ async fn ask(
         let (id, address, mut client) = (primary.id, primary.address.clone(), primary.client.clone());
         let request = signed(sender, v1::HoldWritesRequest { hold, release });
         async move {
-            match tokio::time::timeout(ANSWER_MAX, client.hold_writes(request)).await {
+            match tokio::time::timeout(HOLD_ANSWER_MAX, client.hold_writes(request)).await {
                 Ok(Ok(answer)) => Ok((id, answer.into_inner())),
                 Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
                     Err(Failed::Denied(status_text(&status)))

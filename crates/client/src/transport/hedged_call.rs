@@ -84,7 +84,7 @@ where
     F: Future<Output = Result<T, CallFailure>>,
 {
     let all = servers.all();
-    let mut waiting = (0..all.len()).map(|turn| (start + turn) % all.len());
+    let mut waiting = (0..all.len()).map(|index| (start + index) % all.len());
     let mut asked = FuturesUnordered::new();
     let mut failures: Vec<(usize, CallFailure)> = Vec::new();
     loop {

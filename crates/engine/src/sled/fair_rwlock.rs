@@ -8,7 +8,7 @@ use std::sync::{LockResult, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockEr
 use std::time::{Duration, Instant};
 
 /// The writer waits at most this long, because a reader's thread may not get any CPU time.
-const TURN_MAX: Duration = Duration::from_millis(2);
+const YIELD_MAX: Duration = Duration::from_millis(2);
 /// About as long as a thread takes to wake up.
 const LOOK_EVERY: Duration = Duration::from_micros(50);
 
@@ -43,7 +43,7 @@ impl<T> FairRwLock<T> {
     /// Waits until all readers that are waiting now have had the lock. Must not be called while holding the lock.
     pub(super) fn let_readers_in(&self) {
         let began = Instant::now();
-        while self.waiting.load(Ordering::Relaxed) > 0 && began.elapsed() < TURN_MAX {
+        while self.waiting.load(Ordering::Relaxed) > 0 && began.elapsed() < YIELD_MAX {
             std::thread::sleep(LOOK_EVERY);
         }
     }

@@ -26,4 +26,4 @@ pub(crate) use handle::Namespace;
 pub use memory::MEMORY_BYTES_MIN;
 pub(crate) use memory::{Claim, Memory};
 pub(crate) use renewer::Renewed;
-pub(crate) use shared::{CALL_TIMEOUT, Snapshot};
+pub(crate) use shared::{CALL_TIMEOUT, STORE_TIMEOUT, Snapshot};

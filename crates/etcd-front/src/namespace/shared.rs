@@ -14,7 +14,11 @@ use types::ErrorCode;
 
 /// How long a request may wait. It is the same in etcd.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long it may wait if nothing is wrong, because a long write is ahead of it.
+/// How long a call to the store may take.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+const _: () =
+    assert!(STORE_TIMEOUT.as_secs() < CALL_TIMEOUT.as_secs(), "a stuck commit would fail the writes behind it");
+/// How long a request may wait if nothing is wrong, because a long write is ahead of it.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this long without the store, the front says that it has no leader. etcd ends streams after three election timeouts.
 const OUTAGE_AFTER: Duration = Duration::from_secs(3);

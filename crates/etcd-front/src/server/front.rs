@@ -5,6 +5,7 @@ use super::files::Files;
 use super::members::Members;
 use super::service::Service;
 use super::{port, report};
+use crate::namespace::STORE_TIMEOUT;
 use crate::namespace::{Claim, Memory, Namespace};
 use crate::storage::{Error, Name, Namespaces};
 use client::{Client, Leaders, Options, Reporter};
@@ -21,8 +22,6 @@ use tokio::task::JoinSet;
 use types::ErrorCode;
 use types::health::{Program, Task};
 
-/// Shorter than a call's timeout, so that a stuck commit doesn't use up the time of the writes behind it.
-const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the end waits for the viewleaders to take the last report.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

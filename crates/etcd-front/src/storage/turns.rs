@@ -18,6 +18,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const BEAT_EVERY: Duration = Duration::from_millis(200);
 /// A writer is dropped after this long without a beat, and later if the store is slow.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+const _: () =
+    assert!(3 * BEAT_EVERY.as_millis() < SILENCE_MAX.as_millis(), "a late beat would cost a writer its place");
 /// More than any namespace has fronts.
 const PLACES_MAX: usize = 256;
 /// If leaving fails this often, the others drop the writer.

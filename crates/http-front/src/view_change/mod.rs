@@ -57,7 +57,7 @@ pub(super) async fn change(
     if let Err(not_accepted) = gateway.status() {
         return not_accepted.into_response();
     }
-    let Ok(turn) = gateway.view_changes.clone().try_acquire_owned() else {
+    let Ok(permit) = gateway.view_changes.clone().try_acquire_owned() else {
         return refusal(
             StatusCode::TOO_MANY_REQUESTS,
             "PUT",
@@ -65,7 +65,7 @@ pub(super) async fn change(
         );
     };
     let changing = async move {
-        let _turn = turn;
+        let _permit = permit;
         match carry_out(&gateway, visitor.sender(), &names, replication).await {
             Ok(shards) => answer(StatusCode::OK, json!({ "message": "View change successful", "shards": shards })),
             Err(Refusal(status, why)) => refusal(status, "PUT", &why),

@@ -25,8 +25,8 @@ use types::Seq;
 const WATCHERS_MAX: usize = 10_000;
 /// Each has connections to all nodes, and can hold a few mebibytes.
 const CATCHING_UP_MAX: usize = 32;
-/// How long a watcher waits for its turn to catch up.
-const TURN_WITHIN: Duration = Duration::from_secs(120);
+/// How long a watcher waits for a permit to catch up.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// How often it looks whether it has caught up.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// For the bursts of all listeners, until the connections have taken them. Small bursts don't count.
@@ -140,7 +140,7 @@ impl Watcher {
     ) -> Result<(Listener, Vec<Seq>), End> {
         let all = self.all.clone();
         let too_many = |_| End::Failed("too many watches are catching up at this node; try again".to_owned());
-        let _turn = self.waiting_for(timeout(TURN_WITHIN, all.catching_up.acquire())).await?.map_err(too_many)?;
+        let _permit = self.waiting_for(timeout(PERMIT_WAIT_MAX, all.catching_up.acquire())).await?.map_err(too_many)?;
         let client = match &joined {
             Some((listener, _)) => listener.client(),
             None => all.cluster.client(self.visitor.sender()).await?,

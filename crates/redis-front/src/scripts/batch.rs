@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::job::Job;
-use super::lua::{self, Turn};
+use super::lua::{self, Mode};
 use crate::gateway::failure;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -45,28 +45,28 @@ impl Waiting {
 }
 
 /// Runs a job outside of the lanes.
-pub(super) async fn run(job: Job, turn: Turn) -> Outcome {
+pub(super) async fn run(job: Job, mode: Mode) -> Outcome {
     let keys = job.keys();
     let (waiting, outcome) = Waiting::new(job);
     let mut batch = vec![waiting];
     while !batch.is_empty() {
-        batch = attempt(batch, keys.clone(), turn).await;
+        batch = attempt(batch, keys.clone(), mode).await;
     }
     outcome.await
 }
 
 /// Returns the jobs that have to run again. All jobs belong to one user, and declare these keys.
-pub(super) async fn attempt(mut batch: Vec<Waiting>, keys: BTreeSet<Bytes>, turn: Turn) -> Vec<Waiting> {
+pub(super) async fn attempt(mut batch: Vec<Waiting>, keys: BTreeSet<Bytes>, mode: Mode) -> Vec<Waiting> {
     let too_late = || failure(ErrorCode::Conflict, "the script's keys are out of reach, or others keep changing them");
     let ready = Instant::now() + ATTEMPT_TIME;
     batch.extract_if(.., |it| ready > it.job.commit_by()).for_each(|it| it.end(Outcome::Failed(too_late())));
     batch.extract_if(.., |it| it.conflicts >= SHARED_CONFLICTS_MAX).for_each(|it| it.end(Outcome::Unfit(too_late())));
-    let is_series = |waiting: &Waiting| turn == Turn::Shared && waiting.job.works.len() > 1 && keys.len() > 1;
+    let is_series = |waiting: &Waiting| mode == Mode::Shared && waiting.job.works.len() > 1 && keys.len() > 1;
     let jobs: Vec<Job> = batch.iter().map(|waiting| waiting.job.clone()).collect();
     let Some(oldest) = jobs.iter().min_by_key(|job| job.deadline).cloned() else { return batch };
 
     let running = async {
-        let mut draft = Draft::read(&oldest, keys.clone(), turn).await?;
+        let mut draft = Draft::read(&oldest, keys.clone(), mode).await?;
         lua::on_thread(oldest.commit_by(), move || (jobs.iter().map(|job| draft.run(job)).collect::<Vec<_>>(), draft))
             .await
     };
@@ -88,7 +88,7 @@ pub(super) async fn attempt(mut batch: Vec<Waiting>, keys: BTreeSet<Bytes>, turn
             Err(error) => waiting.end(Outcome::Unfit(error)),
         }
     }
-    let shares_undeclared_keys = turn == Turn::Shared && ran.len() > 1 && draft.has_undeclared_keys();
+    let shares_undeclared_keys = mode == Mode::Shared && ran.len() > 1 && draft.has_undeclared_keys();
     let again =
         |it: Waiting| Waiting { conflicts: it.conflicts + u32::from(shares_undeclared_keys || is_series(&it)), ..it };
     match if Instant::now() > oldest.commit_by() { Ok(false) } else { draft.commit().await } {

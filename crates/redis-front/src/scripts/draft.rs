@@ -1,7 +1,7 @@
 //! Copies of the keys that scripts touch, and what commands do to them. Nothing changes in the cluster before the commit.
 
 use super::job::{Call, Job, Work};
-use super::lua::{self, Turn};
+use super::lua::{self, Mode};
 use crate::arguments::Arguments;
 use crate::commands::{self, Task, Word};
 use crate::gateway::Gateway;
@@ -55,7 +55,7 @@ const REDIS_ERRORS: &[&str] = &[
 pub(super) struct Draft {
     gateway: Arc<Gateway>,
     watched: Conditions,
-    turn: Turn,
+    mode: Mode,
     commit_by: Instant,
     /// Time stands still, as in Redis.
     now_ms: u64,
@@ -82,7 +82,7 @@ impl Draft {
     ///
     /// # Errors
     /// The reply if that fails, or if a watched key has changed.
-    pub(super) async fn read(job: &Job, mut keys: BTreeSet<Bytes>, turn: Turn) -> Result<Draft, Reply> {
+    pub(super) async fn read(job: &Job, mut keys: BTreeSet<Bytes>, mode: Mode) -> Result<Draft, Reply> {
         let (gateway, watched) = (job.gateway.clone(), job.watched.clone());
         // A script need not touch all that it declares.
         let mut visitor = gateway.visitor().clone();
@@ -95,7 +95,7 @@ impl Draft {
         Ok(Draft {
             gateway,
             watched,
-            turn,
+            mode,
             commit_by: job.commit_by(),
             now_ms,
             originals,
@@ -132,7 +132,7 @@ impl Draft {
             }
             Work::Script(call) => {
                 let mut database = call.database;
-                lua::run(call, self.turn, &mut |words| self.command(call, &mut database, words).and_then(as_in_redis))?
+                lua::run(call, self.mode, &mut |words| self.command(call, &mut database, words).and_then(as_in_redis))?
             }
         };
         self.progress.reply_bytes += reply.bytes();
@@ -160,7 +160,7 @@ impl Draft {
                 Err(refusal) => refusal.into(),
             },
             // It would miss the writes of the scripts before it.
-            Task::AllKeys(_) if self.turn == Turn::Shared => return Err(Reply::error(MUST_RUN_ALONE)),
+            Task::AllKeys(_) if self.mode == Mode::Shared => return Err(Reply::error(MUST_RUN_ALONE)),
             Task::AllKeys(task) if !command.writes => {
                 let gateway = self.gateway.clone();
                 match lua::wait(async move { all_keys::run(&gateway, task, arguments).await })? {
@@ -233,7 +233,7 @@ impl Draft {
     }
 
     fn read_more(&mut self, keys: BTreeSet<Bytes>) -> Result<(), Reply> {
-        if self.turn == Turn::Shared && self.later_reads >= SHARED_READS_MAX {
+        if self.mode == Mode::Shared && self.later_reads >= SHARED_READS_MAX {
             return Err(Reply::error(MUST_RUN_ALONE));
         }
         if self.originals.len() + keys.len() > TRANSACTION_KEYS_MAX || self.original_bytes > TRANSACTION_BYTES_MAX {

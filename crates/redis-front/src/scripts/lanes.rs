@@ -2,7 +2,7 @@
 
 use super::batch::{self, Outcome, Waiting};
 use super::job::Job;
-use super::lua::Turn;
+use super::lua::Mode;
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,7 +38,7 @@ impl Lanes {
         let name = (job.gateway.visitor().sender(), job.keys());
         // Scripts that declare no keys have nothing in common.
         if name.1.is_empty() {
-            return batch::run(job, Turn::Shared).await;
+            return batch::run(job, Mode::Shared).await;
         }
         let (waiting, outcome) = Waiting::new(job);
         let open = |name: &Name| {
@@ -52,7 +52,7 @@ impl Lanes {
     async fn serve(self: Arc<Self>, name: Name) {
         let mut batch = Vec::new();
         while self.fill(&name, &mut batch) {
-            batch = batch::attempt(batch, name.1.clone(), Turn::Shared).await;
+            batch = batch::attempt(batch, name.1.clone(), Mode::Shared).await;
         }
     }
 }

@@ -84,7 +84,7 @@ impl Scripts {
             let single = Job { works: vec![work.clone()], ..series.clone() };
             let mut outcome = self.lanes.run(single.clone()).await;
             if let Outcome::Unfit(_) = outcome {
-                outcome = batch::run(single, lua::Turn::Alone).await;
+                outcome = batch::run(single, lua::Mode::Alone).await;
             }
             match outcome {
                 Outcome::Done(own) => replies.extend(own),
@@ -110,7 +110,7 @@ impl Scripts {
 
 /// `EXEC` on copies of the keys: with a script, or with replies that are too large to be stored.
 pub(crate) async fn run_transaction(gateway: &Gateway, watched: Conditions, works: Vec<Work>) -> Answer {
-    answer(match batch::run(Job::new(gateway, watched, works), lua::Turn::Alone).await {
+    answer(match batch::run(Job::new(gateway, watched, works), lua::Mode::Alone).await {
         Outcome::Done(replies) => Reply::List(replies),
         Outcome::Failed(error) | Outcome::Unfit(error) => error,
     })

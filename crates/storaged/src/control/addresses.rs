@@ -100,7 +100,7 @@ impl ViewleaderAddresses {
             return hint;
         }
         let known = self.known.borrow();
-        let at = |turn: usize| &known[turn % known.len()];
+        let at = |index: usize| &known[index % known.len()];
         let skipped = (0..known.len()).find(|skip| !self.silent.contains_key(at(self.next + skip))).unwrap_or(0);
         let chosen = self.next + skipped;
         self.next = chosen + 1;

@@ -35,20 +35,15 @@ use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, requi
 use wire::health::troubles_to_wire;
 use wire::routes::Routes;
 use wire::strangers::Majority;
+use wire::timing::{PATIENT_SESSION_SILENCE_MAX, SESSION_SILENCE_MAX};
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
 use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as Up;
 use wire::{Connector, connection};
 
-/// Without a word for this long, the session is over. That is well before a new leader would count this node as dead
-/// (`--node-timeout`). After a session that ended so, the next ones get the second value, until one has lasted for a
-/// while: the whole machine may be slow.
-const SILENCE_MAX: Duration = Duration::from_millis(350);
-const PATIENT_SILENCE_MAX: Duration = Duration::from_millis(1000);
+/// For this long after a session has ended in silence, the next ones are patient: the whole machine may be slow.
 const PATIENT_FOR: Duration = Duration::from_secs(10);
-const _: () =
-    assert!(3 * HEARTBEAT_EVERY.as_millis() <= SILENCE_MAX.as_millis(), "one late heartbeat would end the session");
 /// How long a connection may take before the next address is tried, unless every address has failed.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// How long a registration may take: the viewleaders must agree on it. The second value holds once every address failed.
@@ -260,7 +255,7 @@ impl Session {
             }
             let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
             let silent_for = silence.length(Instant::now());
-            if silent_for > if is_patient { PATIENT_SILENCE_MAX } else { SILENCE_MAX } {
+            if silent_for > if is_patient { PATIENT_SESSION_SILENCE_MAX } else { SESSION_SILENCE_MAX } {
                 self.last_silence = Some(Instant::now());
                 self.viewleaders.is_silent(address);
                 return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
@@ -450,7 +445,7 @@ impl Session {
                 self.viewleaders.learn(&reply.member_addresses);
                 self.standing.set_sickness(reply.sickness);
                 if reply.may_compact {
-                    self.storage_report.compactor.take_turn();
+                    self.storage_report.compactor.permit();
                 }
                 self.clocks.hear(reply.clock_question, reply.clock_answer);
                 let low = reply.low_space.into_iter().map(NodeId).collect();

@@ -112,8 +112,8 @@ impl Leaders for KnownView {
     async fn session(&self, _: Request<Streaming<v1::NodeMessage>>) -> Result<Response<Self::SessionStream>, Status> {
         // Another one each time, because some may be down.
         let viewleaders = self.viewleaders.borrow().clone();
-        let turn = self.environment.wall_clock_ms() as usize;
-        let leader_address = viewleaders.get(turn % viewleaders.len().max(1)).cloned().unwrap_or_default();
+        let index = self.environment.wall_clock_ms() as usize;
+        let leader_address = viewleaders.get(index % viewleaders.len().max(1)).cloned().unwrap_or_default();
         let message = Down::NotLeader(v1::NotLeader { leader_address });
         let only = v1::LeaderMessage { message: Some(message) };
         Ok(Response::new(Box::pin(stream::iter([Ok(only)]))))

@@ -9,15 +9,12 @@ use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tonic::{Status, Streaming};
 use types::access::Action;
 use types::{ClusterId, ErrorCode, PartitionId, Seq};
+use wire::timing::WATCH_PROGRESS_EVERY;
 use wire::v1;
-
-/// How often a client hears how far it is, and that the node is alive.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// A client's watched changes, as batches.
 pub(crate) struct WatchStream {
@@ -71,7 +68,7 @@ async fn serve(
     first: v1::WatchRequest,
     mut requests: Streaming<v1::WatchRequest>,
 ) {
-    let mut progress = tokio::time::interval(PROGRESS_EVERY);
+    let mut progress = tokio::time::interval(WATCH_PROGRESS_EVERY);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     subscribe(&node, &watcher, first).await;
     let watching = Action::Watch(&names);

@@ -144,7 +144,7 @@ impl Detours {
     /// A relay that reaches the target. `None` if the direct way works, or none does.
     async fn search(&self, target: &str) -> Option<Relay> {
         // The semaphore is never closed.
-        let _turn = self.searches.acquire().await.ok()?;
+        let _permit = self.searches.acquire().await.ok()?;
         tokio::select! {
             biased;
             () = self.answers_directly(target) => None,
@@ -244,7 +244,7 @@ mod tests {
             }
             std::future::ready(Some(connection))
         });
-        // Like a TLS handshake, a new connection takes a few turns of the event loop.
+        // Like a TLS handshake, a new connection takes a few rounds of the event loop.
         let incoming = incoming.then(|connection| async {
             for _ in 0..3 {
                 tokio::task::yield_now().await;

@@ -19,8 +19,9 @@ use types::witnesses::watched_by;
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 /// A node that has been silent for this long is asked to answer.
 const PING_AFTER: Duration = Duration::from_millis(75);
-/// A node that has been silent for this long doesn't answer. Two answers fit into it.
+/// A node that has been silent for this long doesn't answer.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
+const _: () = assert!(wire::timing::fits(2, PING_AFTER, SILENT_AFTER), "one lost answer would make a node silent");
 /// An idle peer sends something once a second. After this time, it is asked even if its stream was not in use.
 const IDLE_PING_AFTER: Duration = Duration::from_millis(1_200);
 /// A ping that is not answered within this time starts the search for a detour.

@@ -20,11 +20,10 @@ use tokio::time::timeout;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use types::{NodeId, Page, PageQuery, PartitionId, RecordKind, namespaces};
 use wire::requests::ClientOperation;
+use wire::timing::SIZES_WAIT_MAX;
 use wire::v1::kv_client::KvClient;
 use wire::{connection, v1};
 
-/// How long [`recent`] waits for an engine that has much to do.
-const APPLY_MAX: Duration = Duration::from_secs(1);
 /// How long an exact count may take.
 const COUNT_MAX: Duration = Duration::from_secs(4);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -37,7 +36,7 @@ const BUSY_TIME: Duration = Duration::from_millis(25);
 /// cluster asks every second, and the engine would have to write much more.
 pub(crate) async fn recent(node: &AcceptedNode) -> v1::SizesReply {
     if !is_busy(&node.reports.requests).await {
-        let _perhaps_late = timeout(APPLY_MAX, apply_acknowledged(node)).await;
+        let _perhaps_late = timeout(SIZES_WAIT_MAX, apply_acknowledged(node)).await;
     }
     v1::SizesReply { sizes: stored(node, node.reports.serving.partitions()), databases: Vec::new() }
 }

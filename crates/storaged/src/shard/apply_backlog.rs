@@ -151,10 +151,10 @@ mod tests {
     #[test]
     fn a_batch_includes_what_every_waiter_wants() {
         let mut backlog = ApplyBacklog::new(100);
-        backlog.ask(1, Portion::Turn(2), "trimmer");
+        backlog.ask(1, Portion::Group(2), "trimmer");
         backlog.ask(2, Portion::All, "counter");
         let asked_for = [0, 1, 2].map(|durable| backlog.asked_for(durable));
-        assert_eq!(asked_for, [None, Some(Portion::Turn(2)), Some(Portion::All)]);
+        assert_eq!(asked_for, [None, Some(Portion::Group(2)), Some(Portion::All)]);
         assert_eq!(backlog.handed_over(false, Moment(0), 1), ["trimmer"]);
     }
 

@@ -37,7 +37,7 @@ pub(super) struct DistantTimers {
     file: Option<File>,
     blocks: BTreeSet<Block>,
     free_offsets: Vec<u64>,
-    last_in_turn: Block,
+    last_taken: Block,
     timers: usize,
 }
 
@@ -81,10 +81,10 @@ impl DistantTimers {
     }
 
     /// Removes another block each time, going through all of them.
-    pub(super) fn take_in_turn(&mut self) -> io::Result<Vec<DistantTimer>> {
-        let mut later = self.blocks.range((Bound::Excluded(self.last_in_turn), Bound::Unbounded));
+    pub(super) fn take_next(&mut self) -> io::Result<Vec<DistantTimer>> {
+        let mut later = self.blocks.range((Bound::Excluded(self.last_taken), Bound::Unbounded));
         let block = later.next().or(self.blocks.first()).copied();
-        self.last_in_turn = block.unwrap_or_default();
+        self.last_taken = block.unwrap_or_default();
         self.take(block)
     }
 

@@ -284,7 +284,7 @@ impl ExpiryTimers {
     /// Drops some timers from the file, so that it doesn't grow while TTLs are renewed.
     pub(crate) fn sift(&mut self, now: Moment, is_replaced: impl Fn(usize, &Bytes, Seq) -> bool) -> io::Result<()> {
         if self.to_sift > 0 {
-            let mut timers = self.distant.take_in_turn()?;
+            let mut timers = self.distant.take_next()?;
             let looked_at = timers.len();
             timers.retain(|it| it.tenure == self.tenure(it.slot) && !is_replaced(it.slot, &it.key, it.version));
             // Those that stay count again when they return to the file.

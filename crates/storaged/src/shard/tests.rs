@@ -227,8 +227,8 @@ async fn a_segment_stays_until_every_partition_has_had_its_turn() {
     bench.log.begin_segment(2);
     let mut needed = Vec::new();
     // The first partition comes last.
-    for turn in 17..=32 {
-        needed.push(bench.trim_to(bench.apply(Portion::Turn(turn)).await).await);
+    for group in 17..=32 {
+        needed.push(bench.trim_to(bench.apply(Portion::Group(group)).await).await);
     }
     assert_eq!(needed.pop(), Some(None));
     assert_eq!(needed, [Some(SegmentNumber(1)); 15]);

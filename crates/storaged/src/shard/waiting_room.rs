@@ -8,9 +8,8 @@ use crate::mail::client_request::ClientRequest;
 use crate::mail::reply_to::ReplyTo;
 use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use std::collections::BTreeMap;
+use wire::timing::HOLD_MAX_MS;
 
-/// The longest time that writes wait for one backup, whatever becomes of it.
-const HOLD_MAX_MS: u64 = 1_000;
 /// The shard looks this often while requests wait for the disk. Otherwise a slow read would delay those behind it.
 const LOOK_EVERY_MS: u64 = 1;
 

@@ -58,7 +58,7 @@ impl Compactor {
     }
 
     /// The viewleaders say that no other node is compacting.
-    pub(crate) fn take_turn(&self) {
+    pub(crate) fn permit(&self) {
         if self.last().is_wanted {
             self.request();
         }

@@ -5,7 +5,7 @@
 //! 2. the replicas trim their logs in memory, and write their metadata again; the view is written again too;
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.
 //!
-//! The same happens when the log takes much memory, and then groups of partitions take turns: see [`Portion`]. It also happens
+//! The same happens when the log takes much memory, and then one group of partitions at a time: see [`Portion`]. It also happens
 //! when the disk is nearly full or a segment is damaged, and then nothing is kept for other nodes.
 
 use crate::mail::portion::Portion;
@@ -50,8 +50,8 @@ impl LogTrimmer {
         let mut reached = self.log.reached();
         let mut disk_space = self.disk_space.clone();
         let mut had_room = true;
-        // The number of the last turn, now and when the last segment began.
-        let (mut turn, mut turn_before) = (0_u32, 0);
+        // The number of the last group, now and when the last segment began.
+        let (mut group, mut group_before) = (0_u32, 0);
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -61,8 +61,8 @@ impl LogTrimmer {
                 changed = reached.changed() => match changed {
                     // A new log begins with small segments. Each trim costs the engine a checkpoint.
                     Ok(()) if self.log.writer().counters().retained_bytes < self.segment_bytes / 2 => continue,
-                    // The next turns will probably free the last segment.
-                    Ok(()) if std::mem::replace(&mut turn_before, turn) != turn => SEGMENTS_MANY,
+                    // The next groups will probably free the last segment.
+                    Ok(()) if std::mem::replace(&mut group_before, group) != group => SEGMENTS_MANY,
                     Ok(()) => 2,
                     Err(_) => return std::future::pending().await,
                 },
@@ -73,9 +73,9 @@ impl LogTrimmer {
                 }
                 () = room_changed(&mut disk_space, &mut had_room) => if had_room { SEGMENTS_MANY } else { 2 },
                 () = self.memory.log_is_long() => {
-                    if had_room && self.memory.budget().allows_turns(self.memory.used()) {
-                        turn = turn.wrapping_add(1);
-                        portion = Portion::Turn(turn);
+                    if had_room && self.memory.budget().allows_groups(self.memory.used()) {
+                        group = group.wrapping_add(1);
+                        portion = Portion::Group(group);
                     }
                     1
                 }

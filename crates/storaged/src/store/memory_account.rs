@@ -116,7 +116,7 @@ impl MemoryAccount {
         self.pace().trim_ends(Instant::now());
         let trims_at = match portion {
             Portion::All => self.budget().trims_at(self.used().log),
-            Portion::Turn(_) => self.budget().takes_turn_at(self.used().log),
+            Portion::Group(_) => self.budget().trims_group_at(self.used().log),
         };
         self.trims_at.store(trims_at, Ordering::Relaxed);
     }

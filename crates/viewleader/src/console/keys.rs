@@ -39,7 +39,7 @@ pub(super) fn router<S>(service: LeadersService) -> Router<S> {
 }
 
 async fn browse(
-    State((service, turns)): State<(LeadersService, Arc<Semaphore>)>,
+    State((service, permits)): State<(LeadersService, Arc<Semaphore>)>,
     Extension(mut visitor): Extension<Visitor>,
     Query(Wanted { prefix, after, key }): Query<Wanted>,
     headers: HeaderMap,
@@ -48,7 +48,7 @@ async fn browse(
     let (prefix, after, key) = (Bytes::from(prefix), parse_key(after.as_deref())?, parse_key(key.as_deref())?);
     let allowed = visitor.check(&Action::Read(key.as_ref().unwrap_or(&prefix)));
     allowed.map_err(|denied| (StatusCode::FORBIDDEN, denied.to_string()))?;
-    let _turn = turns.acquire().await;
+    let _permit = permits.acquire().await;
     let read = async {
         let leaders = service.as_client()?.on_behalf_of(visitor.sender());
         let client = Client::connect_through(leaders, Options::default()).await?;

@@ -7,7 +7,8 @@
 use super::Group;
 use super::group_types::LogId;
 use super::messages::{PreVote, PreVoteReply};
-use super::pre_vote::{LEADER_HEARD, PreVoteState};
+use super::pre_vote::PreVoteState;
+use super::timing::{LEADER_HEARD, SILENCE_MS};
 use crate::identity::MemberId;
 use openraft::ServerState;
 use std::collections::BTreeSet;
@@ -15,8 +16,6 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How long a member waits without a leader. The time is random, so that members rarely ask for pre-votes together.
-const SILENCE_MS: Range<u64> = 300..500;
 /// Each election that a member has started within this time doubles its wait, up to four times.
 const RECENT: Duration = Duration::from_secs(30);
 /// The pause after refused pre-votes. They have no side effects, so they may be repeated soon.

@@ -5,10 +5,8 @@
 //! the timeout, and its own heartbeats are off.
 
 use super::Group;
+use crate::raft::timing::HEARTBEAT_INTERVAL;
 use openraft::ServerState;
-use std::time::Duration;
-
-const INTERVAL: Duration = Duration::from_millis(75);
 
 /// Sends heartbeats whenever this member leads and works. Returns when openraft has stopped.
 pub(super) async fn send_heartbeats(group: Group) {
@@ -17,6 +15,6 @@ pub(super) async fn send_heartbeats(group: Group) {
         if group.check_works().is_ok() && group.raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }

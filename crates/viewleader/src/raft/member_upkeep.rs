@@ -112,13 +112,13 @@ async fn removed(group: &Group) -> Error {
 /// A removed member gets no messages any more, so it has to ask. The answer is noted by [`super::peer_client`].
 async fn ask_others(group: &Group) {
     let own = group.identity.member();
-    for turn in 0usize.. {
+    for index in 0usize.. {
         tokio::time::sleep(ASK_INTERVAL).await;
         if group.leadership().borrow().leads {
             continue;
         }
         let others: Vec<_> = group.addresses().into_iter().filter(|(member, _)| *member != own).collect();
-        if let Some((member, address)) = others.get(turn % others.len().max(1)) {
+        if let Some((member, address)) = others.get(index % others.len().max(1)) {
             let asked = group.peer_clients.client(*member, address).hello(ASK_TIMEOUT).await;
             if let Err(error) = asked {
                 tracing::debug!(member, %error, "a viewleader does not say whether this member still belongs to the group");

@@ -41,6 +41,7 @@ mod state_machine;
 mod storage;
 #[cfg(test)]
 mod storage_tests;
+mod timing;
 
 pub(crate) use bootstrap::found_or_join;
 pub(crate) use last_member::NUMBERS_LOST_MAX;

@@ -5,6 +5,7 @@ use super::member_list::MemberNode;
 use super::messages::{ANY_MEMBER, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::member_channels::MemberChannels;
+use crate::raft::timing::HEARTBEAT_TIMEOUT;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -25,8 +26,6 @@ use wire::strangers;
 use wire::v1::RaftBody;
 use wire::v1::raft_client::RaftClient;
 
-/// How long a member may take to answer a heartbeat. Reads are confirmed with heartbeats, too.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause before an unreachable member is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

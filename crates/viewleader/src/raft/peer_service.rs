@@ -12,6 +12,7 @@ use super::pre_vote::PreVoteState;
 use super::snapshot_assembly::{ChunkRefused, SnapshotAssembly};
 use crate::Error;
 use crate::identity::{DirectoryId, Identity, MemberId};
+use crate::raft::timing::BLOCKED_AFTER;
 use daemon::gate::Visitor;
 use daemon::health::Health;
 use openraft::error::{InstallSnapshotError, RaftError};
@@ -20,7 +21,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tonic::{Request, Response, Status};
 use types::{Caller, ClusterId};
@@ -28,9 +28,6 @@ use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
 use wire::v1::RaftBody;
 use wire::v1::raft_server::Raft as RaftMethods;
-
-/// openraft is waiting for the disk if it takes longer to look at a message. The sender of a heartbeat waits twice as long.
-const BLOCKED_AFTER: Duration = Duration::from_millis(150);
 
 #[derive(Clone)]
 pub(crate) struct PeerService {

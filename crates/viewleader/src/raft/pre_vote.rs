@@ -7,10 +7,8 @@
 
 use super::group_types::{LogId, Raft};
 use super::log_store::LogStore;
+use crate::raft::timing::LEADER_HEARD;
 use std::time::Duration;
-
-/// Members refuse pre-votes and votes for this long after they have heard from a leader.
-pub(super) const LEADER_HEARD: Duration = Duration::from_millis(300);
 
 /// What decides this member's answer.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,6 @@ use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
 use futures::{Stream, StreamExt, stream};
 use std::pin::Pin;
-use std::time::Duration;
 use tls::{Authority, CLOCKS_DIFFER_MAX, Identity, JoinToken, fingerprint};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -14,11 +13,11 @@ use types::clocks::Time;
 use types::{Caller, ErrorCode};
 use viewcore::{AuthorityKeys, Command, Done, SecurityOrder};
 use wire::convert::{error, required};
+use wire::timing::COMMIT_WAIT_MAX;
 use wire::v1;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::secure_request::Order;
 
-const COMMIT_WAIT_MAX: Duration = Duration::from_secs(4);
 /// A forgotten token should not admit anybody next year.
 const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
 /// Tokens, revocations and authorities need a time that is certain within this.
@@ -183,10 +182,10 @@ impl v1::identity_server::Identity for LeadersService {
     async fn enrol(&self, request: Request<v1::EnrolRequest>) -> Result<Response<v1::EnrolReply>, Status> {
         let visitor = Visitor::of(&request)?;
         let what = format!("admit host/{}", host_name(&request.get_ref().public_key));
-        let turn = ENROLLING.acquire().await;
+        let permit = ENROLLING.acquire().await;
         let service = self.clone();
         run_to_end(async move {
-            let _turn = turn;
+            let _permit = permit;
             let reply = service.at_leading_member(
                 request,
                 |request| service.admit_host(request),

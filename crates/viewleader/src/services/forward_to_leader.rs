@@ -15,12 +15,12 @@ use wire::connection::status_text;
 use wire::convert::error;
 use wire::sender::signed;
 use wire::strangers::for_cluster;
+use wire::timing::FORWARD_MAX;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
 /// Marks a forwarded request.
 const FORWARDED: &str = "ringleader-forwarded";
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for the end of an election.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause before a member that believes it leads tries to confirm that again.
@@ -74,7 +74,7 @@ impl LeadersService {
         // The leader checks again whether the sender may ask this.
         let mut forwarded = for_cluster(self.group.cluster(), signed(&sender, message));
         forwarded.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
-        forwarded.set_timeout(FORWARD_TIMEOUT);
+        forwarded.set_timeout(FORWARD_MAX);
         let answer = match self.channels.channel(&address) {
             Ok(channel) => call(channel, forwarded).await.map_err(|status| status_text(&status)),
             Err(why) => Err(why),

@@ -2,15 +2,13 @@
 
 use super::{LeadersService, no_leader};
 use crate::raft::NotChanged;
-use std::time::Duration;
 use tonic::Request;
 use types::{ClusterId, ErrorCode};
 use wire::connection::check_address;
 use wire::convert::{cluster_to_wire, error};
+use wire::timing::COMMIT_WAIT_MAX;
 use wire::v1;
 
-/// How long a request waits for the change of the members. The change continues after that.
-const CHANGE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// The longest host name, and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -75,7 +73,7 @@ fn check_request(request: &v1::JoinRequest) -> Result<(), String> {
 async fn in_background<T: Send + 'static>(
     change: impl Future<Output = Result<T, NotChanged>> + Send + 'static,
 ) -> Result<T, NotChanged> {
-    match tokio::time::timeout(CHANGE_WAIT_MAX, tokio::spawn(change)).await {
+    match tokio::time::timeout(COMMIT_WAIT_MAX, tokio::spawn(change)).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(error)) => Err(NotChanged::Busy(format!("the change of the members failed: {error}"))),
         Err(_) => Err(NotChanged::Busy("the change of the members is still in progress".into())),

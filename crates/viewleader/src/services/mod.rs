@@ -81,7 +81,7 @@ pub(crate) struct LeadersService {
     recent_views: RecentViews,
     tickets: Arc<Mutex<OrderTickets>>,
     /// Held while an operator's order is carried out.
-    order_turn: Arc<tokio::sync::Mutex<()>>,
+    one_order: Arc<tokio::sync::Mutex<()>>,
     /// The number of the next session.
     sessions: Arc<AtomicU64>,
     /// A session ends if its node does not read for this long.
@@ -109,7 +109,7 @@ impl LeadersService {
     ) -> Result<LeadersService, Error> {
         Ok(LeadersService {
             tickets: Arc::new(Mutex::new(OrderTickets::new(group.network().random()?))),
-            order_turn: Arc::default(),
+            one_order: Arc::default(),
             activations: ActivationBatcher::start(group.clone()),
             recent_views: RecentViews::begin(&group),
             channels: introductions.channels().clone(),

@@ -13,10 +13,10 @@ use types::health::Task;
 use types::{Caller, Duty, ErrorCode, NodeId, Operation};
 use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
 use wire::convert::error;
+use wire::timing::COMMIT_WAIT_MAX;
 use wire::v1;
 use wire::v1::operate_request::Operation as Wire;
 
-const OPERATE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// How long a removal waits until the leader has declared the silent node dead.
 const DEATH_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -39,7 +39,7 @@ impl LeadersService {
         let ticket = request.ticket;
         let command = command(request)?;
         // Orders must reach the log in the sequence in which their tickets were checked.
-        let _turn = self.order_turn.lock().await;
+        let _permit = self.one_order.lock().await;
         // An order without a ticket counts as the newest.
         let ticket = if ticket == 0 { self.issue_ticket() } else { ticket };
         if !self.tickets().redeem(self.raft_term(), ticket) {
@@ -86,13 +86,13 @@ impl LeadersService {
             _ => None,
         };
         let ends_restore = matches!(command, Command::AddUsers(_));
-        let outcome = propose(&self.group, command, OPERATE_WAIT_MAX).await?;
+        let outcome = propose(&self.group, command, COMMIT_WAIT_MAX).await?;
         if ends_restore {
             // P38 (tasks): the users may have locked the restore out, so that it can't say this itself.
             self.introductions.tasks().finish(&Task::new(Task::RESTORE, ""));
         }
         if let Some(skip) = skip {
-            propose(&self.group, Command::Coordinate(vec![skip]), OPERATE_WAIT_MAX).await?;
+            propose(&self.group, Command::Coordinate(vec![skip]), COMMIT_WAIT_MAX).await?;
         }
         match outcome {
             Done::Operated(epoch) => Ok(v1::OperateReply { error: None, epoch: epoch.0 }),

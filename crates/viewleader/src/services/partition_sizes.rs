@@ -7,17 +7,14 @@ use crate::Network;
 use crate::leader_task::LeaderMemory;
 use futures::future::join_all;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::time::timeout;
 use types::{ClusterId, NodeId, NodeInfo, PartitionId};
 use viewcore::ClusterState;
 use viewcore::heartbeats::PartitionSize;
 use wire::strangers::for_cluster;
+use wire::timing::SIZES_ANSWER_MAX;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
-
-/// How long a storage node may take. A busy one waits about a second for its state store.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The sum of the partitions that each node has a replica of. Where a primary does not answer, its last heartbeat
 /// counts.
@@ -63,7 +60,7 @@ fn sum(
 async fn ask(network: &dyn Network, cluster: ClusterId, node: &NodeInfo) -> Option<Vec<(PartitionId, PartitionSize)>> {
     let mut client = KvClient::new(network.node_channel(&node.address).ok()?);
     let request = for_cluster(cluster, tonic::Request::new(v1::SizesRequest { spares_busy_node: true }));
-    let reply = timeout(ANSWER_TIMEOUT, client.sizes(request)).await.ok()?.ok()?;
+    let reply = timeout(SIZES_ANSWER_MAX, client.sizes(request)).await.ok()?.ok()?;
     let size =
         |size: v1::PartitionSize| (PartitionId(size.partition), PartitionSize { keys: size.keys, bytes: size.bytes });
     Some(reply.into_inner().sizes.into_iter().map(size).collect())

@@ -2,7 +2,6 @@
 
 use futures::stream::StreamExt;
 use std::convert::Infallible;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -10,11 +9,10 @@ use types::access::Sender;
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::{endpoint, root_cause, status_text};
 use wire::sender::signed;
+use wire::timing::WATCH_SILENCE_MAX;
 use wire::v1::kv_client::KvClient;
 use wire::{Connector, v1};
 
-/// Nodes send something every second. A node that is silent for longer than this hangs.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// How much a node may send before the watch takes it.
 const WINDOW_BYTES: u32 = 512 << 10;
 
@@ -102,15 +100,15 @@ async fn run(
     let channel = connector.connect(&endpoint).await.map_err(|error| root_cause(&error))?;
     let mut client = KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let requests = futures::stream::iter([first_request]).chain(UnboundedReceiverStream::new(queue));
-    let silent = |_| format!("{address} has been silent for {} s", SILENCE_MAX.as_secs());
+    let silent = |_| format!("{address} has been silent for {} s", WATCH_SILENCE_MAX.as_secs());
     let call = client.watch(signed(sender, requests));
-    let mut batches = match tokio::time::timeout(SILENCE_MAX, call).await.map_err(silent)? {
+    let mut batches = match tokio::time::timeout(WATCH_SILENCE_MAX, call).await.map_err(silent)? {
         Ok(batches) => batches.into_inner(),
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(End::Denied(status_text(&status))),
         Err(status) => return Err(status_text(&status).into()),
     };
     loop {
-        match tokio::time::timeout(SILENCE_MAX, batches.message()).await.map_err(silent)? {
+        match tokio::time::timeout(WATCH_SILENCE_MAX, batches.message()).await.map_err(silent)? {
             Ok(Some(batch)) => {
                 let sent = events.send(NodeEvent::Batch { connection, batch }).await;
                 sent.map_err(|_| "the watch has ended".to_owned())?;

@@ -129,8 +129,8 @@ fn partitions_table(rows: &[PartitionRow]) -> String {
 }
 
 fn route_text(key: &[u8], route: &Route) -> String {
-    let row = |(turn, (node, address, alive)): (usize, &(NodeId, String, bool))| {
-        let role = if turn == 0 { "primary" } else { "follower" };
+    let row = |(index, (node, address, alive)): (usize, &(NodeId, String, bool))| {
+        let role = if index == 0 { "primary" } else { "follower" };
         vec![role.to_owned(), node.to_string(), address.clone(), alive_or_dead(*alive).to_owned()]
     };
     let rows: Vec<_> = route.replicas.iter().enumerate().map(row).collect();

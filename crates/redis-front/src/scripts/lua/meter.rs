@@ -14,7 +14,7 @@ static SLOW_SCRIPTS: AtomicU32 = AtomicU32::new(0);
 
 /// Whether other scripts wait for this one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum Mode {
     Shared,
     Alone,
 }
@@ -37,8 +37,8 @@ fn with_meter<T>(action: impl FnOnce(&mut Meter) -> T) -> Option<T> {
 
 /// # Errors
 /// Why the script was halted.
-pub(super) fn measure<T>(turn: Turn, script: impl FnOnce() -> T) -> Result<T, Reply> {
-    let (now, time) = (Instant::now(), Duration::from_millis(if turn == Turn::Alone { 1_000 } else { 20 }));
+pub(super) fn measure<T>(mode: Mode, script: impl FnOnce() -> T) -> Result<T, Reply> {
+    let (now, time) = (Instant::now(), Duration::from_millis(if mode == Mode::Alone { 1_000 } else { 20 }));
     METER.set(Some(Meter { deadline: now + time, slice_end: now + SLICE, is_slow: false, halted: None }));
     let result = script();
     let Some(meter) = METER.take() else { return Ok(result) };

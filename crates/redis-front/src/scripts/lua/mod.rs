@@ -9,7 +9,7 @@ mod numbers;
 mod patterns;
 mod values;
 
-pub(super) use meter::{Turn, wait};
+pub(super) use meter::{Mode, wait};
 
 use super::job::Call;
 use super::store::{Script, digest};
@@ -54,17 +54,17 @@ pub(super) async fn on_thread<T: Send + 'static>(
 ///
 /// # Errors
 /// If the script must have no effect.
-pub(super) fn run(call: &Call, turn: Turn, host: Host<'_>) -> Result<Reply, Reply> {
-    in_sandbox(turn, |sandbox| sandbox.run(call, host))
+pub(super) fn run(call: &Call, mode: Mode, host: Host<'_>) -> Result<Reply, Reply> {
+    in_sandbox(mode, |sandbox| sandbox.run(call, host))
 }
 
 /// # Errors
 /// If the script is not valid Lua.
 pub(super) fn check(script: &Script) -> Result<(), Reply> {
-    in_sandbox(Turn::Alone, |sandbox| sandbox.compile(script).map(drop))
+    in_sandbox(Mode::Alone, |sandbox| sandbox.compile(script).map(drop))
 }
 
-fn in_sandbox<T>(turn: Turn, work: impl FnOnce(&Sandbox) -> mlua::Result<T>) -> Result<T, Reply> {
+fn in_sandbox<T>(mode: Mode, work: impl FnOnce(&Sandbox) -> mlua::Result<T>) -> Result<T, Reply> {
     let explain = |error: mlua::Error| match cause(&error) {
         mlua::Error::MemoryError(_) => Reply::error(NO_MEMORY),
         mlua::Error::SyntaxError { message, .. } => {
@@ -73,7 +73,7 @@ fn in_sandbox<T>(turn: Turn, work: impl FnOnce(&Sandbox) -> mlua::Result<T>) -> 
         other => Reply::error(format!("ERR the script had no effect: {other}")),
     };
     let sandbox = SANDBOX.take().map_or_else(Sandbox::new, Ok).map_err(explain)?;
-    let result = meter::measure(turn, || work(&sandbox))?.map_err(explain)?;
+    let result = meter::measure(mode, || work(&sandbox))?.map_err(explain)?;
     SANDBOX.set(Some(sandbox).filter(|sandbox| sandbox.lua.used_memory() <= KEPT_BYTES_MAX));
     Ok(result)
 }
@@ -105,7 +105,7 @@ fn caught(lua: &Lua, error: Value) -> mlua::Result<Value> {
     lua.create_string(text).map(Value::String)
 }
 
-/// Scripts can change nothing in it, so those of all users may use it in turn.
+/// Scripts can change nothing in it, so those of all users may use it, one after the other.
 struct Sandbox {
     /// From `sandbox.lua`.
     run: Function,
@@ -179,7 +179,7 @@ mod tests {
     fn reply(text: &str) -> Result<Reply, Reply> {
         let (script, database) = (Script::new(text.as_bytes()).unwrap(), door::Database::default());
         let call = Call { script, keys: Vec::new(), arguments: Vec::new(), database, may_write: true };
-        run(&call, Turn::Alone, &mut |words| Ok(Reply::Integer(words.len() as i64)))
+        run(&call, Mode::Alone, &mut |words| Ok(Reply::Integer(words.len() as i64)))
     }
 
     /// Guards against a script that takes a thread forever, or ends the node.

@@ -177,8 +177,8 @@ fn processes_of(role: Role, grpc: &[u16], http: &[u16], directory: &Path) -> Vec
         Role::Storaged => 's',
         Role::Etcd => 'e',
     };
-    let process = |(turn, (grpc, http)): (usize, (&u16, &u16))| {
-        let name = format!("{letter}{}", turn + 1);
+    let process = |(index, (grpc, http)): (usize, (&u16, &u16))| {
+        let name = format!("{letter}{}", index + 1);
         let data_dir = directory.join(&name);
         let [grpc, http] = [grpc, http].map(|port| format!("127.0.0.1:{port}"));
         Process { name, role, pid: 0, grpc, http, redis: None, data_dir, added: false }

@@ -1,0 +1,19 @@
+//! The times of heartbeats and elections, which depend on each other.
+
+use std::ops::Range;
+use std::time::Duration;
+use wire::timing::fits;
+
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(75);
+/// How long a member may take to answer a heartbeat. Reads are confirmed with heartbeats, too.
+pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(300);
+/// openraft is waiting for the disk if it takes longer to look at a message.
+pub(super) const BLOCKED_AFTER: Duration = Duration::from_millis(150);
+/// Members refuse pre-votes and votes for this long after they have heard from a leader.
+pub(super) const LEADER_HEARD: Duration = Duration::from_millis(300);
+/// How long a member waits without a leader. The time is random, so that members rarely ask for pre-votes together.
+pub(super) const SILENCE_MS: Range<u64> = 300..500;
+
+const _: () = assert!(fits(3, HEARTBEAT_INTERVAL, LEADER_HEARD), "two lost heartbeats would allow an election");
+const _: () = assert!(fits(1, BLOCKED_AFTER, HEARTBEAT_TIMEOUT), "a member with a busy disk would not answer in time");
+const _: () = assert!(LEADER_HEARD.as_millis() <= SILENCE_MS.start as u128, "the first pre-vote would be refused");
