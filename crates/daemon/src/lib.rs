@@ -25,6 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub use error::Error;
 pub use exit::{Exit, Failure};
+pub use network::drained_body::DrainedBody;
 pub use network::examiner::Examiner;
 pub use network::{admin, browser_guard, connections, listen, relay};
 pub use observation::process_metrics::resident_bytes;

@@ -2,8 +2,10 @@
 //! of a request, and [`gate`](crate::security::gate) finds the sender.
 
 use crate::network::connections::{self, Connection};
+use crate::network::drained_body::DrainedBody;
 use crate::observation::audit::AuditLog;
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Extension, Request};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
@@ -70,6 +72,7 @@ async fn serve_connection(connection: Connection, router: Router, mut stopping: 
 }
 
 async fn bound_time(request: Request, next: Next) -> Response {
+    let request = request.map(|body| Body::new(DrainedBody::new(body)));
     let late =
         |_| (StatusCode::REQUEST_TIMEOUT, "the request took more than a minute; send it faster\n").into_response();
     tokio::time::timeout(REQUEST_MAX, next.run(request)).await.unwrap_or_else(late)

@@ -5,6 +5,7 @@ pub mod admin;
 mod bounded_stream;
 pub mod browser_guard;
 pub mod connections;
+pub(crate) mod drained_body;
 pub(crate) mod examiner;
 mod http_server;
 pub mod listen;

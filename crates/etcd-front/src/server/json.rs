@@ -9,6 +9,7 @@ use crate::blocking;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
 use bytes::Bytes;
+use daemon::DrainedBody;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::{self, Body as _, Frame};
@@ -33,9 +34,7 @@ pub(super) async fn serve(
 
 /// The answer of a front that has yet to load the namespace.
 pub(super) async fn without_namespace(request: Request<body::Incoming>) -> Response<Body> {
-    // Closing a connection with unread bytes would reset it, and the client could miss the answer.
-    let (parts, mut body) = request.into_parts();
-    while let Some(Ok(_)) = body.frame().await {}
+    let (parts, _body) = request.map(DrainedBody::new).into_parts();
     match parts.uri.path() {
         "/version" => whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" })),
         "/livez" => health(None),
@@ -84,7 +83,7 @@ async fn gateway(
     connection: Arc<Connection>,
     request: Request<body::Incoming>,
 ) -> Result<Response<Body>, Refusal> {
-    let (parts, body) = request.into_parts();
+    let (parts, body) = request.map(DrainedBody::new).into_parts();
     let route = ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| parts.uri.path().strip_prefix(prefix));
     let route = route.map(|route| if route.starts_with("kv/lease/") { &route["kv/".len()..] } else { route });
     let Some((method, ..)) = METHODS.into_iter().find(|(_, _, known, _)| Some(*known) == route) else {
@@ -127,7 +126,7 @@ async fn gateway(
 async fn read(
     service: Arc<Service>,
     method: Method,
-    body: body::Incoming,
+    body: DrainedBody<body::Incoming>,
 ) -> Result<Vec<Result<Incoming, Refusal>>, Refusal> {
     // Base64 makes values a third longer.
     let bytes_max = 2 * method.message_bytes_max();

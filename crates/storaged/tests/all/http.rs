@@ -38,6 +38,15 @@ impl Http {
     }
 }
 
+/// Guards against a client that gets a broken pipe instead of the reason for a refusal.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_reaches_a_client_that_is_still_sending() {
+    let cluster = TestCluster::start(1, 4).await;
+    let (status, answer) =
+        Http::of(&cluster.leaders, 1).await.ask("PUT", "/kvs/keys/x?ttl=1", &" ".repeat(12 << 20)).await;
+    assert_eq!(status, 400, "{answer}");
+}
+
 /// Guards against input that is ignored because it was not understood: `-d 'fence=jobs:7'` deleted the key without a fence.
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_input_is_refused_and_changes_nothing() {

@@ -91,30 +91,45 @@ async fn watchers_that_never_read_are_dropped() -> Result<()> {
     Ok(())
 }
 
-/// Guards against a flood that takes the memory or the turns of another namespace.
-#[tokio::test]
+/// Puts 1 MB as scripts do: they send the whole body before they read. Returns whether the put was done.
+async fn put_as_json(address: &str, body: &str) -> Result<bool> {
+    let mut socket = TcpStream::connect(address).await?;
+    let head = format!("POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n", body.len());
+    socket.write_all(head.as_bytes()).await?;
+    for piece in body.as_bytes().chunks(body.len() / 4) {
+        // Loopback would take all of it before the front has looked at it.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        socket.write_all(piece).await?;
+    }
+    let mut status = [0; 12];
+    socket.read_exact(&mut status).await?;
+    ensure!(status.ends_with(b"200") || status.ends_with(b"429"), "{}", status.escape_ascii());
+    Ok(status.ends_with(b"200"))
+}
+
+/// Guards against a flood that takes the front's memory or stops another namespace, and against refusals that get lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_flood_gets_errors_and_stops_no_neighbour() -> Result<()> {
     let playground = small_playground(&[])?;
     let (flooded, quiet) = (e2e::free_address()?, e2e::free_address()?);
-    let _front = Front::start(&playground, &flooded, &format!("a,b={}", port_of(&quiet)), "")?;
-    Etcd::at(&flooded)?.put("a", "").await?;
-    // Each announces a large request, and sends none of it.
-    let mut sockets = Vec::new();
-    for _ in 0..64 {
-        sockets.push(TcpStream::connect(&flooded).await?);
-    }
-    for socket in &mut sockets {
-        socket.write_all(b"POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: 4000000\r\n\r\n").await?;
-    }
-    let statuses = sockets.iter_mut().map(|socket| {
-        Box::pin(async {
-            let mut status = [0; 12];
-            socket.read_exact(&mut status).await.map(|_| status)
-        })
-    });
-    ensure!(&futures::future::select_all(statuses).await.0? == b"HTTP/1.1 429");
-    ensure!(Etcd::at(&quiet)?.put("a", vec![0; 1_000_000]).await? == 2);
+    let front = Front::start_with(&playground, &flooded, &format!("a,b={}", port_of(&quiet)), "", "--memory 384MiB")?;
+    let body = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(333_333));
+    let put = async |number: usize| {
+        if number.is_multiple_of(2) {
+            return put_as_json(&flooded, &body).await;
+        }
+        let answer = Etcd::at(&flooded)?.put("a", vec![0; 1_000_000]).await;
+        answer.as_ref().map(|_| true).or_else(|_| ensure_refused(&answer, "too many requests").map(|()| false))
+    };
+    let flood = futures::future::try_join_all((0..400).map(put));
+    let (done, neighbour) =
+        tokio::try_join!(flood, async { Ok(Etcd::at(&quiet)?.put("a", vec![0; 1_000_000]).await?) })?;
+    let done = done.into_iter().filter(|done| *done).count();
+    ensure!((1..400).contains(&done) && neighbour == 2, "{done} puts were done");
+    ensure!(Etcd::at(&flooded)?.put("a", "").await? == done as i64 + 2, "a refused put has made a revision");
+    let peak_mib = memory_mib(front.0.id(), "VmHWM")?;
+    ensure!(peak_mib < 384, "the front has taken {peak_mib} MiB");
     Ok(())
 }
 
