@@ -1,6 +1,6 @@
 //! Runs `dhtctl` commands and checks how they end.
 
-use crate::playground::dhtctl;
+use crate::playground::{await_condition, dhtctl};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::io::Write;
@@ -31,6 +31,22 @@ pub fn run(leaders: &[String], line: &str, code: i32) -> Result<Output> {
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "dhtctl {line}: {:?}, expected {code}: {errors}", output.status);
     Ok(output)
+}
+
+/// Runs `node drain` with these arguments. It is refused while another node counts as dead, as one may on a busy machine.
+///
+/// # Errors
+/// If it fails for another reason, or is refused for too long.
+pub fn drain(leaders: &[String], arguments: &str) -> Result<Value> {
+    let mut printed = Vec::new();
+    await_condition("enough nodes are alive for a drain", || {
+        let output = command(leaders, &format!("node drain {arguments} --output json")).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success() || errors.contains("can't leave"), "dhtctl node drain {arguments}: {errors}");
+        printed = output.stdout;
+        Ok(output.status.success())
+    })?;
+    Ok(serde_json::from_slice(&printed)?)
 }
 
 /// As [`run`], with these bytes piped into standard input. Returns all that the command has printed.

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use client::{Client, Connector, Leaders, Options};
 use e2e::dhtctl_commands::exit_code::{DENIED, USAGE};
-use e2e::dhtctl_commands::{command, json, run, run_refused};
+use e2e::dhtctl_commands::{command, drain, json, run, run_refused};
 use e2e::playground::await_condition;
 use e2e::{Load, Playground, Process, Role, Server, await_health, free_address, insist};
 use serde_json::Value;
@@ -59,7 +59,7 @@ async fn an_encrypted_cluster_loses_all_viewleaders_under_load_during_a_move() -
     let token = fencing_token(&leaders, &as_admin)?;
     let mut load = Load::start(&connect_encrypted(&playground, &leaders, impatient()).await?, 8);
     dhtctl("cluster set rebalance-rate 64KiB")?;
-    dhtctl("node drain n4")?;
+    drain(&leaders, &format!("n4 {as_admin}"))?;
     load.progress(300).await?;
     lose_viewleaders(&playground)?;
     load.progress(300).await?;

@@ -175,7 +175,7 @@ async fn move_fences(playground: &Playground) -> Result<()> {
         Ok(holding == 4 && json(&leaders, "rebalance status")?["complete"] == true)
     })?;
     let leaving = playground.of(Role::Storaged)?.remove(0);
-    run(&leaders, &format!("node drain {} --wait --timeout 60s", leaving.grpc), 0)?;
+    e2e::dhtctl_commands::drain(&leaders, &format!("{} --wait --timeout 60s", leaving.grpc))?;
     for process in playground.of(Role::Storaged)? {
         signal(process.pid, "KILL")?;
         playground.await_restart(&process)?;

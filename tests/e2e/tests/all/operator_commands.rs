@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use client::{Client, Configure, Leaders, Operation, Options};
 use e2e::dhtctl_commands::exit_code::{DENIED, USAGE};
-use e2e::dhtctl_commands::{command, json, run_refused};
+use e2e::dhtctl_commands::{command, drain, json, run_refused};
 use e2e::playground::{await_condition, signal};
 use e2e::storage_node::StorageNode;
 use e2e::{Playground, Process, Role, insist};
@@ -81,11 +81,11 @@ async fn come_and_go(playground: &Playground) -> Result<()> {
     let _fourth = StorageNode::start(&leaders, directory.path().join("fourth"), &[])?;
     operator.await_complete(4)?;
 
-    let plan = operator.json(&format!("node drain {} --dry-run", leaving.grpc))?;
+    let plan = drain(&leaders, &format!("{} --dry-run", leaving.grpc))?;
     ensure!(plan["moves"] == 48 && plan["tolerates_then"] == 1, "{plan}");
     ensure!(operator.json("rebalance status")?["planned"] == Value::Array(vec![]), "a dry run has changed something");
 
-    let drained = operator.json(&format!("node drain {} --wait", leaving.grpc))?;
+    let drained = drain(&leaders, &format!("{} --wait", leaving.grpc))?;
     ensure!(drained["holds"] == 0, "{drained}");
     let empty = operator.node_at(&leaving.grpc)?.context("the drained node is unknown")?;
     ensure!(empty["partitions"] == 0 && empty["duty"] == "draining", "{empty}");
