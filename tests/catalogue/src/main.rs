@@ -2,7 +2,7 @@
 #![allow(clippy::print_stdout, reason = "a command-line program's output")]
 
 use anyhow::{Context, Result};
-use catalogue::run::Programs;
+use catalogue::run::{self, Programs};
 use catalogue::{Bug, Catalogue, Catcher, scratch, table, workspace};
 use clap::Parser;
 use std::collections::BTreeSet;
@@ -23,6 +23,9 @@ struct Arguments {
     /// Write the table of the README and run nothing.
     #[arg(long)]
     update_readme: bool,
+    /// Only check that every bug compiles.
+    #[arg(long)]
+    check: bool,
 }
 
 fn main() -> Result<ExitCode> {
@@ -39,6 +42,11 @@ fn main() -> Result<ExitCode> {
     let target = target_directory()?;
     let copy = target.join("catalogue/source");
     scratch::update(&catalogue, workspace(), &copy)?;
+    if arguments.check {
+        run::check(&copy, &target)?;
+        println!("all {} bugs compile", catalogue.bugs.len());
+        return Ok(ExitCode::SUCCESS);
+    }
     let programs = Programs::build(&copy, &target, bugs.iter().flat_map(|bug| &bug.caught_by))?;
 
     let started = Instant::now();

@@ -181,6 +181,15 @@ fn find_reason(catcher: &Catcher, output: &str) -> Option<Caught> {
     }
 }
 
+/// Checks the copy's libraries without building them.
+///
+/// # Errors
+/// As [`Programs::build`].
+pub fn check(copy: &Path, target: &Path) -> Result<()> {
+    // With `--examples`, the dependencies have the features of the tests, so Cargo has checked them already.
+    cargo(copy, target, "check", ["--quiet", "--workspace", "--lib", "--examples"].into_iter()).map(drop)
+}
+
 /// A program that Cargo has built.
 struct Program {
     package: String,

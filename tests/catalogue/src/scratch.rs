@@ -49,8 +49,11 @@ pub fn update(catalogue: &Catalogue, workspace: &Path, copy: &Path) -> Result<()
     Ok(())
 }
 
-/// Adds all files below `path` to `files`, by their names relative to the workspace.
-fn find_files(path: &Path, name: &Path, files: &mut BTreeSet<PathBuf>) -> Result<()> {
+/// Adds all files below `path` to `files`. `name` is what `path` is called there.
+///
+/// # Errors
+/// If a directory cannot be read.
+pub fn find_files(path: &Path, name: &Path, files: &mut BTreeSet<PathBuf>) -> Result<()> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
             let entry = entry?;

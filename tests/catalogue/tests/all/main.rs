@@ -1,7 +1,8 @@
 //! Whether the descriptions of the bugs still fit the code. Needs no build of the copy, and takes less than a second.
 
 use catalogue::switches::{Switch, add_switches};
-use catalogue::{Catalogue, table, workspace};
+use catalogue::{Catalogue, Catcher, scratch, table, workspace};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Guards against a change of the code that silently removes a bug from the catalogue.
 #[test]
@@ -9,6 +10,32 @@ fn every_bug_fits_the_code() {
     let problems = Catalogue::load(workspace()).unwrap().problems(workspace());
     let help = "tests/catalogue/README.md explains the format";
     assert!(problems.is_empty(), "in tests/catalogue/bugs/*.toml:\n{}\n{help}", problems.join("\n"));
+}
+
+/// Guards against a bug whose test was renamed or deleted.
+#[test]
+fn every_catcher_exists() {
+    let mut sources = BTreeMap::new();
+    for bug in Catalogue::load(workspace()).unwrap().bugs {
+        for catcher in &bug.caught_by {
+            let (package, name) = match catcher {
+                Catcher::Seeds { scenario } => ("sim", scenario.clone().unwrap_or_default()),
+                Catcher::World { name } => ("model", name.clone()),
+                Catcher::Test { package, filter, .. } => (package.as_str(), filter.clone()),
+            };
+            let source = sources.entry(package.to_owned()).or_insert_with(|| source_of(package));
+            let exists = !source.is_empty() && name.split("::").all(|part| source.contains(part));
+            assert!(exists, "{} is caught by `{catcher}`, which does not exist", bug.name);
+        }
+    }
+}
+
+fn source_of(package: &str) -> String {
+    let mut files = BTreeSet::new();
+    for directory in ["crates", "tests"].map(|parent| workspace().join(parent).join(package)) {
+        scratch::find_files(&directory, &directory, &mut files).unwrap();
+    }
+    files.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect()
 }
 
 #[test]
