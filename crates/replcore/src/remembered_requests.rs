@@ -177,11 +177,6 @@ impl RememberedRequests {
         self.requests.len() * REQUEST_BYTES + self.transactions_bytes
     }
 
-    /// The number of remembered requests.
-    pub(crate) fn len(&self) -> usize {
-        self.requests.len()
-    }
-
     /// P23 (snapshots): a record of committed requests after entry `after` through `through`, of about `bytes_max`,
     /// with the seq of the last one. If there are none left, the record that contains `forgotten_before`, and `None`.
     pub(crate) fn page(&self, after: Seq, through: Seq, bytes_max: usize) -> (Vec<(RecordKey, Record)>, Option<Seq>) {

@@ -446,11 +446,6 @@ impl Replica {
         }
     }
 
-    /// P28 (request IDs): the number of remembered requests.
-    pub fn requests_remembered(&self) -> usize {
-        self.local.data.requests.len()
-    }
-
     /// Replaces [`Settings::requests_bytes_max`], so that a driver can divide its memory among partitions.
     pub fn set_requests_bytes_max(&mut self, bytes_max: usize) {
         self.local.settings.requests_bytes_max = bytes_max;

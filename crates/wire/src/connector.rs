@@ -74,7 +74,7 @@ impl Connector {
     ///
     /// # Errors
     /// If the server can't be reached, or shows the wrong certificate.
-    async fn stream(&self, address: &str) -> io::Result<Stream<Link>> {
+    pub async fn stream(&self, address: &str) -> io::Result<Stream<Link>> {
         self.encrypt(self.dial(address).await?, address).await
     }
 

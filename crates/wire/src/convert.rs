@@ -21,6 +21,11 @@ pub fn cluster_to_wire(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.0.to_be_bytes())
 }
 
+/// The numbers of these nodes.
+pub fn nodes_to_wire<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
+    nodes.into_iter().map(|node| node.0).collect()
+}
+
 /// An empty field means [`ClusterId::NONE`].
 ///
 /// # Errors

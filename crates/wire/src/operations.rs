@@ -1,6 +1,6 @@
 //! What operators send to the viewleaders, and what they see of a rebalancing. [`users`](crate::users) has the users.
 
-use crate::convert::{Malformed, required};
+use crate::convert::{Malformed, nodes_to_wire, required};
 use crate::v1;
 use crate::v1::operate_request::Operation as Wire;
 use types::rebalance::{Move, Moves, NodeMoves, Stranded};
@@ -23,7 +23,7 @@ impl From<&Operation> for v1::OperateRequest {
             Operation::Recover { planned_on, survivors } => {
                 let survivors = survivors
                     .iter()
-                    .map(|(partition, nodes)| v1::Survivors { partition: partition.0, nodes: numbers(nodes) });
+                    .map(|(partition, nodes)| v1::Survivors { partition: partition.0, nodes: nodes_to_wire(nodes) });
                 Wire::Recover(v1::Recover { planned_on: planned_on.0, survivors: survivors.collect() })
             }
             Operation::ContinueAfterLoss => Wire::ContinueAfterLoss(v1::ContinueAfterLoss {}),
@@ -173,8 +173,8 @@ impl From<Stranded> for v1::Stranded {
     fn from(stranded: Stranded) -> Self {
         v1::Stranded {
             partition: stranded.partition.0,
-            members: numbers(&stranded.members),
-            survivors: numbers(&stranded.survivors),
+            members: nodes_to_wire(&stranded.members),
+            survivors: nodes_to_wire(&stranded.survivors),
             primary_survives: stranded.primary_survives,
         }
     }
@@ -192,10 +192,6 @@ impl TryFrom<v1::Stranded> for Stranded {
             primary_survives: stranded.primary_survives,
         })
     }
-}
-
-fn numbers(nodes: &[NodeId]) -> Vec<u64> {
-    nodes.iter().map(|node| node.0).collect()
 }
 
 fn node_id(number: u64) -> Result<NodeId, Malformed> {

@@ -1,6 +1,6 @@
 //! One watch, and its listeners. The feed never waits for a listener.
 
-use super::{covers, names_of};
+use super::targets::{covers, names_of};
 use crate::ClusterClient;
 use bytes::Bytes;
 use client::{Client, Cursor, Error, Sender, Watch, WatchEvent, WatchFrom, WatchTarget};

@@ -5,15 +5,16 @@
 //! a listener does with a change.
 
 mod feed;
+mod targets;
 
 pub use feed::{Audience, BURST_BYTES, Feed, Listeners, Seat, ready_events};
+pub use targets::{covers, names_of};
 
 use crate::ClusterClient;
 use client::WatchTarget;
 use daemon::gate::Visitor;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use types::access::{Action, Sender};
-use types::namespaces;
 
 /// A user with this many feeds gets wider ones from then on.
 const NARROW_FEEDS_MAX: usize = 16;
@@ -50,24 +51,5 @@ impl<A: Audience> Feeds<A> {
         let feed = Arc::new(Feed::start(self.cluster.clone(), sender.clone(), target.clone()));
         feeds.push((sender, target, Arc::downgrade(&feed)));
         Some(feed)
-    }
-}
-
-/// The key or the prefix.
-pub fn names_of((WatchTarget::Key(names) | WatchTarget::Prefix(names)): &WatchTarget) -> &bytes::Bytes {
-    names
-}
-
-/// Whether all keys of `part` belong to `whole`. Those of etcd namespaces do only if it names them.
-pub fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
-    let has_namespaces = match part {
-        WatchTarget::Key(key) => namespaces::contains(key),
-        WatchTarget::Prefix(prefix) => namespaces::are_named_by(prefix),
-    };
-    match whole {
-        WatchTarget::Prefix(prefix) => {
-            names_of(part).starts_with(prefix) && (!has_namespaces || namespaces::are_named_by(prefix))
-        }
-        WatchTarget::Key(_) => whole == part,
     }
 }

@@ -17,7 +17,7 @@ use crate::control::silence::Silence;
 use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::mail::fencing_tokens::FencingTokens;
-use crate::mail::reports::{Reports, numbers};
+use crate::mail::reports::Reports;
 use crate::mail::standing::StandingWriter;
 use crate::store::disk_space::{DiskSpace, Room};
 use daemon::health::Health;
@@ -31,7 +31,7 @@ use tonic::Streaming;
 use types::access::Users;
 use types::limits::{HEARTBEAT_EVERY, MESSAGE_BYTES_MAX};
 use types::{ClusterId, Epoch, ErrorCode, FencingToken, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
-use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, required};
+use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, nodes_to_wire, required};
 use wire::health::troubles_to_wire;
 use wire::routes::Routes;
 use wire::strangers::Majority;
@@ -345,13 +345,13 @@ impl Session {
             preferred_primary: self.description.preferred_primary,
             served_for_ms: self.reports.serving.served_for_ms(),
             traffic: self.reports.requests.take(),
-            silent_peers: numbers(&*self.reports.silent_peers.borrow()),
+            silent_peers: nodes_to_wire(&*self.reports.silent_peers.borrow()),
             trust_generation: self.certificate.generation(),
             certificate_expires_s: self.certificate.expires_s(),
             synced: self.inquiry.history.position.get(),
             troubles: troubles_to_wire(self.health.troubles()),
-            unreachable_peers: numbers(&*self.reports.unreachable_peers.borrow()),
-            stuck_followers: numbers(&self.reports.serving.stuck_followers(Instant::now())),
+            unreachable_peers: nodes_to_wire(&*self.reports.unreachable_peers.borrow()),
+            stuck_followers: nodes_to_wire(&self.reports.serving.stuck_followers(Instant::now())),
             ..Default::default()
         }
     }

@@ -10,7 +10,7 @@
 //! A burst takes what is in the queue, up to a bound, and steps the replica of each event. Then it flushes every replica
 //! that had events, so that one fsync, one message and one wake-up serve everything that arrived together.
 //!
-//! [`worker`] has the shard and its loop. Seven files say what it does, each with the state that only it needs:
+//! [`worker`] has the shard and its loop. Seven modules say what it does. The fields in a module's `state.rs` are private to it.
 //!
 //! | | |
 //! | --- | --- |

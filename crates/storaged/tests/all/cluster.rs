@@ -1,7 +1,6 @@
 //! Three storage nodes: replication, failover, restarts.
 
 use crate::support::cluster::TestCluster;
-use crate::support::leaders::FakeLeaders;
 use tempfile::TempDir;
 use types::NodeId;
 use wire::v1;
@@ -28,17 +27,6 @@ async fn every_node_answers_for_every_key() {
             assert_eq!(asker.get(&format!("key-{key}")).await, Some(format!("value-{key}")));
         }
         assert_eq!(asker.get("nothing").await, None);
-    }
-}
-
-/// Guards against a cluster that stands still while its nodes are upgraded one by one: earlier versions know only gRPC.
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_know_only_grpc_are_understood() {
-    let cluster = TestCluster::start_under(FakeLeaders::with(3, PARTITIONS, true), 3).await;
-    let mut asker = cluster.asker(1);
-    for key in 0..KEYS {
-        assert!(asker.put(&format!("key-{key}"), "value").await.durable_on >= 2);
-        assert_eq!(asker.get(&format!("key-{key}")).await.as_deref(), Some("value"));
     }
 }
 

@@ -1,10 +1,10 @@
 //! What the viewleader must act on. Each is a message of its own, and leaves at once.
 
-use super::numbers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use types::{NodeId, PartitionId, Term};
+use wire::convert::nodes_to_wire;
 use wire::v1;
 use wire::v1::node_message::Message;
 
@@ -84,7 +84,7 @@ impl Incidents {
             } else if let Some((partition, term)) = state.activated.pop_first() {
                 Message::Activated(v1::Activated { partition: partition.0, term: term.0 })
             } else if let Some((partition, (term, unreachable, holder))) = state.stuck.pop_first() {
-                let unreachable = numbers(&unreachable);
+                let unreachable = nodes_to_wire(&unreachable);
                 let holder = holder.unwrap_or_default().0;
                 Message::Stuck(v1::Stuck { partition: partition.0, term: term.0, unreachable, holder })
             } else {

@@ -52,10 +52,6 @@ impl Reports {
     }
 }
 
-pub(crate) fn numbers<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
-    nodes.into_iter().map(|node| node.0).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::serving::Followers;

@@ -1,12 +1,12 @@
 //! The partitions that this node serves as primary, and how their followers keep up.
 
-use super::numbers;
 use replcore::Replica;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use types::{NodeId, PartitionId, Seq, Term};
+use wire::convert::nodes_to_wire;
 use wire::v1;
 
 /// P37 (sick servers): a follower that is only slow confirms something within this time.
@@ -119,7 +119,7 @@ impl Serving {
             v1::Serving {
                 partition: partition.0,
                 term: served.map_or(0, |served| served.term.0),
-                behind: served.map_or_else(Vec::new, |served| numbers(&served.behind)),
+                behind: served.map_or_else(Vec::new, |served| nodes_to_wire(&served.behind)),
                 filled: served.and_then(|served| served.filled).unwrap_or_default().0,
             }
         });

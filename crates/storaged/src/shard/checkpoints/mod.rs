@@ -1,8 +1,8 @@
 //! Hands committed changes to the engine, and trims the log that held them.
 
-use super::apply_backlog::ApplyBacklog;
+pub(super) mod state;
+
 use super::worker::Shard;
-use crate::basics::clock::Moment;
 use crate::mail::portion::Portion;
 use crate::mail::shard_inbox::{AppliedPositions, PersistedRecords};
 use crate::shard::hosted_replica::HostedReplica;
@@ -10,50 +10,9 @@ use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk_space::Room;
 use engine::Keyspace;
 use replcore::Event;
-use tokio::sync::oneshot;
+use state::{Checkpoints, Trimmer, Waiter};
 use types::EntryId;
 use wal::SegmentNumber;
-
-/// Gets the oldest segment of the write-ahead log that the shard still needs.
-type Trimmer = oneshot::Sender<Option<SegmentNumber>>;
-/// Waits for the engine to have what is committed.
-type Waiter = oneshot::Sender<AppliedPositions>;
-
-pub(super) struct Checkpoints {
-    backlog: ApplyBacklog<Waiter>,
-    /// Submissions to the write-ahead log. They become durable in order.
-    submitted: u64,
-    durable: u64,
-    /// The log trimmer waits until this submission, which holds the replicas' metadata, is durable.
-    trimming: Option<(u64, Trimmer)>,
-}
-
-impl Checkpoints {
-    pub(super) fn new(unapplied_bytes_max: usize) -> Checkpoints {
-        Checkpoints { backlog: ApplyBacklog::new(unapplied_bytes_max), submitted: 0, durable: 0, trimming: None }
-    }
-
-    pub(super) fn backlog(&self) -> &ApplyBacklog<Waiter> {
-        &self.backlog
-    }
-
-    pub(super) fn count_submission(&mut self) {
-        self.submitted += 1;
-    }
-
-    /// Counts the replica's changes that the engine lacks.
-    pub(super) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica, now: Moment) {
-        let bytes = hosted.replica.unapplied_bytes();
-        if bytes != hosted.unapplied_bytes {
-            self.backlog.count(hosted.unapplied_bytes, bytes, now);
-            hosted.unapplied_bytes = bytes;
-        }
-        if bytes > 0 && !hosted.in_backlog {
-            hosted.in_backlog = true;
-            self.backlog.slots.push(slot);
-        }
-    }
-}
 
 impl Shard {
     pub(super) fn apply_committed(&mut self, portion: Portion, done: Waiter) {

@@ -1,24 +1,13 @@
 //! Keeps the timers of keys, and proposes to delete those whose time is over.
 
-use super::expiry_pace::ExpiryPace;
-use super::expiry_timers::ExpiryTimers;
+pub(super) mod state;
+
 use super::worker::Shard;
 use crate::basics::clock::Moment;
 use bytes::Bytes;
 use engine::{EngineError, Keyspace};
 use replcore::Event;
 use types::{RecordKey, RecordKind, Seq};
-
-pub(super) struct Expiry {
-    pub(super) timers: ExpiryTimers,
-    pace: ExpiryPace,
-}
-
-impl Expiry {
-    pub(super) fn new(timers: ExpiryTimers) -> Expiry {
-        Expiry { timers, pace: ExpiryPace::default() }
-    }
-}
 
 impl Shard {
     pub(super) fn start_timer(&mut self, slot: usize, key: &Bytes, expiry: types::Expiry) {

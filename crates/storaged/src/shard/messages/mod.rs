@@ -1,27 +1,12 @@
 //! Messages from peers, and between the primaries of partitions.
 
+pub(super) mod state;
+
 use super::worker::Shard;
-use crate::mail::outbox::peer::DeliveryPeriod;
 use crate::mail::shard_inbox::Completion;
 use crate::shard::withheld_data::without_entries;
-use replcore::{
-    Body, CountAnswer, Event, Message, NodeRounds, PromiseCount, TransactionMessage, Verdict, check_message,
-};
-use std::collections::BTreeMap;
+use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
 use types::{NodeId, PartitionId};
-
-#[derive(Default)]
-pub(super) struct Peers {
-    /// As the replicas know them; `None`: down.
-    periods: BTreeMap<NodeId, Option<DeliveryPeriod>>,
-    rounds: NodeRounds,
-}
-
-impl Peers {
-    pub(super) fn down(&self) -> Vec<NodeId> {
-        self.periods.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect()
-    }
-}
 
 impl Shard {
     pub(super) fn on_message(&mut self, from: NodeId, partition: PartitionId, message: Message) {

@@ -1,16 +1,16 @@
 //! Clients' requests on their way to the replicas, and the answers on their way back.
 
+pub(super) mod state;
+
 use super::partition_state::PartitionState;
-use super::pending_requests::{PendingRequest, PendingRequests, ReadKeys};
-use super::ticks::TICK_MS;
-use super::waiting_room::{News, Parked, Reason, WaitingRoom};
+use super::pending_requests::{PendingRequest, ReadKeys};
+use super::waiting_room::{News, Parked, Reason};
 use super::worker::{BURST_BYTES_MAX, Shard};
-use crate::basics::clock::Moment;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::reply_to::{ReplyTo, refusal};
 use crate::mail::reports::request_counts::Answered;
 use crate::mail::shard_inbox::{HeldPartition, HeldWrites};
-use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
+use crate::store::engine_threads::prefetcher::Prefetch;
 use door::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
@@ -18,9 +18,6 @@ use replcore::{Answer, Event, Proposal, RoleSummary, Token, TransactionProposal}
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
-
-/// When the node stops, pending requests may still be answered for this long.
-const STOP_MAX_MS: u64 = 500;
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
 const DIRECTORY_LOST: &str =
@@ -34,51 +31,6 @@ enum Verdict {
     Prefetch(Prefetch),
     /// With an explanation, unless the code says enough.
     Refuse(ErrorCode, Option<&'static str>),
-}
-
-pub(super) struct Requests {
-    /// Those that no replica has seen yet.
-    waiting: WaitingRoom,
-    /// Those that wait for their replica's answer.
-    pending: PendingRequests,
-    /// When the shard ends, once the node is told to stop.
-    stops_at: Option<Moment>,
-}
-
-impl Requests {
-    pub(super) fn new(prefetcher: Prefetcher) -> Requests {
-        Requests { waiting: WaitingRoom::new(prefetcher), pending: PendingRequests::default(), stops_at: None }
-    }
-
-    pub(super) fn pending(&self) -> &PendingRequests {
-        &self.pending
-    }
-
-    pub(super) fn want_ticks(&self) -> bool {
-        !self.pending.is_empty() || !self.waiting.is_empty() || self.is_stopping()
-    }
-
-    /// When the waiting room needs a look.
-    pub(super) fn next_due(&self, now: Moment) -> Option<Moment> {
-        self.waiting.next_due(now)
-    }
-
-    pub(super) fn stop(&mut self, now: Moment) {
-        let latest = now.after_ms(STOP_MAX_MS);
-        self.stops_at = Some(latest.after_ms(10 * TICK_MS));
-        self.pending.expire_by(latest);
-        self.waiting.hold_for(None, now);
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.stops_at.is_some()
-    }
-
-    pub(super) fn has_stopped(&self, now: Moment) -> bool {
-        let is_idle = || self.pending.is_empty() && self.waiting.is_idle();
-        // Waiting requests are refused in the next bursts, however late it is.
-        self.stops_at.is_some_and(|latest| is_idle() || now >= latest && self.waiting.is_empty())
-    }
 }
 
 impl Shard {

@@ -2,37 +2,19 @@
 //!
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
-use super::hosted_replica::HostedReplica;
+pub(super) mod state;
+
 use super::worker::Shard;
-use crate::basics::clock::Moment;
 use crate::mail::reports::doubts::DOUBTS_MAX;
 use crate::mail::reports::serving::Followers;
 use replcore::{DoubtStage, Event, InDoubt};
+use state::TICK_MS;
 use types::PartitionId;
 
-/// How often deadlines are checked, and replicas that ask for ticks get one.
-pub(super) const TICK_MS: u64 = 20;
 /// Followers that are behind are reported every so many ticks.
 const REPORT_EVERY_TICKS: u64 = 25;
 /// A transaction that is not over after so many ticks is in doubt.
 const DOUBT_TICKS: u64 = 50;
-
-#[derive(Debug, Default)]
-pub(super) struct Ticker {
-    /// Slots of the replicas that want ticks.
-    slots: Vec<usize>,
-    last: Moment,
-    count: u64,
-}
-
-impl Ticker {
-    pub(super) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica) {
-        if !hosted.ticking && hosted.replica.needs_tick() {
-            hosted.ticking = true;
-            self.slots.push(slot);
-        }
-    }
-}
 
 impl Shard {
     /// Whether a replica, a request or waiting changes need the ticker.

@@ -19,15 +19,10 @@ pub(crate) struct TestCluster {
 impl TestCluster {
     /// Starts `count` nodes, and waits for the first partition map.
     pub(crate) async fn start(count: usize, partitions: u32) -> TestCluster {
-        TestCluster::start_under(FakeLeaders::new(count, partitions), count).await
+        TestCluster::start_with(FakeLeaders::new(count, partitions), count, |_, config| config).await
     }
 
-    /// Starts as many nodes as the viewleader expects.
-    pub(crate) async fn start_under(leaders: FakeLeaders, count: usize) -> TestCluster {
-        TestCluster::start_with(leaders, count, |_, config| config).await
-    }
-
-    /// As [`TestCluster::start_under`], with other settings. Nodes are counted from 0.
+    /// As [`TestCluster::start`], with other settings. Nodes are counted from 0.
     pub(crate) async fn start_with(
         leaders: FakeLeaders,
         count: usize,

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::CancellationToken;
@@ -44,18 +44,12 @@ struct Shared {
     tokens_issued: AtomicU64,
     /// This node gets no more views, although its session goes on.
     uninformed: Mutex<Option<NodeId>>,
-    /// Nodes reach each other only with gRPC, like those of an earlier version.
-    only_grpc: bool,
     users: watch::Sender<Arc<Users>>,
 }
 
 impl FakeLeaders {
     /// Makes its first partition map when `expected` nodes have registered.
     pub(crate) fn new(expected: usize, partitions: u32) -> FakeLeaders {
-        FakeLeaders::with(expected, partitions, false)
-    }
-
-    pub(crate) fn with(expected: usize, partitions: u32, only_grpc: bool) -> FakeLeaders {
         let view = View::new(CLUSTER, PartitionCount::new(partitions).unwrap().with_hash_tags(), 3);
         let shared = Shared {
             expected,
@@ -68,7 +62,6 @@ impl FakeLeaders {
             ended_grants: Mutex::default(),
             tokens_issued: AtomicU64::new(0),
             uninformed: Mutex::default(),
-            only_grpc,
             users: watch::Sender::default(),
         };
         FakeLeaders { shared: Arc::new(shared), stop: CancellationToken::new() }
@@ -200,12 +193,10 @@ impl FakeLeaders {
             return Err(error(ErrorCode::Refused, "this directory is an older copy; start with an empty one"));
         }
         let node = NodeId(if register.node == 0 { self.view().nodes.len() as u64 + 1 } else { register.node });
-        let address = &register.address;
-        let address = if self.shared.only_grpc { grpc_only(address) } else { address.clone() };
         let accepted_at = self.change(|view| {
             let info = NodeInfo {
                 id: node,
-                address,
+                address: register.address.clone(),
                 http_address: register.http_address.clone(),
                 zone: register.zone.clone(),
                 weight: register.weight,
@@ -328,27 +319,6 @@ impl FakeLeaders {
         self.shared.heard_news.send_modify(|count| *count += 1);
         answer
     }
-}
-
-/// Returns an address that leads to `node`, but only for gRPC connections. Others are closed.
-fn grpc_only(node: &str) -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.set_nonblocking(true).unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let (listener, node) = (TcpListener::from_std(listener).unwrap(), node.to_owned());
-    tokio::spawn(async move {
-        while let Ok((mut connection, _)) = listener.accept().await {
-            let node = node.clone();
-            tokio::spawn(async move {
-                let mut first = [0];
-                if connection.peek(&mut first).await.is_ok() && first == *b"P" {
-                    let mut node = TcpStream::connect(node).await.unwrap();
-                    tokio::io::copy_bidirectional(&mut connection, &mut node).await.ok();
-                }
-            });
-        }
-    });
-    address
 }
 
 type Answers<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;

@@ -1,0 +1,19 @@
+//! What a shard knows of its peers.
+
+use crate::mail::outbox::peer::DeliveryPeriod;
+use replcore::NodeRounds;
+use std::collections::BTreeMap;
+use types::NodeId;
+
+#[derive(Default)]
+pub(in crate::shard) struct Peers {
+    /// As the replicas know them; `None`: down.
+    pub(super) periods: BTreeMap<NodeId, Option<DeliveryPeriod>>,
+    pub(super) rounds: NodeRounds,
+}
+
+impl Peers {
+    pub(in crate::shard) fn down(&self) -> Vec<NodeId> {
+        self.periods.iter().filter(|(_, period)| period.is_none()).map(|(peer, _)| *peer).collect()
+    }
+}

@@ -1,0 +1,24 @@
+//! When a shard ticks, and which of its replicas want ticks.
+
+use crate::basics::clock::Moment;
+use crate::shard::hosted_replica::HostedReplica;
+
+/// How often deadlines are checked, and replicas that ask for ticks get one.
+pub(in crate::shard) const TICK_MS: u64 = 20;
+
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Ticker {
+    /// Slots of the replicas that want ticks.
+    pub(super) slots: Vec<usize>,
+    pub(super) last: Moment,
+    pub(super) count: u64,
+}
+
+impl Ticker {
+    pub(in crate::shard) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica) {
+        if !hosted.ticking && hosted.replica.needs_tick() {
+            hosted.ticking = true;
+            self.slots.push(slot);
+        }
+    }
+}
