@@ -33,7 +33,7 @@ fn every_catcher_exists() {
 fn source_of(package: &str) -> String {
     let mut files = BTreeSet::new();
     for directory in ["crates", "tests"].map(|parent| workspace().join(parent).join(package)) {
-        scratch::find_files(&directory, &directory, &mut files).unwrap();
+        scratch::find_files(&directory, &directory, &mut files).expect("the sources can be listed");
     }
     files.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect()
 }
