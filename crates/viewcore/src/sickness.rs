@@ -138,7 +138,7 @@ impl Sicknesses {
         (chart.troubles, chart.stuck_followers) = (symptoms.troubles, symptoms.stuck_followers);
     }
 
-    /// A running node wants a new session. Without one, nobody hears whether its complaints still hold.
+    /// A running node wants a new session. Without one, the leader cannot know whether its complaints still hold.
     pub(crate) fn knocked(&mut self, node: NodeId, troubles: Vec<Trouble>, now_ms: u64) {
         self.heartbeat(node, Symptoms { troubles, ..Symptoms::default() }, now_ms);
     }

@@ -10,7 +10,7 @@ use crate::network::places::{Places, open_connections};
 use crate::observation::audit::AuditLog;
 use futures::future::BoxFuture;
 use futures::stream;
-use futures::{Stream, TryFutureExt};
+use futures::{Stream, StreamExt, TryFutureExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,6 +19,7 @@ use std::time::Duration;
 use tls::{Credentials, Protocol};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
 pub use crate::network::bounded_stream::Limits;
@@ -32,7 +33,7 @@ const ENCRYPTED_PORT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/p
 const ENCRYPTED_REDIS_PORT: &[u8] = b"-ERR this port is encrypted; connect with TLS, for example rediss://\r\n";
 
 /// Hundreds of nodes and thousands of clients need one or two connections each.
-pub const GRPC: Limits = Limits {
+const GRPC: Limits = Limits {
     connections_max: 8192,
     idle_max: Duration::from_secs(10),
     bytes_are_use: false,
@@ -84,6 +85,23 @@ pub fn accept(
     })
 }
 
+/// As [`accept`], but a connection comes only after its handshake and its first byte. Until then, it takes a fraction of the memory
+/// that a gRPC server would give it.
+pub fn accept_grpc(
+    listener: TcpListener,
+    credentials: Credentials,
+    audit: AuditLog,
+) -> impl Stream<Item = io::Result<Connection>> + Send + 'static {
+    let begin = |connection: io::Result<Connection>| async {
+        let mut connection = connection.ok()?;
+        connection.first_byte().await.is_ok().then_some(connection)
+    };
+    accept(listener, GRPC, credentials, audit)
+        .map(move |connection| AbortOnDropHandle::new(tokio::spawn(begin(connection))))
+        .buffer_unordered(usize::MAX)
+        .filter_map(|begun| std::future::ready(begun.ok().flatten().map(Ok)))
+}
+
 /// How many files the process may open, after raising the limit as far as the system allows without asking.
 pub fn files_max() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -132,7 +150,7 @@ impl Connection {
         Connection { state: State::Open(stream), handle, unread: None }
     }
 
-    /// Waits for the first byte that the client sends. It stays unread, so that it can decide who reads it.
+    /// Waits for the first byte that the client sends. It stays unread.
     ///
     /// # Errors
     /// If the client closes the connection, sends nothing, or is refused.

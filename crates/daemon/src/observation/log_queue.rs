@@ -1,4 +1,4 @@
-//! Keeps a log that nobody reads from stopping the server. Lines wait in a queue, and a thread of their own writes them. If the
+//! Keeps a stalled reader of the log from stopping the server. Lines wait in a queue, and a thread of their own writes them. If the
 //! queue is full, new lines are dropped and counted.
 
 use std::io::{self, Write};

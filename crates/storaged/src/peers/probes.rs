@@ -27,7 +27,7 @@ const HURRIED_PROBE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// A stream that is silent for this long may be stuck behind a large packet.
 const STREAM_SILENCE_MAX: Duration = Duration::from_millis(300);
-/// Counted in looks, so that time in which this process doesn't run counts against nobody.
+/// Counted in looks, so that time in which this process doesn't run counts against no peer.
 const UNANSWERED_LOOKS_MAX: u32 = 7;
 
 /// A start of a node at an address. Any change is a new beginning.

@@ -20,7 +20,7 @@ pub(super) async fn watch(health: Health, calendar: Calendar, routes: Routes) {
     }
 }
 
-/// P30 (agreed time). Nobody knows whose clock is wrong, so none is named.
+/// P30 (agreed time). It is unknown whose clock is wrong, so none is named.
 fn doubtful(time: Time) -> Option<Trouble> {
     if !time.is_settled {
         let what = "it can't tell the time, and refuses requests that depend on a TTL; start the missing servers, or compare \

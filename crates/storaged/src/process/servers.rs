@@ -93,7 +93,7 @@ impl Servers {
         let mut tasks = JoinSet::new();
         let address = grpc_listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let audit = gate.audit();
-        let accepted = connections::accept(grpc_listener, connections::GRPC, credentials.clone(), audit.clone());
+        let accepted = connections::accept_grpc(grpc_listener, credentials.clone(), audit.clone());
         if let Some(port) = redis {
             let serving = redis_front::serve(port, door, gate.clone(), credentials.clone(), stop.clone());
             tasks.spawn(async move {

@@ -6,7 +6,7 @@
 //!
 //! P39 (an address is no identity): a group that has moved may be a copy, and the original may still run at the old addresses. So
 //! a member forgets the addresses that are not on its new list. If most members have moved, the group also forgets those of the
-//! storage nodes. Until that is done, a member that has moved shows nobody the view.
+//! storage nodes. Until that is done, a member that has moved publishes no view.
 
 use super::Group;
 use super::member_list::{MemberList, MemberNode};

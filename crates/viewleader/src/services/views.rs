@@ -15,7 +15,7 @@ const UPDATES_WAITING_MAX: usize = 2;
 const MOVING: &str = "this viewleader has a new address, and waits for a majority of the others";
 
 impl LeadersService {
-    /// P39 (an address is no identity): nobody may learn the addresses in the view before the move is recorded.
+    /// P39 (an address is no identity): no client may learn the addresses in the view before the move is recorded.
     pub(super) fn check_not_moving(&self) -> Result<(), Status> {
         if self.group.is_moving() { Err(Status::unavailable(MOVING)) } else { Ok(()) }
     }

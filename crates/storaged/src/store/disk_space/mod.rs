@@ -66,7 +66,7 @@ pub(crate) enum Room {
 pub(crate) struct DiskSpace {
     /// On this node's own disk.
     pub(crate) here: Room,
-    /// How much can be written before `here` gets worse. A change of this alone wakes nobody.
+    /// How much can be written before `here` gets worse. A change of this alone wakes no task.
     pub(crate) spare_bytes: u64,
     /// A restart would not find the data directory. Then no room is left.
     pub(crate) is_lost: bool,
