@@ -64,7 +64,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nobody reads the log of {{ $labels.instance }}, so it drops lines"
-          runbook: docs/operations.md#nobody-reads-a-log
+          runbook: docs/operations.md#the-log-is-not-read
       - alert: RingleaderNodeDead
         expr: sum by (cluster, namespace) (viewleader_nodes{state="dead"}) > 0
         for: 2m
