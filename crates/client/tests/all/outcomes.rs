@@ -9,12 +9,31 @@ use types::{Condition, ErrorCode, PartitionId, View};
 use wire::v1;
 
 const LONG: Duration = Duration::from_secs(60);
+const ATTEMPTS_MAX: usize = 200;
 
 /// A client that gets its view from one viewleader.
 pub(crate) async fn client(views: &watch::Sender<View>, timeout: Duration) -> (Client, FakeServer) {
     let leader = viewleader(views);
-    let client = Client::connect(std::slice::from_ref(&leader.address), Options { timeout }).await.unwrap();
-    (client, leader)
+    let mut last = None;
+    // On a busy machine, a short timeout may end before the first view.
+    for _ in 0..ATTEMPTS_MAX {
+        match Client::connect(std::slice::from_ref(&leader.address), Options { timeout }).await {
+            Ok(client) => return (client, leader),
+            Err(error) => last = Some(error),
+        }
+    }
+    panic!("{last:?}")
+}
+
+/// The error of a put whose timeout did not cut off an attempt. That would rightly make its outcome unknown.
+async fn error_of_answered_put(client: &Client) -> Error {
+    for _ in 0..ATTEMPTS_MAX {
+        let error = client.put("k", "v", Condition::None).await.unwrap_err();
+        if !error.to_string().contains("in time") {
+            return error;
+        }
+    }
+    panic!("no put was answered in time")
 }
 
 /// Answers each attempt with the next entry, and all further ones with the last.
@@ -69,14 +88,14 @@ async fn a_write_that_was_always_refused_is_not_done() {
     let node = storage_node(1, |_| refused(ErrorCode::Unavailable));
     let (views, _) = watch::channel(view(1, &[(1, node.address())]));
     let (client, _leader) = client(&views, Duration::from_millis(50)).await;
-    let error = client.put("k", "v", Condition::None).await.unwrap_err();
+    let error = error_of_answered_put(&client).await;
     assert!(matches!(error, Error::NotDone { code: ErrorCode::Unavailable, .. }), "{error}");
     assert!(error.is_safe_to_retry());
 
     let unused = unused_address();
     views.send_replace(view(2, &[(1, &unused)]));
     let (client, _leader) = self::client(&views, Duration::from_millis(50)).await;
-    let error = client.put("k", "v", Condition::None).await.unwrap_err();
+    let error = error_of_answered_put(&client).await;
     assert!(matches!(error, Error::NotDone { .. }), "{error}");
     assert!(error.to_string().contains(&unused) && error.to_string().contains("refused"), "{error}");
 }
