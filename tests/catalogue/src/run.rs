@@ -187,7 +187,9 @@ fn find_reason(catcher: &Catcher, output: &str) -> Option<Caught> {
 /// As [`Programs::build`].
 pub fn check(copy: &Path, target: &Path) -> Result<()> {
     // With `--examples`, the dependencies have the features of the tests, so Cargo has checked them already.
-    cargo(copy, target, "check", ["--quiet", "--workspace", "--lib", "--examples"].into_iter()).map(drop)
+    // `fuzz` includes files of other crates, whose switches would not find their function there.
+    let arguments = ["--quiet", "--workspace", "--exclude", "fuzz", "--lib", "--examples"];
+    cargo(copy, target, "check", arguments.into_iter()).map(drop)
 }
 
 /// A program that Cargo has built.
