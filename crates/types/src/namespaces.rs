@@ -12,6 +12,17 @@ pub const ROOT: &str = "_etcd/{";
 pub const READ_ONLY: &str =
     "keys that begin with _etcd/{ belong to etcd namespaces; change those with etcdctl or dhtctl namespace";
 
+/// The last part of the key that says where a namespace's log ends.
+pub const HEAD: &str = "}/head";
+/// The authority that signs the certificates of tenants, with its private key. P40 (tenants): only operators may read it, and no
+/// scan or watch of a prefix shows it.
+pub const AUTHORITY: &str = "_etcd/{}/authority";
+
+/// Whether this is the key [`AUTHORITY`].
+pub fn is_secret(key: &[u8]) -> bool {
+    key == AUTHORITY.as_bytes()
+}
+
 /// Whether the key belongs to a namespace.
 pub fn contains(key: &[u8]) -> bool {
     key.starts_with(ROOT.as_bytes())

@@ -1,6 +1,7 @@
 //! Reads, writes, transactions, scans and watches. Begin with [`client`]; [`retry`] decides what the caller is told.
 
 pub(crate) mod client;
+mod heads;
 pub(crate) mod outcome;
 mod prefixes;
 mod request_clock;

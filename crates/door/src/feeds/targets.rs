@@ -15,6 +15,7 @@ pub fn covers(whole: &WatchTarget, part: &WatchTarget) -> bool {
         WatchTarget::Prefix(prefix) => namespaces::are_named_by(prefix),
     };
     match whole {
+        WatchTarget::Prefix(_) if namespaces::is_secret(names_of(part)) => whole == part,
         WatchTarget::Prefix(prefix) => {
             names_of(part).starts_with(prefix) && (!has_namespaces || namespaces::are_named_by(prefix))
         }

@@ -47,10 +47,14 @@ pub(crate) async fn begin(
             wire::requests::check_key(key).map_err(malformed)?;
             Filter::Key(Bytes::copy_from_slice(key))
         }
+        Some(v1::watch_request::Filter::Prefix(prefix)) if !first.suffix.is_empty() => {
+            wire::requests::check_key(&first.suffix).map_err(malformed)?;
+            Filter::Ends(Bytes::copy_from_slice(prefix), Bytes::copy_from_slice(&first.suffix))
+        }
         Some(v1::watch_request::Filter::Prefix(prefix)) => Filter::Prefix(Bytes::copy_from_slice(prefix)),
         None => Filter::Prefix(Default::default()),
     };
-    let (Filter::Key(names) | Filter::Prefix(names)) = filter.clone();
+    let (Filter::Key(names) | Filter::Prefix(names) | Filter::Ends(names, _)) = filter.clone();
     visitor.check(&Action::Watch(&names)).map_err(|denied| Status::permission_denied(denied.to_string()))?;
     let watcher = Arc::new(WatcherOutbox::new(filter));
     if !watcher.begin(first.subscriptions.len()) {

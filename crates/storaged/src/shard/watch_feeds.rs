@@ -275,7 +275,7 @@ impl Feed {
         self.fed = subscriber.told;
         match subscriber.watcher.filter() {
             Filter::Key(key) => self.keys.entry(key.clone()).or_default().push(subscriber),
-            Filter::Prefix(_) => self.prefixes.push(subscriber),
+            Filter::Prefix(_) | Filter::Ends(..) => self.prefixes.push(subscriber),
         }
     }
 }

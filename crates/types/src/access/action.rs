@@ -87,6 +87,9 @@ pub enum Denied {
 /// [`Denied`] names the first permission that is missing.
 pub fn may(user: &User, action: &Action<'_>) -> Result<(), Denied> {
     let needs = |permission, names: &[u8]| match user.permissions.allow(permission, names) {
+        true if namespaces::is_secret(names) && !user.permissions.allow(Permission::Operate, b"") => {
+            Err(not_allowed(user, Permission::Operate, b""))
+        }
         true => Ok(()),
         false => Err(not_allowed(user, permission, names)),
     };

@@ -4,10 +4,12 @@ use super::events::{EventBatch, WatchEvent, WatchTarget};
 use super::queue;
 use crate::error::Error;
 use crate::keys::client::Client;
+use crate::keys::outcome::Found;
 use crate::keys::scan::PAGE_RECORDS_WITH_LIFETIMES;
 use bytes::Bytes;
+use std::time::Duration;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
-use types::{Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
+use types::{ErrorCode, Page, PageItem, PageQuery, PartitionId, RecordKind, Seq};
 
 /// A page of initial values: it includes all changes up to `at` of keys up to `end`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,6 +62,25 @@ fn query(prefix: Bytes, after: Bytes, records_max: usize, with_lifetimes: bool) 
 pub(super) async fn current_position(client: &Client, partition: PartitionId) -> Result<StartPosition, Error> {
     let page = client.page(partition, query(Bytes::new(), Bytes::new(), 0, false)).await?;
     Ok(StartPosition { after: page.at, pages: InitialPages::default() })
+}
+
+/// Reports the heads of etcd namespaces, however long the partition is unavailable.
+pub(super) async fn report_heads(
+    client: &Client,
+    partition: PartitionId,
+    batches: &queue::Sender,
+) -> Result<StartPosition, Error> {
+    let (after, heads) = loop {
+        match client.heads_in(partition).await {
+            Ok(found) => break found,
+            Err(error @ Error::NotDone { code: ErrorCode::Refused, .. }) => return Err(error),
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    };
+    let present = |(key, Found { value, version })| WatchEvent::Present { key, value, version, lifetime: None };
+    let events = heads.into_iter().map(present).collect();
+    let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;
+    Ok(StartPosition { after, pages: InitialPages::default() })
 }
 
 /// Reports the current values.

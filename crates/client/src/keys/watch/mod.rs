@@ -58,6 +58,19 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`]; [`Error::NotDone`] before partitions are assigned.
     pub fn watch(&self, target: WatchTarget, from: WatchFrom) -> Result<Watch, Error> {
+        self.begin_watch(target, from, false)
+    }
+
+    /// Watches the heads of all [etcd namespaces](types::namespaces), beginning with their current values. A head may be reported
+    /// twice, and nodes of version 0.3 report other keys, too. An unavailable partition doesn't end this watch.
+    ///
+    /// # Errors
+    /// As [`Client::watch`].
+    pub fn watch_namespace_heads(&self) -> Result<Watch, Error> {
+        self.begin_watch(WatchTarget::Prefix(namespaces::ROOT.into()), WatchFrom::Current, true)
+    }
+
+    fn begin_watch(&self, target: WatchTarget, from: WatchFrom, only_heads: bool) -> Result<Watch, Error> {
         match &target {
             WatchTarget::Key(key) => check_key(key).map_err(|error| Error::Invalid(error.to_string()))?,
             WatchTarget::Prefix(prefix) if prefix.len() > KEY_BYTES_MAX => {
@@ -85,7 +98,7 @@ impl Client {
         };
         let (sender, batches) = queue::new();
         let subscriber = Subscriber::new(self.clone(), target, from, &partitions, sender);
-        let subscriber = tokio::spawn(subscriber.run());
+        let subscriber = tokio::spawn(subscriber.run(only_heads));
         Ok(Watch { batches, queue: VecDeque::new(), cursor, hiding_prefix, failure: None, subscriber })
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct Subscriber {
     /// Report current values first, and again if changes were lost.
     with_current: bool,
     with_lifetimes: bool,
+    /// Of the target, only the heads of etcd namespaces are wanted.
+    only_heads: bool,
     batches: queue::Sender,
     partitions: BTreeMap<PartitionId, Partition>,
     connections: BTreeMap<NodeId, NodeConnection>,
@@ -106,6 +108,7 @@ impl Subscriber {
             target,
             with_current,
             with_lifetimes,
+            only_heads: false,
             batches,
             partitions,
             connections: BTreeMap::new(),
@@ -121,7 +124,8 @@ impl Subscriber {
     }
 
     /// Runs until the watch is dropped or fails.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, only_heads: bool) {
+        self.only_heads = only_heads;
         let _ended = self.run_until_ended().await;
     }
 
@@ -180,14 +184,16 @@ impl Subscriber {
     // ------------------------------------------------------------------------------------------------ starting
 
     fn start_partitions(&mut self) {
-        let most = if self.with_current { VALUE_REQUESTS_MAX } else { POSITION_REQUESTS_MAX };
+        let most = if self.with_current && !self.only_heads { VALUE_REQUESTS_MAX } else { POSITION_REQUESTS_MAX };
         while self.starting.len() < most
             && let Some(id) = self.to_start.pop_front()
         {
             let (client, target, batches) = (self.client.clone(), self.target.clone(), self.batches.clone());
-            let (with_current, with_lifetimes) = (self.with_current, self.with_lifetimes);
+            let (with_current, with_lifetimes, only_heads) = (self.with_current, self.with_lifetimes, self.only_heads);
             self.starting.push(Box::pin(async move {
-                let position = if with_current {
+                let position = if only_heads {
+                    initial_values::report_heads(&client, id, &batches).await
+                } else if with_current {
                     initial_values::report_current_values(&client, &target, id, with_lifetimes, &batches).await
                 } else {
                     initial_values::current_position(&client, id).await
@@ -258,7 +264,8 @@ impl Subscriber {
             WatchTarget::Key(key) => v1::watch_request::Filter::Key(key.clone()),
             WatchTarget::Prefix(prefix) => v1::watch_request::Filter::Prefix(prefix.clone()),
         });
-        let request = v1::WatchRequest { cluster, filter, subscriptions };
+        let suffix = if self.only_heads { types::namespaces::HEAD } else { "" }.into();
+        let request = v1::WatchRequest { cluster, filter, subscriptions, suffix };
         if let Some(connection) = self.connections.get(&node) {
             connection.subscribe(request);
             return connection.number;

@@ -29,6 +29,8 @@ const SUBSCRIPTIONS_MAX: usize = 2 * PARTITIONS_MAX as usize;
 pub(crate) enum Filter {
     Key(Bytes),
     Prefix(Bytes),
+    /// A prefix and a suffix.
+    Ends(Bytes, Bytes),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +100,9 @@ impl WatcherOutbox {
     pub(crate) fn wants(&self, key: &[u8]) -> bool {
         match &self.filter {
             Filter::Key(watched) => key == watched,
+            _ if types::namespaces::is_secret(key) => false,
             Filter::Prefix(prefix) => key.starts_with(prefix),
+            Filter::Ends(prefix, suffix) => key.starts_with(prefix) && key.ends_with(suffix),
         }
     }
 

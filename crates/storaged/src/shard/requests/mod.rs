@@ -236,6 +236,7 @@ impl Shard {
             }
             Answer::Page(page) => {
                 let now_ms = self.context.clock.calendar_ms();
+                page.items.retain(|item| !types::namespaces::is_secret(&item.name));
                 page.items.iter_mut().for_each(|item| item.lifetime = item.lifetime.map(|it| it.left_at(now_ms)));
             }
             _ => {}
