@@ -33,6 +33,17 @@ macro_rules! answers {
 answers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, WatchResponse);
 answers!(LeaseGrantResponse, LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 answers!(MemberListResponse, AlarmResponse, StatusResponse, AuthenticateResponse);
+answers!(AuthResponse, AuthStatusResponse, AuthUsersResponse, AuthRolesResponse, AuthPermissionsResponse);
+
+impl User {
+    pub fn has_role(&self, role: &str) -> bool {
+        self.roles.iter().any(|own| own == role)
+    }
+
+    pub fn has_password(&self) -> bool {
+        !self.options.is_some_and(|options| options.no_password)
+    }
+}
 
 impl KeyValue {
     pub fn is_deletion(&self) -> bool {

@@ -73,7 +73,8 @@ pub async fn copy(
     Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
     // Running fronts find no such slot, and load the checkpoint.
     head.end = head.end.after(&[]);
-    (head.settings, head.revision, head.used_bytes) = (settings, state.revision, state.bytes());
+    head.settings = settings;
+    head.describe(&state, 0);
     head.checkpoint = log.save(head.id, head.end, state).await?;
     match log.swap(head, Bytes::new(), Precedence::First).await? {
         Swap::Done { .. } => Ok(copied),
@@ -96,14 +97,18 @@ fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
 }
 
-impl Remote {
-    async fn connect(source: &Source) -> Result<Remote, String> {
-        let (scheme, address) = source.url.trim_end_matches('/').split_once("://").unwrap_or(("", &source.url));
+impl Source {
+    /// Connects, without logging in.
+    ///
+    /// # Errors
+    /// One line that says why that has failed.
+    pub async fn channel(&self) -> Result<Channel, String> {
+        let (scheme, address) = self.url.trim_end_matches('/').split_once("://").unwrap_or(("", &self.url));
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).map_err(|_| "write it as http://HOST:PORT")?;
         let endpoint = endpoint.timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
-        let channel = if scheme == "https" || (scheme.is_empty() && source.tls.authority.is_some()) {
-            let files = source.tls.clone();
+        let channel = if scheme == "https" || (scheme.is_empty() && self.tls.authority.is_some()) {
+            let files = self.tls.clone();
             let connect = move |uri: Uri| {
                 let files = files.clone();
                 async move {
@@ -116,7 +121,13 @@ impl Remote {
         } else {
             endpoint.connect().await
         };
-        let mut remote = Remote { channel: channel.map_err(|error| cause(&error))?, token: None };
+        channel.map_err(|error| cause(&error))
+    }
+}
+
+impl Remote {
+    async fn connect(source: &Source) -> Result<Remote, String> {
+        let mut remote = Remote { channel: source.channel().await?, token: None };
         if let Some((name, password)) = source.user.clone() {
             let answer =
                 AuthClient::new(remote.channel.clone()).authenticate(AuthenticateRequest { name, password }).await;

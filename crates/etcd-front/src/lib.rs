@@ -7,10 +7,10 @@
 //!                            machine
 //! ```
 //!
-//! - `machine`: keys with their history, leases and watchers. It has no I/O, clocks or randomness.
+//! - `machine`: keys with their history, leases, watchers, users and roles. It has no I/O, clocks or randomness.
 //! - `storage`: a namespace as ordinary keys: a head, a log and a checkpoint.
 //! - `namespace`: keeps the machine of one namespace in step with its log.
-//! - `server`: ports, protocols, permissions and limits.
+//! - `server`: ports, protocols, permissions, limits and metrics, and which namespaces are in memory.
 //!
 //! Any number of fronts may serve a namespace, and they never talk to each other. P36 (etcd namespaces) has the rules that make
 //! this safe.
@@ -26,5 +26,5 @@ mod storage;
 
 pub use copy::{Copied, Source, copy};
 pub use namespace::MEMORY_BYTES_MIN;
-pub use server::{Config, Front, Port};
-pub use storage::{Error, Name, Namespaces, Part, Settings, Summary};
+pub use server::{Config, Front, Port, Tenants};
+pub use storage::{Credential, Error, Name, Namespaces, Part, Settings, Summary};

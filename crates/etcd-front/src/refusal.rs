@@ -46,6 +46,28 @@ pub(crate) enum Refusal {
     InvalidToken,
     #[error("etcdserver: permission denied")]
     PermissionDenied,
+    #[error("etcdserver: root user does not exist")]
+    NoRootUser,
+    #[error("etcdserver: root user does not have root role")]
+    NoRootRole,
+    #[error("etcdserver: user name already exists")]
+    UserExists,
+    #[error("etcdserver: user name not found")]
+    UserNotFound,
+    #[error("etcdserver: role name already exists")]
+    RoleExists,
+    #[error("etcdserver: role name not found")]
+    RoleNotFound,
+    #[error("etcdserver: role name is empty")]
+    RoleEmpty,
+    #[error("etcdserver: role is not granted to the user")]
+    RoleNotGranted,
+    #[error("etcdserver: permission not given")]
+    PermissionNotGiven,
+    #[error("etcdserver: permission is not granted to the role")]
+    PermissionNotGranted,
+    #[error("etcdserver: invalid auth management")]
+    InvalidManagement,
     #[error("etcdserver: no leader")]
     NoLeader,
     /// A write may or may not take effect.
@@ -58,6 +80,8 @@ pub(crate) enum Refusal {
         "the front has no memory left for this namespace; compact it, delete keys, or give the fronts more --memory"
     )]
     NoMemory,
+    #[error("{0}; an operator issues certificates with: dhtctl namespace credentials")]
+    Uncertified(&'static str),
     #[error("the request is malformed: {0}")]
     Malformed(String),
     #[error("Ringleader's etcd front does not support {0}; see docs/etcd.md")]
@@ -76,13 +100,15 @@ impl Refusal {
         use Refusal::*;
         match self {
             EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey | InvalidSort
-            | RequestTooLarge | UserEmpty | AuthenticationFailed | Malformed(_) => Code::InvalidArgument,
+            | RequestTooLarge | UserEmpty | AuthenticationFailed | RoleEmpty | PermissionNotGiven
+            | InvalidManagement | Malformed(_) => Code::InvalidArgument,
             Compacted | FutureRevision | TtlTooLarge => Code::OutOfRange,
             NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooMuchWork => Code::ResourceExhausted,
             LeaseNotFound => Code::NotFound,
-            LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
+            NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
+            | PermissionNotGranted | LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
             InvalidToken => Code::Unauthenticated,
-            PermissionDenied => Code::PermissionDenied,
+            PermissionDenied | Uncertified(_) => Code::PermissionDenied,
             NoLeader | Timeout => Code::Unavailable,
             Unimplemented(_) => Code::Unimplemented,
         }

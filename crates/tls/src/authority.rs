@@ -98,25 +98,9 @@ impl Authority {
         if request.public_key.len() != PUBLIC_KEY_BYTES || request.public_key.first() != Some(&4) {
             return Err(Error::PublicKey);
         }
-        let mut serial = [0; 16];
-        ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut serial).map_err(|_| Error::Random)?;
-        let mut names = vec![SanType::URI(request.identity.uri(self.cluster).try_into()?)];
-        for host in request.hosts {
-            names.push(match host.parse::<IpAddr>() {
-                Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(host.as_str().try_into()?),
-            });
-        }
-        let mut params = CertificateParams::default();
-        params.not_before = moment(now_s, -1, CLOCKS_DIFFER_MAX);
-        params.not_after = moment(now_s, 1, request.valid);
-        params.serial_number = Some(SerialNumber::from(serial.to_vec()));
-        params.subject_alt_names = names;
-        params.distinguished_name = common_name(&request.identity.to_string());
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let mut params = holder(&request.identity.to_string(), request.hosts, request.valid, now_s)?;
+        params.subject_alt_names.insert(0, SanType::URI(request.identity.uri(self.cluster).try_into()?));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(self::params(self.cluster)?, signing_key(&self.key)?);
         Ok(params.signed_by(&HolderKey(request.public_key), &issuer)?.der().to_vec())
     }
@@ -136,6 +120,27 @@ impl Authority {
     }
 }
 
+/// What all certificates have that are no authority's.
+pub(crate) fn holder(name: &str, hosts: &[String], valid: Duration, now_s: u64) -> Result<CertificateParams, Error> {
+    let mut serial = [0; 16];
+    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut serial).map_err(|_| Error::Random)?;
+    let mut params = CertificateParams::default();
+    for host in hosts {
+        params.subject_alt_names.push(match host.parse::<IpAddr>() {
+            Ok(address) => SanType::IpAddress(address),
+            Err(_) => SanType::DnsName(host.as_str().try_into()?),
+        });
+    }
+    params.not_before = moment(now_s, -1, CLOCKS_DIFFER_MAX);
+    params.not_after = moment(now_s, 1, valid);
+    params.serial_number = Some(SerialNumber::from(serial.to_vec()));
+    params.distinguished_name = common_name(name);
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}
+
 /// The same for all authorities of a cluster, except for the time.
 fn params(cluster: ClusterId) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::default();
@@ -146,18 +151,18 @@ fn params(cluster: ClusterId) -> Result<CertificateParams, Error> {
     Ok(params)
 }
 
-fn common_name(name: &str) -> DistinguishedName {
+pub(crate) fn common_name(name: &str) -> DistinguishedName {
     let mut distinguished_name = DistinguishedName::new();
     distinguished_name.push(DnType::CommonName, name);
     distinguished_name
 }
 
-fn signing_key(key: &PrivateKey) -> Result<KeyPair, Error> {
+pub(crate) fn signing_key(key: &PrivateKey) -> Result<KeyPair, Error> {
     Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(key.pkcs8()), &PKCS_ECDSA_P256_SHA256)?)
 }
 
 /// A time before or after `now_s`.
-fn moment(now_s: u64, direction: i64, distance: Duration) -> OffsetDateTime {
+pub(crate) fn moment(now_s: u64, direction: i64, distance: Duration) -> OffsetDateTime {
     let seconds = i64::try_from(now_s).unwrap_or(i64::MAX).saturating_add(direction * distance.as_secs() as i64);
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

@@ -21,7 +21,9 @@ const EXTENSIONS: u8 = 0xa3;
 /// Within the alternative names.
 const URI: u8 = 0x86;
 /// 2.5.4.3
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+pub(crate) const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+/// 2.5.4.11
+pub(crate) const UNIT_NAME: &[u8] = &[0x55, 0x04, 0x0b];
 /// 2.5.29.17
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 
@@ -129,8 +131,8 @@ fn fields(der: &[u8]) -> Option<(&str, u64, u64)> {
     }
 }
 
-/// The common name of any certificate's subject.
-pub(crate) fn common_name(der: &[u8]) -> Option<&str> {
+/// One part of any certificate's subject.
+pub(crate) fn subject<'a>(der: &'a [u8], part: &[u8]) -> Option<&'a str> {
     let mut content = Values(Values(Values(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
     // Serial number, algorithm, issuer and validity come first.
     for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE, SEQUENCE] {
@@ -139,7 +141,7 @@ pub(crate) fn common_name(der: &[u8]) -> Option<&str> {
     let mut subject = Values(content.expect(SEQUENCE)?);
     loop {
         let mut attribute = Values(Values(subject.expect(SET)?).expect(SEQUENCE)?);
-        if attribute.expect(OBJECT_ID)? == COMMON_NAME {
+        if attribute.expect(OBJECT_ID)? == part {
             return std::str::from_utf8(attribute.next()?.1).ok();
         }
     }

@@ -3,8 +3,8 @@
 //! Clients of etcd load their certificates once, and can't follow the cluster's frequent renewals. Those of the versions 3.5.0 to
 //! 3.5.7 speak nothing newer than TLS 1.2.
 
-use crate::certificate::common_name;
 use crate::credentials::provider;
+use crate::tenant_authority::{Holder, Issued, TenantAuthority};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -79,19 +79,26 @@ impl CertificateFiles {
         Ok(config)
     }
 
-    fn server_config(&self) -> Result<Arc<ServerConfig>, String> {
-        let (chain, key) = self.own.as_ref().ok_or("a server needs a certificate and a key")?;
-        let clients = match &self.authority {
-            Some(path) => {
-                let verifier = WebPkiClientVerifier::builder_with_provider(read_roots(path)?, provider());
-                verifier.allow_unauthenticated().build().map_err(|error| unusable(path, error))?
+    fn server_config(&self, tenants: Option<&Tenants>) -> Result<Arc<ServerConfig>, String> {
+        let roots = tenants.map(|tenants| Ok(tenants.roots.clone())).or(self.authority.as_deref().map(read_roots));
+        let clients = match roots.transpose()? {
+            Some(roots) => {
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+                verifier.allow_unauthenticated().build().map_err(|error| error.to_string())?
             }
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13, &TLS12]);
         let builder = builder.map_err(|error| error.to_string())?.with_client_cert_verifier(clients);
-        let config = builder.with_single_cert(read_chain(chain)?, read_key(key)?);
-        let mut config = config.map_err(|error| unusable(chain, format!("{error}; is {} its key?", key.display())))?;
+        let mut config = match (&self.own, tenants) {
+            (Some((chain, key)), _) => builder
+                .with_single_cert(read_chain(chain)?, read_key(key)?)
+                .map_err(|error| unusable(chain, format!("{error}; is {} its key?", key.display())))?,
+            (None, Some(Tenants { own: Issued { certificate, key }, .. })) => builder
+                .with_single_cert(vec![certificate.to_vec().into()], PrivateKeyDer::Pkcs8(key.pkcs8().to_vec().into()))
+                .map_err(|error| error.to_string())?,
+            (None, None) => return Err("a server needs a certificate and a key".to_owned()),
+        };
         // Without resumption, each handshake checks the certificates.
         (config.send_tls13_tickets, config.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -104,10 +111,18 @@ impl CertificateFiles {
     }
 }
 
+/// Whom a port for tenants trusts, and what it shows if the operator has no certificate.
+#[derive(Debug)]
+struct Tenants {
+    roots: Arc<RootCertStore>,
+    own: Issued,
+}
+
 /// Accepts connections with HTTP/1 or HTTP/2. New connections use new files as soon as they fit together.
 #[derive(Debug)]
 pub struct FileAcceptor {
     files: CertificateFiles,
+    tenants: Option<Tenants>,
     loaded: Mutex<(Vec<Option<SystemTime>>, Arc<ServerConfig>)>,
 }
 
@@ -115,10 +130,33 @@ impl FileAcceptor {
     /// # Errors
     /// One line that names the file that can't be used.
     pub fn new(files: CertificateFiles) -> Result<FileAcceptor, String> {
-        Ok(FileAcceptor { loaded: Mutex::new((files.changed_at(), files.server_config()?)), files })
+        FileAcceptor::with(files, None)
     }
 
-    /// Also returns the common name in the client's certificate, if it has shown one. That may be empty.
+    /// Accepts only client certificates of `authority`. Without its `own` files, it shows a new certificate for `hosts`.
+    ///
+    /// # Errors
+    /// One line that says what can't be used.
+    pub fn for_tenants(
+        own: Option<(PathBuf, PathBuf)>,
+        authority: &TenantAuthority,
+        hosts: &[String],
+    ) -> Result<FileAcceptor, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.0.certificate.to_vec().into()).map_err(|error| error.to_string())?;
+        let issued = authority.issue_to_server(hosts, crate::clock::now_s()).map_err(|error| error.to_string())?;
+        FileAcceptor::with(
+            CertificateFiles { own, authority: None },
+            Some(Tenants { roots: roots.into(), own: issued }),
+        )
+    }
+
+    fn with(files: CertificateFiles, tenants: Option<Tenants>) -> Result<FileAcceptor, String> {
+        let loaded = Mutex::new((files.changed_at(), files.server_config(tenants.as_ref())?));
+        Ok(FileAcceptor { files, tenants, loaded })
+    }
+
+    /// Also returns what the client's certificate says, if it has shown one.
     /// `prefers_http1` counts for clients that offer both protocols.
     ///
     /// # Errors
@@ -127,15 +165,15 @@ impl FileAcceptor {
         &self,
         io: IO,
         prefers_http1: bool,
-    ) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<IO>, Option<String>)> {
+    ) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<IO>, Option<Holder>)> {
         let mut config = self.config();
         if prefers_http1 {
             Arc::make_mut(&mut config).alpn_protocols.reverse();
         }
         let stream = TlsAcceptor::from(config).accept(io).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let name = certificate.map(|certificate| common_name(certificate).unwrap_or_default().to_owned());
-        Ok((stream, name))
+        let holder = certificate.map(|certificate| Holder::of(certificate));
+        Ok((stream, holder))
     }
 
     fn config(&self) -> Arc<ServerConfig> {
@@ -143,7 +181,7 @@ impl FileAcceptor {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if loaded.0 != changed_at {
             loaded.0 = changed_at;
-            match self.files.server_config() {
+            match self.files.server_config(self.tenants.as_ref()) {
                 Ok(config) => loaded.1 = config,
                 Err(error) => tracing::warn!(error, "keeping the certificates that were read before"),
             }

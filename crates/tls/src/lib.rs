@@ -10,6 +10,7 @@
 //! - [`Stream`] is a connection, encrypted or not, whose other side is known: see [`Peer`].
 //! - [`JoinToken`] lets a new host find out that it talks to the right cluster, and the cluster that it may join.
 //! - [`CertificateFiles`] are an operator's own certificates, for programs that can't use those of the cluster.
+//! - [`TenantAuthority`] signs such certificates for the tenants of etcd fronts.
 //!
 //! This is the only crate that knows rustls and X.509. All connections use TLS 1.3.
 
@@ -30,6 +31,7 @@ mod private_key;
 mod refusal;
 mod socket;
 mod stream;
+mod tenant_authority;
 mod verifier;
 
 pub use authority::{Authority, Request};
@@ -46,3 +48,4 @@ pub use peer::Peer;
 pub use private_key::PrivateKey;
 pub use refusal::certificate_refusal;
 pub use stream::Stream;
+pub use tenant_authority::{Holder, Issued, TenantAuthority};

@@ -61,6 +61,64 @@ pub struct Task {
     pub trouble: Option<Trouble>,
     /// The task needs no program any more.
     pub is_done: bool,
+    /// Of a namespace. The viewleaders add up what its fronts report.
+    pub usage: Option<Usage>,
+}
+
+/// How full and how busy a namespace is. Rates and the latency are those of the last ten seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
+pub struct Usage {
+    /// What counts toward the quota.
+    pub used_bytes: u64,
+    /// The most that it may use.
+    pub quota_bytes: u64,
+    /// How many fronts have it in their memory.
+    pub loaded: u64,
+    /// Open connections of clients.
+    pub connections: u64,
+    /// Watchers on all of them.
+    pub watchers: u64,
+    /// Calls that change nothing.
+    pub reads_per_minute: u64,
+    /// Calls that may change something, and renewals of leases.
+    pub writes_per_minute: u64,
+    /// Calls that were delayed or refused because of a limit.
+    pub limited_per_minute: u64,
+    /// Of requests, answers and events.
+    pub bytes_per_second: u64,
+    /// 99 % of the calls took at most this long, at the slowest front. 0 without calls.
+    pub p99_us: u64,
+}
+
+impl Usage {
+    /// The usage of one namespace at two fronts.
+    #[must_use]
+    pub fn and(self, other: Usage) -> Usage {
+        Usage {
+            used_bytes: self.used_bytes.max(other.used_bytes),
+            quota_bytes: self.quota_bytes.max(other.quota_bytes),
+            loaded: self.loaded.saturating_add(other.loaded),
+            connections: self.connections.saturating_add(other.connections),
+            watchers: self.watchers.saturating_add(other.watchers),
+            reads_per_minute: self.reads_per_minute.saturating_add(other.reads_per_minute),
+            writes_per_minute: self.writes_per_minute.saturating_add(other.writes_per_minute),
+            limited_per_minute: self.limited_per_minute.saturating_add(other.limited_per_minute),
+            bytes_per_second: self.bytes_per_second.saturating_add(other.bytes_per_second),
+            p99_us: self.p99_us.max(other.p99_us),
+        }
+    }
+
+    /// Reads and writes.
+    pub fn calls_per_minute(&self) -> u64 {
+        self.reads_per_minute.saturating_add(self.writes_per_minute)
+    }
+}
+
+/// The names of the namespaces among these tasks, with their usage. The busiest comes first, and of idle ones the largest.
+pub fn busiest_namespaces(tasks: &[Task]) -> Vec<(&str, Usage)> {
+    let mut all: Vec<_> = tasks.iter().filter_map(|task| Some((task.name.as_str(), task.usage?))).collect();
+    all.sort_by_key(|(_, usage)| std::cmp::Reverse((usage.calls_per_minute(), usage.used_bytes)));
+    all
 }
 
 impl Task {
@@ -90,6 +148,8 @@ pub struct Program {
     pub kind: String,
     /// Where its clients reach it. Empty if it has none.
     pub address: String,
+    /// Where tenants reach a front. Empty if it has no port for them.
+    pub tenants_address: String,
     /// What it is working on.
     pub tasks: Vec<Task>,
     /// Its own troubles, apart from those of its tasks.
@@ -101,4 +161,9 @@ pub struct Program {
 impl Program {
     /// An etcd front.
     pub const FRONT: &str = "front";
+
+    /// The load of all its namespaces together. The sizes are those of the largest.
+    pub fn usage(&self) -> Usage {
+        self.tasks.iter().filter_map(|task| task.usage).fold(Usage::default(), Usage::and)
+    }
 }

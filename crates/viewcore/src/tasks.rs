@@ -7,8 +7,8 @@
 //! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use types::health::{Program, Severity, Task, Trouble};
+use std::collections::{BTreeMap, BTreeSet};
+use types::health::{Program, Severity, Task, Trouble, Usage};
 
 /// A program that has not reported for this long is gone.
 pub const SILENCE_MAX_MS: u64 = 8_000;
@@ -98,9 +98,10 @@ impl Programs {
         }
         self.0.remove(&program.id);
         let mut has_changed = false;
+        let staying = self.0.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
+        let shared: BTreeSet<_> = staying.flat_map(|(other, _)| &other.tasks).map(|it| (&it.kind, &it.name)).collect();
         for task in &program.tasks {
-            let is_same = |other: &Task| (&other.kind, &other.name) == (&task.kind, &task.name);
-            let is_shared = || self.0.values().any(|(other, _)| !other.is_leaving && other.tasks.iter().any(is_same));
+            let is_shared = || shared.contains(&(&task.kind, &task.name));
             has_changed |= match task.is_done {
                 true => roster.finish(task, calendar_ms),
                 false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, calendar_ms),
@@ -129,29 +130,31 @@ impl Programs {
         let mut reports: BTreeMap<(&str, &str), Vec<Report<'_>>> = BTreeMap::new();
         for program in self.running(now_ms) {
             for task in &program.tasks {
-                reports.entry((&task.kind, &task.name)).or_default().push((program, task.trouble.as_ref()));
+                reports.entry((&task.kind, &task.name)).or_default().push((program, task));
             }
         }
         let open = roster.entries().filter(|(_, _, entry)| entry.stage != Stage::Done);
         let task = |(kind, name, entry): (&String, &String, &Entry)| {
-            let trouble = match (kind.as_str(), reports.get(&(kind.as_str(), name.as_str()))) {
+            let reports = reports.get(&(kind.as_str(), name.as_str()));
+            let usage = reports.into_iter().flatten().filter_map(|(_, task)| task.usage).reduce(Usage::and);
+            let trouble = match (kind.as_str(), reports) {
                 (Task::RESTORE, _) => None,
                 (_, Some(reports)) => shared_trouble(&format!("{kind} {name}"), reports),
                 (Task::NAMESPACE, None) => without_front(name, entry.stage, has_listened),
                 // A later version knows what that means.
                 (_, None) => None,
             };
-            Task { note: entry.note.clone(), trouble, ..Task::new(kind, name) }
+            Task { note: entry.note.clone(), trouble, usage, ..Task::new(kind, name) }
         };
         open.map(task).collect()
     }
 }
 
-type Report<'a> = (&'a Program, Option<&'a Trouble>);
+type Report<'a> = (&'a Program, &'a Task);
 
 /// Users notice a disabled program only if all programs of the task are.
 fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
-    let troubles = || reports.iter().filter_map(|(program, trouble)| Some((program, (*trouble)?)));
+    let troubles = || reports.iter().filter_map(|(program, task)| Some((program, task.trouble.as_ref()?)));
     let (program, Trouble { severity, what }) = troubles().max_by_key(|(_, trouble)| trouble.severity)?;
     let disabled = troubles().filter(|(_, trouble)| trouble.severity == Severity::Disabling).count();
     Some(match disabled {
@@ -162,7 +165,7 @@ fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
 }
 
 fn without_front(name: &str, stage: Stage, has_listened: bool) -> Option<Trouble> {
-    let advice = format!("start one with `dhtctl etcd --namespace {name}`, or remove the namespace");
+    let advice = format!("start one with `dhtctl etcd --namespace {name}` or `--tenants`, or remove the namespace");
     match stage {
         Stage::Open if has_listened => {
             Some(Severity::Failure.because(format!("namespace {name} has lost all its fronts; {advice}")))

@@ -1,10 +1,10 @@
 //! Troubles, tasks and programs. Only people read them, so what is too long or too much is cut instead of refused.
 
-use crate::v1;
-use types::health::{Program, Severity, Task, Trouble};
+use crate::v1::{self, Usage as WireUsage};
+use types::health::{Program, Severity, Task, Trouble, Usage};
 
 const TROUBLES_MAX: usize = 16;
-const TASKS_MAX: usize = 4096;
+const TASKS_MAX: usize = 16_384;
 const NAME_BYTES_MAX: usize = 255;
 const TEXT_BYTES_MAX: usize = 1024;
 
@@ -47,6 +47,30 @@ impl From<Trouble> for v1::Trouble {
     }
 }
 
+macro_rules! usage_from {
+    ($from:ty, $to:ident) => {
+        impl From<$from> for $to {
+            fn from(usage: $from) -> $to {
+                $to {
+                    used_bytes: usage.used_bytes,
+                    quota_bytes: usage.quota_bytes,
+                    loaded: usage.loaded,
+                    connections: usage.connections,
+                    watchers: usage.watchers,
+                    reads_per_minute: usage.reads_per_minute,
+                    writes_per_minute: usage.writes_per_minute,
+                    limited_per_minute: usage.limited_per_minute,
+                    bytes_per_second: usage.bytes_per_second,
+                    p99_us: usage.p99_us,
+                }
+            }
+        }
+    };
+}
+
+usage_from!(WireUsage, Usage);
+usage_from!(Usage, WireUsage);
+
 impl From<v1::Task> for Task {
     fn from(task: v1::Task) -> Task {
         Task {
@@ -55,13 +79,14 @@ impl From<v1::Task> for Task {
             note: cut(task.note, TEXT_BYTES_MAX),
             trouble: task.trouble.map(Into::into),
             is_done: task.done,
+            usage: task.usage.map(Into::into),
         }
     }
 }
 
 impl From<Task> for v1::Task {
-    fn from(Task { kind, name, note, trouble, is_done }: Task) -> v1::Task {
-        v1::Task { kind, name, note, trouble: trouble.map(Into::into), done: is_done }
+    fn from(Task { kind, name, note, trouble, is_done, usage }: Task) -> v1::Task {
+        v1::Task { kind, name, note, trouble: trouble.map(Into::into), done: is_done, usage: usage.map(Into::into) }
     }
 }
 
@@ -71,6 +96,7 @@ impl From<v1::Program> for Program {
             id: program.id,
             kind: cut(program.kind, NAME_BYTES_MAX),
             address: cut(program.address, NAME_BYTES_MAX),
+            tenants_address: cut(program.tenants_address, NAME_BYTES_MAX),
             tasks: program.tasks.into_iter().take(TASKS_MAX).map(Into::into).collect(),
             troubles: troubles_from_wire(program.troubles),
             is_leaving: program.leaving,
@@ -79,8 +105,8 @@ impl From<v1::Program> for Program {
 }
 
 impl From<Program> for v1::Program {
-    fn from(Program { id, kind, address, tasks, troubles, is_leaving }: Program) -> v1::Program {
+    fn from(Program { id, kind, address, tenants_address, tasks, troubles, is_leaving }: Program) -> v1::Program {
         let (tasks, troubles) = (tasks.into_iter().map(Into::into).collect(), troubles_to_wire(troubles));
-        v1::Program { id, kind, address, tasks, troubles, leaving: is_leaving }
+        v1::Program { id, kind, address, tenants_address, tasks, troubles, leaving: is_leaving }
     }
 }

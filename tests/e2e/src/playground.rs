@@ -29,6 +29,9 @@ pub struct Process {
     pub http: String,
     /// Only storage nodes have a Redis port.
     pub redis: Option<String>,
+    /// Only fronts have these.
+    pub tenants: Option<String>,
+    pub metrics: Option<String>,
     pub data_dir: PathBuf,
 }
 

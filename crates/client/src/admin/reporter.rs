@@ -28,6 +28,13 @@ impl Reporter {
         }
     }
 
+    /// Also tells [`Program::tenants_address`].
+    #[must_use]
+    pub fn with_tenants_at(mut self, address: String) -> Reporter {
+        self.program.tenants_address = address;
+        self
+    }
+
     /// Reports once.
     ///
     /// # Errors

@@ -29,6 +29,31 @@ impl Durations {
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
+
+    /// How many are in each bucket.
+    pub fn counts(&self) -> Vec<u64> {
+        self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+    }
+
+    /// The end of the bucket that has the 99th percentile of all that was recorded after these [`Durations::counts`].
+    pub fn p99_since(&self, earlier: &[u64]) -> Duration {
+        let counts: Vec<u64> = self.counts().iter().zip(earlier).map(|(now, earlier)| now - earlier).collect();
+        let mut slower = counts.iter().sum::<u64>() / 100;
+        let bucket = counts.iter().rposition(|count| slower.checked_sub(*count).map(|rest| slower = rest).is_none());
+        Duration::from_secs_f64(bucket.map_or(0.0, |bucket| BUCKETS_S[bucket.min(BUCKETS_S.len() - 1)]))
+    }
+
+    /// Appends its lines in the Prometheus text format.
+    pub fn render(&self, name: &str, label: &str, text: &mut String) {
+        let mut count = 0;
+        let ends = BUCKETS_S.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
+        for (end, counted) in ends.zip(&self.counts) {
+            count += counted.load(Ordering::Relaxed);
+            let _infallible = writeln!(text, "{name}_bucket{{{label},le=\"{end}\"}} {count}");
+        }
+        let sum_s = self.sum_us.load(Ordering::Relaxed) as f64 / MICROSECONDS;
+        let _infallible = writeln!(text, "{name}_sum{{{label}}} {sum_s}\n{name}_count{{{label}}} {count}");
+    }
 }
 
 #[derive(Default)]
@@ -57,14 +82,7 @@ pub(crate) fn render() -> String {
         // Writing to a String never fails.
         let _infallible = writeln!(text, "# HELP {name} {}\n# TYPE {name} histogram", family.help);
         for (label, durations) in &family.members {
-            let mut count = 0;
-            let ends = BUCKETS_S.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
-            for (end, counted) in ends.zip(&durations.counts) {
-                count += counted.load(Ordering::Relaxed);
-                let _infallible = writeln!(text, "{name}_bucket{{{label},le=\"{end}\"}} {count}");
-            }
-            let sum_s = durations.sum_us.load(Ordering::Relaxed) as f64 / MICROSECONDS;
-            let _infallible = writeln!(text, "{name}_sum{{{label}}} {sum_s}\n{name}_count{{{label}}} {count}");
+            durations.render(name, label, &mut text);
         }
         text.push('\n');
     }
@@ -82,6 +100,9 @@ mod tests {
         for us in [100, 101, 2_000_000, 60_000_000] {
             reads.record(Duration::from_micros(us));
         }
+        assert_eq!(reads.p99_since(&[0; 17]), Duration::from_secs(10));
+        let earlier = reads.counts();
+        assert_eq!(reads.p99_since(&earlier), Duration::ZERO);
         let text = render();
         for line in [
             "# TYPE test_duration_seconds histogram",

@@ -21,7 +21,7 @@ pub(crate) fn open_files() -> Option<(f64, f64)> {
 }
 
 /// In the Prometheus text format. The `metrics` crate has no counters with fractions.
-pub(crate) fn render() -> String {
+pub fn render() -> String {
     let read = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     let (open_files, open_files_max) = open_files().unzip();
     let figures = [

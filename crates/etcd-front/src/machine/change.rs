@@ -5,7 +5,7 @@
 
 use super::leases::TTL_MAX_S;
 use super::state::State;
-use crate::api::{DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest};
+use crate::api::{AuthStatusResponse, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, Role, User};
 use prost::{Message, Oneof};
 
 /// No stored revision or other counter is larger, so adding to one can't overflow.
@@ -24,7 +24,7 @@ pub(crate) struct Change {
     /// The revision of the namespace with this change. All changes of a transaction have the same.
     #[prost(int64, tag = "1")]
     revision: i64,
-    #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     kind: Option<Kind>,
 }
 
@@ -47,6 +47,17 @@ pub(crate) enum Kind {
     /// History begins at this revision. Unlike a compaction, it cancels all earlier watchers at once.
     #[prost(int64, tag = "8")]
     Begin(i64),
+    /// Switches authentication on or off. This and the following ones need the second format.
+    #[prost(message, tag = "9")]
+    Auth(AuthStatusResponse),
+    #[prost(message, tag = "10")]
+    User(User),
+    #[prost(string, tag = "11")]
+    UserDeleted(String),
+    #[prost(message, tag = "12")]
+    Role(Role),
+    #[prost(string, tag = "13")]
+    RoleDeleted(String),
 }
 
 impl Change {
@@ -72,6 +83,11 @@ impl Change {
                 state.keys.compact(*revision);
                 state.keys.forget_events(*revision);
             }
+            Some(Kind::Auth(status)) => state.accounts.set_status(status),
+            Some(Kind::User(user)) => state.accounts.set_user(&user.name, Some(user)),
+            Some(Kind::UserDeleted(name)) => state.accounts.set_user(name, None),
+            Some(Kind::Role(role)) => state.accounts.set_role(&role.name, Some(role)),
+            Some(Kind::RoleDeleted(name)) => state.accounts.set_role(name, None),
             None => {}
         }
     }
@@ -80,7 +96,8 @@ impl Change {
         let fits = match &self.kind {
             Some(Kind::Put(_) | Kind::Delete(_)) => self.revision > state.keys.compacted(),
             Some(Kind::Lease(lease)) => (1..=TTL_MAX_S).contains(&lease.ttl),
-            Some(Kind::Revoke(_)) => true,
+            Some(Kind::Auth(status)) => status.auth_revision <= NUMBER_MAX.cast_unsigned(),
+            Some(Kind::Revoke(_) | Kind::User(_) | Kind::UserDeleted(_) | Kind::Role(_) | Kind::RoleDeleted(_)) => true,
             Some(Kind::Compact(revision) | Kind::Begin(revision)) => *revision <= self.revision,
             Some(Kind::Version(version)) => {
                 let earliest = state.keys.last_change_of(&version.key).max(state.keys.compacted() + 1).max(1);
@@ -95,8 +112,12 @@ impl Change {
     pub(crate) fn checkpoint(state: &State) -> impl Iterator<Item = Change> {
         let versions = state.keys.history().map(|version| Kind::Version(KeyValue::clone(version)));
         let leases = state.leases.iter().map(|(id, lease)| Kind::Lease(LeaseGrantRequest { id, ttl: lease.ttl_s }));
+        let accounts = &state.accounts;
         versions
             .chain(leases)
+            .chain(accounts.users.values().cloned().map(Kind::User))
+            .chain(accounts.roles.values().cloned().map(Kind::Role))
+            .chain((accounts.changes > 0).then(|| Kind::Auth(accounts.status())))
             .chain([Kind::Begin(state.keys.compacted())])
             .map(|kind| Change::new(state.revision, kind))
     }

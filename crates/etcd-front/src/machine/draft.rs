@@ -6,12 +6,13 @@
 use super::change::{Change, Kind, Replay};
 use super::effort::{Effort, QUICK_STEPS};
 use super::leases::{Lease, TTL_MAX_S};
+use super::management::Management;
 use super::range;
 use super::state::State;
 use crate::api::request_op::Request;
 use crate::api::response_op::Response;
 use crate::api::{
-    CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
+    AuthResponse, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
     header,
@@ -236,6 +237,26 @@ impl Draft {
         if oldest.saturating_sub_unsigned(slack) > self.state.keys.compacted().max(0) {
             self.change(self.state.revision, Kind::Compact(oldest));
         }
+    }
+
+    /// Compacts the history before this revision, unless that is done.
+    pub(crate) fn keep_from(&mut self, revision: i64) {
+        let _done_before = self.compact(revision);
+    }
+
+    /// In a full namespace, passwords can still be changed, and access can be taken away.
+    pub(crate) fn manage(&mut self, request: &Management) -> Result<AuthResponse, Refusal> {
+        let is_growth = matches!(
+            request,
+            Management::AddUser(_) | Management::AddRole(_) | Management::GrantRole(_) | Management::GrantPermission(_)
+        );
+        if is_growth {
+            self.require_room(0)?;
+        }
+        if let Some(kind) = self.state.accounts.decide(request)? {
+            self.change(self.state.revision, kind);
+        }
+        Ok(AuthResponse { header: header(self.state.revision) })
     }
 
     /// Continues at a much later revision, without history. Clients that remember an earlier one have to list again.

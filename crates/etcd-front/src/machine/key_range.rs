@@ -20,6 +20,19 @@ impl KeyRange {
         KeyRange { start: key.clone(), end }
     }
 
+    pub(super) fn start(&self) -> &Bytes {
+        &self.start
+    }
+
+    /// As a `range_end`.
+    pub(super) fn end(&self) -> Bytes {
+        match &self.end {
+            Bound::Included(_) => Bytes::new(),
+            Bound::Unbounded => Bytes::from_static(&[0]),
+            Bound::Excluded(end) => end.clone(),
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         !self.contains(&self.start)
     }

@@ -4,6 +4,7 @@
 //! the same [`State`]. A state is made of persistent trees, so a copy costs nothing: readers keep the committed one while a draft
 //! builds the next, and a draft that can't be committed is dropped.
 
+mod accounts;
 mod audience;
 mod change;
 pub(crate) mod checks;
@@ -12,7 +13,9 @@ mod effort;
 mod key_range;
 mod keys;
 mod leases;
+mod management;
 mod range;
+mod rights;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -22,5 +25,7 @@ pub(crate) use audience::{Audience, StreamId};
 pub(crate) use change::{Change, Kind, NUMBER_MAX, Replay};
 pub(crate) use draft::Draft;
 pub(crate) use leases::TTL_MAX_S;
+pub(crate) use management::Management;
+pub(crate) use rights::{Claim, Identity, Rights, password_mark};
 pub(crate) use state::State;
 pub(crate) use watchers::{Step, Watchers};

@@ -1,5 +1,6 @@
 //! Everything that a namespace contains.
 
+use super::accounts::Accounts;
 use super::key_range::KeyRange;
 use super::keys::Keys;
 use super::leases::Leases;
@@ -11,13 +12,20 @@ pub(crate) struct State {
     pub(crate) revision: i64,
     pub(crate) keys: Keys,
     pub(super) leases: Leases,
+    pub(crate) accounts: Accounts,
     /// Counts the changes that were applied, apart from renewals.
     pub(super) decisions: u64,
 }
 
 impl Default for State {
     fn default() -> State {
-        State { revision: 1, keys: Keys::default(), leases: Leases::default(), decisions: 0 }
+        State {
+            revision: 1,
+            keys: Keys::default(),
+            leases: Leases::default(),
+            accounts: Accounts::default(),
+            decisions: 0,
+        }
     }
 }
 
@@ -29,12 +37,25 @@ fn own(bytes: &Bytes) -> Bytes {
 impl State {
     /// About how much memory it takes. The quota limits this figure.
     pub(crate) fn bytes(&self) -> u64 {
-        self.keys.bytes() + self.leases.bytes()
+        self.keys.bytes() + self.leases.bytes() + self.accounts.bytes()
     }
 
     /// When the next lease ends.
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
         self.leases.iter().next().map(|(_, lease)| lease.deadline_ms)
+    }
+
+    /// The ID of each lease, and when it ends.
+    pub(crate) fn deadlines_ms(&self) -> impl Iterator<Item = (i64, i64)> {
+        self.leases.iter().map(|(id, lease)| (id, lease.deadline_ms))
+    }
+
+    /// Gives each lease the deadline that follows from its ID and its TTL in milliseconds.
+    pub(crate) fn set_deadlines(&mut self, deadline_ms: impl Fn(i64, i64) -> i64) {
+        for (id, lease) in self.leases.clone().iter() {
+            let ttl_ms = lease.ttl_s * 1000;
+            self.leases.start(id, lease.ttl_s, deadline_ms(id, ttl_ms) - ttl_ms);
+        }
     }
 
     /// Enough to renew leases.

@@ -10,6 +10,7 @@ use super::audience::{Audience, StreamId};
 use super::checks::REQUEST_BYTES_MAX;
 use super::key_range::KeyRange;
 use super::keys;
+use super::rights::Rights;
 use super::state::State;
 use crate::api::event::EventType;
 use crate::api::watch_create_request::FilterType;
@@ -29,6 +30,8 @@ const SMALL_REVISION_EVENTS: usize = 256;
 /// How many events are looked at before other work gets a turn.
 const EVENTS_PER_STEP: usize = 4096;
 const WATCHER_OVERHEAD_BYTES: usize = 256;
+/// Clients compare this text.
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
@@ -81,10 +84,41 @@ fn response(watch_id: i64, revision: i64) -> WatchResponse {
     WatchResponse { header: header(revision), watch_id, ..WatchResponse::default() }
 }
 
+fn denial(watch_id: i64, state: &State) -> WatchResponse {
+    WatchResponse { canceled: true, cancel_reason: DENIED.to_owned(), ..response(watch_id, state.revision) }
+}
+
+fn key_of(request: &WatchCreateRequest) -> Bytes {
+    Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key })
+}
+
 impl Watchers {
     /// The memory that the watchers take.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes + self.ended.len() * WATCHER_OVERHEAD_BYTES
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// As [`Watchers::handle`], but refuses a watcher of keys that the client may not read.
+    pub(crate) fn handle_within(&mut self, rights: &Rights, request: WatchRequest, state: &State) {
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if rights.read(&key_of(create), &create.range_end).is_err() => {
+                self.replies.push_back(WatchResponse { created: true, ..denial(NO_ID, state) });
+            }
+            _ => self.handle(request, state),
+        }
+    }
+
+    /// Cancels the watchers of keys that the client may not read any more.
+    pub(crate) fn restrict(&mut self, rights: &Rights, state: &State) {
+        let is_denied = |watcher: &Watcher| rights.read(watcher.range.start(), &watcher.range.end()).is_err();
+        for id in self.by_id.iter().filter(|(_, watcher)| is_denied(watcher)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id);
+            self.replies.push_back(denial(id, state));
+        }
     }
 
     /// Whether all requests have been answered.
@@ -113,7 +147,7 @@ impl Watchers {
     }
 
     fn create(&mut self, request: &WatchCreateRequest, state: &State) {
-        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+        let key = key_of(request);
         let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
         let created = |id| WatchResponse { created: true, ..response(id, state.revision) };
         let id = match self.choose_id(request.watch_id, &range) {

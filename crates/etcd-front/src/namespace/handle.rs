@@ -5,6 +5,7 @@ use super::job::{self, Finished, Job};
 use super::memory::Claim;
 use super::reader;
 use super::renewer::{self, Renewal, Renewed};
+use super::rest::Rest;
 use super::shared::{CALL_TIMEOUT, Published, Shared};
 use super::writer::Writer;
 use crate::blocking;
@@ -34,21 +35,32 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    pub(crate) fn start(log: Log, memory: Claim) -> Namespace {
+    pub(crate) fn start(log: Log, memory: Claim, rest: Option<Rest>) -> Namespace {
         let (shared, announcer) = (Arc::new(Shared::new(log, memory)), Arc::<Announcer>::default());
         let ((jobs, arriving_jobs), (reads, arriving_reads)) = (mpsc::channel(JOBS_MAX), mpsc::unbounded_channel());
         let (renewals, arriving_renewals) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
         tasks.spawn(announcer.clone().run(shared.published.subscribe()));
-        tasks.spawn(Writer::new(shared.clone(), arriving_jobs).run());
+        tasks.spawn(Writer::new(shared.clone(), arriving_jobs, rest).run());
         tasks.spawn(renewer::run(shared.clone(), arriving_renewals));
         tasks.spawn(reader::serve_reads(shared.clone(), arriving_reads));
-        tasks.spawn(reader::follow_head(shared.clone()));
+        tasks.spawn(reader::poll_head(shared.clone()));
         Namespace { shared, jobs, reads, renewals, announcer, _tasks: tasks }
     }
 
     pub(crate) fn name(&self) -> &Name {
         self.shared.log.name()
+    }
+
+    /// The store has reported this version of the head.
+    pub(crate) fn note_head(&self, version: u64) {
+        self.shared.note_version(version);
+        self.shared.heard.notify_one();
+    }
+
+    /// What to remember when the namespace is dropped.
+    pub(crate) fn rest(&self) -> Option<Rest> {
+        self.published().ok().map(|snapshot| Rest::of(&snapshot, self.shared.clock.now_ms()))
     }
 
     /// Returns when the front has read the namespace, or knows why it can't.

@@ -2,8 +2,7 @@
 
 use super::shared::{Outage, Published, Shared};
 use crate::refusal::Refusal;
-use crate::storage::{Error, Head};
-use client::WatchEvent;
+use crate::storage::Head;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -46,27 +45,17 @@ async fn current(shared: &Shared) -> Published {
     shared.in_time(async { published.wait_for(has_head).await.ok().map(|published| published.clone()) }).await
 }
 
-/// Tells the writer about changes of the head, so that watchers hear of them without a read.
-pub(super) async fn follow_head(shared: Arc<Shared>) {
+/// Reads the head while the store reports no changes of it. The watch may have missed one, or the store may be gone.
+pub(super) async fn poll_head(shared: Arc<Shared>) {
+    let mut silent_polls = 0;
     loop {
-        if let Err(error) = follow_once(&shared).await {
-            tracing::debug!(namespace = %shared.log.name(), %error, "watching the head again");
-        }
-        poll(&shared).await;
-        sleep(RETRY_PAUSE).await;
-    }
-}
-
-async fn follow_once(shared: &Shared) -> Result<(), Error> {
-    let (mut watch, mut silent_polls) = (shared.log.watch_head()?, 0);
-    loop {
-        match timeout(POLL_EVERY, watch.next()).await.ok().transpose()? {
-            Some(WatchEvent::Changed { version, .. }) => shared.note_version(version.0),
-            None if silent_polls + 1 < IDLE_POLLS && !shared.is_outage_awaited() => {
+        match timeout(POLL_EVERY, shared.heard.notified()).await {
+            Ok(()) => {}
+            Err(_) if silent_polls + 1 < IDLE_POLLS && !shared.is_outage_awaited() => {
                 silent_polls += 1;
                 continue;
             }
-            _ => poll(shared).await,
+            Err(_) => poll(&shared).await,
         }
         silent_polls = 0;
     }

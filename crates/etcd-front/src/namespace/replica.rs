@@ -1,5 +1,6 @@
 //! This front's state of a namespace: follows the log, appends to it, and publishes what is committed.
 
+use super::rest::Rest;
 use super::shared::{Outage, Shared, Snapshot};
 use super::upkeep::Upkeep;
 use crate::blocking;
@@ -30,6 +31,8 @@ pub(super) struct Replica {
     known: Option<Arc<Snapshot>>,
     /// It was known, and is too far behind to be followed. [`Replica::load`] takes it.
     stale: Option<Arc<Snapshot>>,
+    /// What was known before the first load.
+    rest: Option<Rest>,
     /// The namespace's ID, and the last revision that this front has published.
     last: Option<(u64, i64)>,
     /// The log lacks revisions that this front has published.
@@ -50,11 +53,12 @@ pub(super) struct Committed {
 }
 
 impl Replica {
-    pub(super) fn new(shared: Arc<Shared>) -> Replica {
+    pub(super) fn new(shared: Arc<Shared>, rest: Option<Rest>) -> Replica {
         Replica {
             shared,
             known: None,
             stale: None,
+            rest,
             last: None,
             has_diverged: false,
             expires_after: Instant::now(),
@@ -95,6 +99,9 @@ impl Replica {
         let (expires_at, forgets_at) = (self.expires_at(), self.forgets.map(|(at, _)| at));
         let is_busy = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
         let is_busy = is_busy && self.shared.published.borrow().is_ok();
+        let compaction = self.known.as_ref().and_then(|known| known.head.compactions(&known.state).next());
+        let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(tls::now_s()).min(3600));
+        let compacts_at = (Instant::now() + Duration::from_secs(compacts_in_s.unwrap_or(0))).max(self.expires_after);
         let newer_head = self.newer_head();
         tokio::select! {
             biased;
@@ -103,6 +110,7 @@ impl Replica {
             // Reading the head first tells of renewals at other fronts, and of an outage.
             () = tokio::time::sleep_until(expires_at) => self.shared.note_version(Shared::UNKNOWN),
             () = tokio::time::sleep_until(forgets_at.unwrap_or(expires_at)), if forgets_at.is_some() => {}
+            () = tokio::time::sleep_until(compacts_at), if compacts_in_s.is_some() => {}
             () = std::future::ready(()), if is_busy => {}
         }
     }
@@ -136,7 +144,8 @@ impl Replica {
         precedence: Precedence,
     ) -> Result<Option<Committed>, Error> {
         let (shared, mut head, state) = (self.shared.clone(), before.clone(), draft.state.clone());
-        (head.revision, head.used_bytes, head.cluster) = (state.revision, state.bytes(), shared.log.cluster());
+        head.describe(&state, shared.clock.now_ms());
+        head.cluster = shared.log.cluster();
         head.checkpoint = self.upkeep.offer(before).unwrap_or(before.checkpoint);
         let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
         let Swap::Done { head, is_contended } = self.call(swap).await? else {
@@ -226,7 +235,7 @@ impl Replica {
                 return Err(Error::TooLarge(shared.log.name().clone()));
             }
             shared.memory.set(head.used_bytes);
-            let state = match self.read_state(&head).await? {
+            let mut state = match self.read_state(&head).await? {
                 Ok(state) => state,
                 // A newer checkpoint may have replaced this one meanwhile.
                 Err(Gap::Missing) if incomplete.replace(head.checkpoint) != Some(head.checkpoint) => continue,
@@ -235,6 +244,9 @@ impl Replica {
             };
             self.has_diverged |= self.last.is_some_and(|(id, revision)| id == head.id && state.revision < revision);
             if !self.is_restored(&head) && !self.has_diverged {
+                if let Some(rest) = self.rest.take().filter(|rest| rest.is_at(&head)) {
+                    rest.age(&mut state, shared.clock.now_ms());
+                }
                 self.publish(head, state);
                 return Ok(());
             }

@@ -8,7 +8,7 @@ use crate::storage::{Error, Head, Log};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use types::ErrorCode;
 
@@ -50,6 +50,8 @@ pub(super) struct Shared {
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
     pub(super) seen: watch::Sender<u64>,
+    /// Rings when the store reports a head.
+    pub(super) heard: Notify,
     /// The front has fallen behind a checkpoint, and the namespace is large.
     pub(super) is_reloading: watch::Sender<bool>,
     /// One bit for each kind.
@@ -63,7 +65,7 @@ impl Shared {
     pub(super) fn new(log: Log, memory: Claim) -> Shared {
         let (published, seen) = (watch::Sender::new(Err(Refusal::NoLeader)), watch::Sender::new(Shared::UNKNOWN));
         let (is_reloading, outages) = (watch::Sender::new(false), watch::Sender::new(0));
-        Shared { log, memory, clock: LeaseClock::new(), published, seen, is_reloading, outages }
+        Shared { log, memory, clock: LeaseClock::new(), published, seen, heard: Notify::new(), is_reloading, outages }
     }
 
     pub(super) fn note_version(&self, version: u64) {

@@ -5,6 +5,7 @@
 
 use super::job::Job;
 use super::replica::{Committed, Replica};
+use super::rest::Rest;
 use super::shared::{Published, Shared, Snapshot};
 use crate::blocking;
 use crate::machine::Draft;
@@ -45,8 +46,8 @@ struct Batch {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>) -> Writer {
-        let replica = Replica::new(shared.clone());
+    pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>, rest: Option<Rest>) -> Writer {
+        let replica = Replica::new(shared.clone(), rest);
         Writer { shared, replica, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
     }
 
@@ -183,6 +184,8 @@ impl Writer {
     ) -> impl Future<Output = (Batch, Vec<Box<dyn Job>>)> + use<> {
         self.jobs.retain(|job| !job.is_abandoned());
         let (mut jobs, kept) = (std::mem::take(&mut self.jobs), known.head.settings.keep_revisions);
+        let now_s = tls::now_s();
+        let aged = known.head.compactions(&known.state).filter(|(due_s, _)| *due_s <= now_s).last();
         let expires = self.replica.expires_at() <= Instant::now();
         blocking::run_if(expires || !jobs.is_empty(), move || {
             let mut count = 0;
@@ -195,6 +198,9 @@ impl Writer {
             }
             if kept > 0 {
                 draft.keep_only(kept);
+            }
+            if let Some((_, revision)) = aged {
+                draft.keep_from(revision);
             }
             (Batch { draft, count }, jobs)
         })

@@ -3,6 +3,7 @@
 //! The front keeps a copy of the users, as storage nodes do. So clients get in while no viewleader runs. It has no disk, so it
 //! sends its denials to the audit log of a viewleader.
 
+use crate::machine::Identity;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
 use client::{Denial, Leaders, Token};
@@ -27,6 +28,8 @@ pub(super) enum Caller {
     Token(Option<TokenHash>),
     /// The common name in a client certificate.
     Certified(Arc<str>),
+    /// The same, in a certificate that opens the namespace. The cluster's users don't matter for it.
+    Tenant(Arc<str>),
     Stranger {
         is_encrypted: bool,
     },
@@ -34,7 +37,7 @@ pub(super) enum Caller {
 
 impl Caller {
     pub(super) fn with_token(text: &str) -> Caller {
-        Caller::Token(Token::parse(text.strip_prefix("Bearer ").unwrap_or(text)).ok().map(|token| token.hash()))
+        Caller::Token(Token::parse(text).ok().map(|token| token.hash()))
     }
 }
 
@@ -67,21 +70,40 @@ impl Access {
     }
 
     /// Does nothing unless the refusal is a denial.
-    pub(super) fn audit(&self, caller: &Caller, from: IpAddr, what: &str, refusal: &Refusal) {
+    pub(super) fn audit(&self, caller: &Caller, login: Option<&str>, from: IpAddr, what: &str, refusal: &Refusal) {
         use Refusal::{AuthenticationFailed, InvalidToken, PermissionDenied, UserEmpty};
         if !matches!(refusal, AuthenticationFailed | InvalidToken | PermissionDenied | UserEmpty) {
             return;
         }
         let who = match (caller, &*self.users.borrow()) {
             (Caller::Token(Some(hash)), Ok(users)) => users.with_token(*hash).map(|user| user.name.clone()),
-            (Caller::Certified(name), _) => Some(format!("{name:.100}")),
+            (Caller::Certified(name) | Caller::Tenant(name), _) => Some(name.to_string()),
             _ => None,
         };
-        let who = who.unwrap_or_else(|| "unknown".to_owned());
-        let _too_many = self.denials.try_send(Denial { who, from, what: format!("{what}: {refusal}") });
+        self.deny(login.or(who.as_deref()).unwrap_or("unknown"), from, format!("{what}: {refusal}"));
+    }
+
+    pub(super) fn deny(&self, who: &str, from: IpAddr, what: String) {
+        let _too_many = self.denials.try_send(Denial { who: format!("{who:.100}"), from, what });
+    }
+
+    /// Who a caller without a login is for a namespace with users of its own. `admission` comes from [`Access::check`].
+    pub(super) fn identity(&self, caller: &Caller, admission: &Result<(), Refusal>) -> Result<Identity, Refusal> {
+        let has_users = || self.users.borrow().as_ref().is_ok_and(|users| !users.is_open());
+        match caller {
+            Caller::Token(_) => admission.clone().map(|()| Identity::ClusterUser),
+            Caller::Certified(name) => {
+                Ok(Identity::Certified { name: name.clone(), is_cluster_user: admission.is_ok() && has_users() })
+            }
+            Caller::Tenant(name) => Ok(Identity::Certified { name: name.clone(), is_cluster_user: false }),
+            Caller::Stranger { .. } => Err(Refusal::UserEmpty),
+        }
     }
 
     pub(super) fn check(&self, caller: &Caller, needs: &[Permission], prefix: &str) -> Result<(), Refusal> {
+        if matches!(caller, Caller::Tenant(_)) {
+            return Ok(());
+        }
         decide(self.users.borrow().as_ref().map_err(Refusal::clone)?, caller, needs, prefix)
     }
 
@@ -117,6 +139,7 @@ impl Access {
 fn decide(users: &Users, caller: &Caller, needs: &[Permission], prefix: &str) -> Result<(), Refusal> {
     let may = |user: &User| needs.iter().all(|permission| user.permissions.allow(*permission, prefix.as_bytes()));
     let (user, otherwise) = match caller {
+        Caller::Tenant(_) => return Ok(()),
         // An encrypted port is meant for other machines, and must not be open to them by accident.
         Caller::Stranger { is_encrypted: true } if users.is_open() => return Err(Refusal::UserEmpty),
         Caller::Stranger { .. } | Caller::Certified(_) if users.is_open() => return Ok(()),

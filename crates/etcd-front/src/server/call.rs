@@ -4,6 +4,7 @@ use super::access::Caller;
 use super::authority;
 use super::connection::Connection;
 use super::limits::{Limits, Permit};
+use super::logins::TOKEN_PREFIX;
 use super::pieces::{Divisible, Encoding, PIECE_BYTES, Pieces};
 use crate::api::{self, Answer, KeyValue, ResponseHeader};
 use crate::blocking;
@@ -35,7 +36,7 @@ pub(super) const TERM: u64 = 1;
 static SCHEMA: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(api::DESCRIPTORS).expect("the build writes valid descriptors"));
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Method {
     Range,
     Put,
@@ -52,6 +53,22 @@ pub(super) enum Method {
     Alarm,
     Status,
     Authenticate,
+    AuthEnable,
+    AuthDisable,
+    AuthStatus,
+    UserAdd,
+    UserGet,
+    UserList,
+    UserDelete,
+    UserChangePassword,
+    UserGrantRole,
+    UserRevokeRole,
+    RoleAdd,
+    RoleGet,
+    RoleList,
+    RoleDelete,
+    RoleGrantPermission,
+    RoleRevokePermission,
 }
 
 pub(super) const READ: &[Permission] = &[Permission::Read];
@@ -62,7 +79,7 @@ pub(super) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
 
 /// Each method with its gRPC name, its JSON route, and the permissions that it needs at least. Patroni may list the
 /// members before it authenticates.
-pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 15] = [
+pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 31] = [
     (Method::Range, "KV/Range", "kv/range", READ),
     (Method::Put, "KV/Put", "kv/put", WRITE),
     (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
@@ -78,6 +95,22 @@ pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 15] = [
     (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
     (Method::Status, "Maintenance/Status", "maintenance/status", READ),
     (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),
+    (Method::AuthEnable, "Auth/AuthEnable", "auth/enable", WRITE),
+    (Method::AuthDisable, "Auth/AuthDisable", "auth/disable", WRITE),
+    (Method::AuthStatus, "Auth/AuthStatus", "auth/status", READ),
+    (Method::UserAdd, "Auth/UserAdd", "auth/user/add", WRITE),
+    (Method::UserGet, "Auth/UserGet", "auth/user/get", READ),
+    (Method::UserList, "Auth/UserList", "auth/user/list", READ),
+    (Method::UserDelete, "Auth/UserDelete", "auth/user/delete", WRITE),
+    (Method::UserChangePassword, "Auth/UserChangePassword", "auth/user/changepw", WRITE),
+    (Method::UserGrantRole, "Auth/UserGrantRole", "auth/user/grant", WRITE),
+    (Method::UserRevokeRole, "Auth/UserRevokeRole", "auth/user/revoke", WRITE),
+    (Method::RoleAdd, "Auth/RoleAdd", "auth/role/add", WRITE),
+    (Method::RoleGet, "Auth/RoleGet", "auth/role/get", READ),
+    (Method::RoleList, "Auth/RoleList", "auth/role/list", READ),
+    (Method::RoleDelete, "Auth/RoleDelete", "auth/role/delete", WRITE),
+    (Method::RoleGrantPermission, "Auth/RoleGrantPermission", "auth/role/grant", WRITE),
+    (Method::RoleRevokePermission, "Auth/RoleRevokePermission", "auth/role/revoke", WRITE),
 ];
 
 impl Method {
@@ -93,8 +126,17 @@ impl Method {
         if self.needs().is_empty() { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX }
     }
 
+    /// Of its service, and its own.
+    pub(super) fn names(self) -> (&'static str, &'static str) {
+        self.row().1.split_once('/').unwrap_or_default()
+    }
+
+    pub(super) fn is_stream(self) -> bool {
+        matches!(self, Method::Watch | Method::LeaseKeepAlive)
+    }
+
     pub(super) fn descriptor(self) -> MethodDescriptor {
-        let (service, method) = self.row().1.split_once('/').unwrap_or_default();
+        let (service, method) = self.names();
         let service = SCHEMA.get_service_by_name(&format!("etcdserverpb.{service}"));
         service.and_then(|service| service.methods().find(|it| it.name() == method)).expect("it is in the schema")
     }
@@ -138,6 +180,8 @@ impl Encoded {
 pub(super) struct Call {
     pub(super) method: Method,
     pub(super) caller: Caller,
+    /// A token that is meant for the namespace's own users.
+    pub(super) login: Option<String>,
     authority: Option<Authority>,
     /// The client wants to be refused, and its stream to end, if the front is cut off from the store.
     pub(super) requires_leader: bool,
@@ -148,13 +192,16 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn new(method: Method, encoding: Encoding, request: &Parts, connection: Arc<Connection>) -> Call {
         let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).filter(|it| !it.is_empty());
-        let caller = match (header("token").or(header("authorization")), &connection.certified) {
+        let token = header("token").or(header("authorization")).map(|it| it.strip_prefix("Bearer ").unwrap_or(it));
+        let login = token.filter(|token| connection.is_tenant || token.starts_with(TOKEN_PREFIX)).map(str::to_owned);
+        let caller = match (token.filter(|_| login.is_none()), &connection.certified) {
             (Some(token), _) => Caller::with_token(token),
+            (None, Some(name)) if connection.is_tenant => Caller::Tenant(name.clone()),
             (None, Some(name)) => Caller::Certified(name.clone()),
             (None, None) => Caller::Stranger { is_encrypted: connection.is_encrypted },
         };
         let requires_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
-        Call { method, caller, authority: authority::of(request), requires_leader, connection, encoding }
+        Call { method, caller, login, authority: authority::of(request), requires_leader, connection, encoding }
     }
 
     /// Where this client reaches the front.
@@ -162,15 +209,15 @@ impl Call {
         self.authority.as_ref().map_or_else(|| self.connection.address.to_string(), Authority::to_string)
     }
 
-    /// `ids` are those of the cluster and of the member.
+    /// `cluster_id` is the ID of the namespace. Also returns the answer's length in protobuf.
     pub(super) async fn encode(
         &self,
         mut answer: impl Answer + Divisible,
-        ids: (u64, u64),
+        cluster_id: u64,
         limits: &Limits,
-    ) -> Encoded {
-        let header = answer.header_mut();
-        *header = ResponseHeader { cluster_id: ids.0, member_id: ids.1, revision: header.revision, raft_term: TERM };
+    ) -> (Encoded, usize) {
+        let (header, member_id) = (answer.header_mut(), self.connection.members.own_id());
+        *header = ResponseHeader { cluster_id, member_id, revision: header.revision, raft_term: TERM };
         let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
         let (bytes, whole_bytes_max) = match encoding {
             Encoding::Grpc => (length, PIECE_BYTES),
@@ -180,13 +227,14 @@ impl Call {
         if bytes <= whole_bytes_max {
             let unsent = self.connection.track(bytes, limits.answer(bytes).await);
             let encode = move || unsent.whole(Pieces::whole(answer, length, &encoding));
-            return Encoded::Whole(blocking::run_if(length > LONG_MESSAGE_BYTES, encode).await);
+            return (Encoded::Whole(blocking::run_if(length > LONG_MESSAGE_BYTES, encode).await), length);
         }
         let room = limits.answer(answer.count() * size_of::<KeyValue>() + 2 * PIECE_BYTES).await;
         let unsent = self.connection.track(bytes, room);
         let pieces = Pieces::new(answer, length, &encoding).map(move |piece| unsent.piece(piece));
         // A client that reads quickly must not keep the thread.
-        Encoded::Divided(stream::iter(pieces).then(|piece| async { (tokio::task::yield_now().await, piece).1 }).boxed())
+        let pieces = stream::iter(pieces).then(|piece| async { (tokio::task::yield_now().await, piece).1 });
+        (Encoded::Divided(pieces.boxed()), length)
     }
 }
 

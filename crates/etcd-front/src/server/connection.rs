@@ -1,12 +1,15 @@
 //! What a front knows about one client's connection, and how it notices that the client has stopped reading.
 
 use super::limits::Permit;
+use super::members::Members;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tls::Holder;
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -24,6 +27,10 @@ pub(super) struct Connection {
     /// The common name in the client's certificate.
     pub(super) certified: Option<Arc<str>>,
     pub(super) is_encrypted: bool,
+    /// Its certificate is among the namespace's credentials.
+    pub(super) is_tenant: bool,
+    /// Of its port.
+    pub(super) members: Arc<Members>,
     /// The answers that have not been sent, by a serial number.
     unsent: Mutex<BTreeMap<u64, Progress>>,
     serial: AtomicU64,
@@ -50,19 +57,31 @@ struct Piece {
 }
 
 impl Connection {
-    pub(super) fn plain(address: SocketAddr, client: IpAddr) -> Connection {
+    /// `None` if the connection has ended.
+    pub(super) fn of(socket: &TcpStream, members: Arc<Members>) -> Option<Connection> {
+        socket.set_nodelay(true).ok()?;
+        Some(Connection::plain(socket.local_addr().ok()?, socket.peer_addr().ok()?.ip(), members))
+    }
+
+    fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
         Connection {
             address,
             client,
             certified: None,
             is_encrypted: false,
+            is_tenant: false,
+            members,
             unsent: Mutex::default(),
             serial: AtomicU64::new(0),
         }
     }
 
-    pub(super) fn encrypted(self, certified: Option<String>) -> Connection {
-        Connection { certified: certified.map(Arc::from), is_encrypted: true, ..self }
+    pub(super) fn encrypted(self, holder: Option<Holder>) -> Connection {
+        Connection { certified: holder.map(|holder| holder.user.into()), is_encrypted: true, ..self }
+    }
+
+    pub(super) fn of_tenant(self, holder: Holder) -> Connection {
+        Connection { is_tenant: true, ..self.encrypted(Some(holder)) }
     }
 
     fn unsent(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
@@ -120,7 +139,8 @@ mod tests {
     use super::*;
 
     fn connection() -> Arc<Connection> {
-        Arc::new(Connection::plain(([127, 0, 0, 1], 2379).into(), [127, 0, 0, 1].into()))
+        let address = ([127, 0, 0, 1], 2379).into();
+        Arc::new(Connection::plain(address, address.ip(), Arc::new(Members::new(&[], address))))
     }
 
     /// Guards against closing an idle connection, and against keeping one whose client reads nothing.
@@ -137,7 +157,11 @@ mod tests {
     /// Guards against stalled clients that keep all room, and against closing the connection of one that reads.
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_waits_for_room_ends_only_stalled_ones() {
-        let limits = crate::server::limits::Limits::new(&"a".parse().unwrap(), 320 << 20);
+        let limits = crate::server::limits::Limits::new(
+            &"a".parse().unwrap(),
+            320 << 20,
+            &crate::server::limits::Pool::new(320 << 20),
+        );
         let [slow, stalled] = [(); 2].map(|()| connection());
         let mut answers = Vec::new();
         for connection in [&slow, &stalled, &stalled, &stalled] {

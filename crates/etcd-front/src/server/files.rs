@@ -22,8 +22,14 @@ pub(super) struct Files {
 pub(super) struct File(Files);
 
 impl Files {
-    pub(super) fn new(files_max: usize, ports: usize) -> Files {
-        Files { free: Arc::new(AtomicUsize::new((files_max - files_max / OWN_SHARE).saturating_sub(2 * ports))) }
+    pub(super) fn new(files_max: usize, ports: usize, has_tenants: bool) -> Files {
+        let kept = files_max / OWN_SHARE + 2 * ports + if has_tenants { Files::newcomers_max(files_max) } else { 0 };
+        Files { free: Arc::new(AtomicUsize::new(files_max.saturating_sub(kept))) }
+    }
+
+    /// Connections to the port for tenants that don't belong to a namespace yet, or never will.
+    pub(super) fn newcomers_max(files_max: usize) -> usize {
+        (files_max / 8).clamp(1, 512)
     }
 
     /// A file for a namespace that has `open` connections.
@@ -47,7 +53,7 @@ mod tests {
     /// Guards against shares for idle namespaces, and against a flood that leaves its neighbours nothing.
     #[test]
     fn each_namespace_gets_most_of_what_is_left() {
-        let files = Files::new(1100, 16);
+        let files = Files::new(1100, 16, false);
         let flood = || (0..).map_while(|open| files.take(open)).collect::<Vec<_>>();
         let floods = [flood(), flood(), flood()];
         assert_eq!(floods.each_ref().map(Vec::len), [800, 160, 32]);

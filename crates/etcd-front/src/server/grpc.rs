@@ -28,8 +28,14 @@ pub(super) async fn serve(
     connection: Arc<Connection>,
     request: Request<body::Incoming>,
 ) -> Response<Body> {
-    let answers =
-        begin(service, connection, request).await.unwrap_or_else(|refusal| stream::iter([Err(refusal)]).boxed());
+    begin(service, connection, request).await.map_or_else(refuse, respond)
+}
+
+pub(super) fn refuse(refusal: Refusal) -> Response<Body> {
+    respond(stream::iter([Err(refusal)]).boxed())
+}
+
+fn respond(answers: Output) -> Response<Body> {
     let answers = answers.map_ok(|answer| answer.pieces().map(Ok::<_, Refusal>)).try_flatten();
     let frames = stream::unfold(Some(answers), |answers| async {
         let mut answers = answers?;

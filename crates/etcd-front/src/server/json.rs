@@ -1,10 +1,10 @@
-//! etcd's HTTP routes: the JSON gateway, `/version` and the health checks.
+//! etcd's HTTP routes: the JSON gateway, `/version`, `/metrics` and the health checks.
 
 use super::call::{Body, Call, Encoded, Incoming, LONG_MESSAGE_BYTES, METHODS, Method};
 use super::connection::Connection;
-use super::json_requests;
 use super::pieces::Encoding;
 use super::service::{Service, VERSION};
+use super::{json_requests, metrics};
 use crate::blocking;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
@@ -25,7 +25,8 @@ pub(super) async fn serve(
     request: Request<body::Incoming>,
 ) -> Response<Body> {
     match request.uri().path() {
-        "/version" | "/livez" => without_namespace(request).await,
+        "/version" | "/livez" => without_namespace(request),
+        "/metrics" => own_metrics(&service, connection, request).await.unwrap_or_else(|refusal| failure(&refusal)),
         "/readyz" => health(trouble(&service, "exclude=NOSPACE").await),
         "/health" => health(trouble(&service, request.uri().query().unwrap_or_default()).await),
         _ => gateway(service, connection, request).await.unwrap_or_else(|refusal| failure(&refusal)),
@@ -33,7 +34,7 @@ pub(super) async fn serve(
 }
 
 /// The answer of a front that has yet to load the namespace.
-pub(super) async fn without_namespace(request: Request<body::Incoming>) -> Response<Body> {
+pub(super) fn without_namespace(request: Request<body::Incoming>) -> Response<Body> {
     let (parts, _body) = request.map(DrainedBody::new).into_parts();
     match parts.uri.path() {
         "/version" => whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" })),
@@ -43,6 +44,47 @@ pub(super) async fn without_namespace(request: Request<body::Incoming>) -> Respo
         }
         _ => failure(&Refusal::NoLeader),
     }
+}
+
+/// The answer of the port for tenants to a client without a namespace.
+pub(super) fn for_stranger(request: Request<body::Incoming>, refusal: &Refusal) -> Response<Body> {
+    match request.uri().path() {
+        "/version" | "/livez" => without_namespace(request),
+        "/readyz" => health(None),
+        _ => (request.map(DrainedBody::new), failure(refusal)).1,
+    }
+}
+
+/// The answer of the port for operators. `metrics` is `None` until the front serves.
+pub(super) fn for_operator(
+    request: Request<body::Incoming>,
+    metrics: Option<impl FnOnce() -> String>,
+) -> Response<Body> {
+    match (request.uri().path(), metrics) {
+        ("/metrics", metrics) => {
+            metrics_page(metrics.map(|render| render()).unwrap_or_default() + &daemon::process_metrics())
+        }
+        ("/readyz" | "/health", Some(_)) => health(None),
+        ("/version" | "/livez" | "/readyz" | "/health", _) => without_namespace(request),
+        _ => whole(StatusCode::NOT_FOUND, &json!({ "error": "this port has only /metrics, /livez and /readyz" })),
+    }
+}
+
+/// It needs what the call Status needs.
+async fn own_metrics(
+    service: &Service,
+    connection: Arc<Connection>,
+    request: Request<body::Incoming>,
+) -> Result<Response<Body>, Refusal> {
+    let _permit =
+        service.admit(&Call::new(Method::Status, Encoding::Grpc, &request.into_parts().0, connection)).await?;
+    Ok(metrics_page(metrics::render(&[service.shown()])))
+}
+
+fn metrics_page(text: String) -> Response<Body> {
+    let mut response = sized(StatusCode::OK, text.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+    response
 }
 
 fn failure(refusal: &Refusal) -> Response<Body> {

@@ -26,7 +26,18 @@ const MEDIUM_ANSWER_BYTES: usize = 1 << 20;
 const PRESS_EVERY: Duration = Duration::from_millis(500);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) type Permit = OwnedSemaphorePermit;
+/// Of the namespace, and of the front.
+pub(super) type Permit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+/// The memory for the traffic of all namespaces: for requests, for watchers, and for medium and large answers.
+#[derive(Debug)]
+pub(super) struct Pool([Arc<Semaphore>; 4]);
+
+impl Pool {
+    pub(super) fn new(traffic_bytes: usize) -> Pool {
+        Pool([2, 1, 1, 1].map(|fifths| Arc::new(Semaphore::new(traffic_bytes / 5 * fifths))))
+    }
+}
 
 /// Logs that a limit is reached, but not for each client that meets it.
 #[derive(Debug)]
@@ -53,17 +64,21 @@ impl Alarm {
 #[derive(Debug)]
 struct Limit {
     free: Arc<Semaphore>,
+    pool: Option<Arc<Semaphore>>,
     alarm: Alarm,
 }
 
 impl Limit {
     fn take(&self, count: usize) -> Result<Permit, Refusal> {
-        let permit = u32::try_from(count).ok().and_then(|count| self.free.clone().try_acquire_many_owned(count).ok());
+        let take = |free: &Arc<Semaphore>| free.clone().try_acquire_many_owned(u32::try_from(count).ok()?).ok();
+        let permit = take(&self.free).zip(self.pool.as_ref().map_or(Some(None), |pool| take(pool).map(Some)));
         permit.ok_or(Refusal::TooManyRequests).inspect_err(|_| self.alarm.raise())
     }
 
     async fn wait_for(&self, count: u32) -> Option<Permit> {
-        self.free.clone().acquire_many_owned(count).await.ok()
+        let own = self.free.clone().acquire_many_owned(count).await.ok()?;
+        let Some(pool) = self.pool.clone() else { return Some((own, None)) };
+        Some((own, pool.acquire_many_owned(count).await.ok()))
     }
 }
 
@@ -80,26 +95,35 @@ pub(super) struct Limits {
     /// No answer counts for more, so one client can't take all the room.
     counted_answer_bytes: usize,
     pub(super) waiting_writes: Alarm,
+    pub(super) connections: Alarm,
+    pub(super) rates: Alarm,
     /// Rings while an answer waits for room.
     pub(super) pressure: Notify,
 }
 
 impl Limits {
     /// Requests get two fifths of `traffic_bytes`. Watchers and the two kinds of answers get one each.
-    pub(super) fn new(namespace: &Name, traffic_bytes: usize) -> Limits {
+    pub(super) fn new(namespace: &Name, traffic_bytes: usize, Pool(pool): &Pool) -> Limits {
         let fifth = traffic_bytes / 5;
-        let limit = |count, what| Limit { free: Arc::new(Semaphore::new(count)), alarm: Alarm::new(namespace, what) };
+        let limit = |count, what| Limit {
+            free: Arc::new(Semaphore::new(count)),
+            pool: None,
+            alarm: Alarm::new(namespace, what),
+        };
+        let pooled = |kind: usize, bytes, what| Limit { pool: Some(pool[kind].clone()), ..limit(bytes, what) };
         Limits {
             calls: limit(CALLS_MAX, "calls and streams"),
             strangers: limit(STRANGERS_MAX, "calls without a known user"),
             scans: limit(SCANS_MAX, "reads of ranges"),
             scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
-            request_bytes: limit(2 * fifth, "memory for requests"),
-            watcher_bytes: limit(fifth, "memory for watchers"),
-            medium_answer_bytes: limit(fifth, "memory for unsent answers"),
-            large_answer_bytes: limit(fifth, "memory for large unsent answers"),
+            request_bytes: pooled(0, 2 * fifth, "memory for requests"),
+            watcher_bytes: pooled(1, fifth, "memory for watchers"),
+            medium_answer_bytes: pooled(2, fifth, "memory for unsent answers"),
+            large_answer_bytes: pooled(3, fifth, "memory for large unsent answers"),
             counted_answer_bytes: fifth / 4,
             waiting_writes: Alarm::new(namespace, "writes that wait"),
+            connections: Alarm::new(namespace, "connections; raise the limit of open files"),
+            rates: Alarm::new(namespace, "requests or bytes per second"),
             pressure: Notify::new(),
         }
     }

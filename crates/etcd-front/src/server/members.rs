@@ -13,10 +13,18 @@ fn id_of(address: &str) -> u64 {
     u64::from(crc32c::crc32c(address.as_bytes())) + 1
 }
 
+fn has_port(entry: &str) -> bool {
+    entry.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+}
+
 impl Members {
+    /// As a certificate names it.
+    pub(super) fn host_of(entry: &str) -> &str {
+        entry.rsplit_once(':').filter(|_| has_port(entry)).map_or(entry, |(host, _)| host).trim_matches(['[', ']'])
+    }
+
     /// An entry of `advertised` without a port has that of `listen`.
     pub(super) fn new(advertised: &[String], listen: std::net::SocketAddr) -> Members {
-        let has_port = |entry: &str| entry.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let with_port =
             |entry: &String| if has_port(entry) { entry.clone() } else { format!("{entry}:{}", listen.port()) };
         let mut addresses: Vec<String> = Vec::new();

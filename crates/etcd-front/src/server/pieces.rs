@@ -112,6 +112,7 @@ divisible! {
     LeaseLeasesResponse { leases = 2 }
     LeaseStatus {} CompactionResponse {} LeaseGrantResponse {} LeaseRevokeResponse {} LeaseKeepAliveResponse {}
     MemberListResponse {} AlarmResponse {} StatusResponse {} AuthenticateResponse {}
+    AuthResponse {} AuthStatusResponse {} AuthUsersResponse {} AuthRolesResponse {} AuthPermissionsResponse {}
 }
 
 impl Divisible for ResponseOp {

@@ -3,15 +3,26 @@
 use super::service::Service;
 use crate::refusal::Refusal;
 use crate::storage::{Error, Head, Name};
-use types::health::{Severity, Task, Trouble};
+use types::health::{Severity, Task, Trouble, Usage};
 
 /// From this percentage of its quota, a namespace is nearly full.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
-/// `service` is `None` while the front is loading the namespace.
-pub(super) fn task(name: &Name, service: Option<&Service>) -> Task {
-    let task = Task::new(Task::NAMESPACE, name.to_string());
-    let Some(namespace) = service.map(|service| &service.namespace) else { return task };
+pub(super) fn loading(name: &Name) -> Task {
+    Task::new(Task::NAMESPACE, name.to_string())
+}
+
+fn sizes(head: &Head) -> Usage {
+    Usage { used_bytes: head.used_bytes, quota_bytes: head.settings.quota_bytes, ..Usage::default() }
+}
+
+pub(super) fn resting(name: &Name, head: &Head) -> Task {
+    Task { trouble: fullness(name, head), usage: Some(sizes(head)), ..loading(name) }
+}
+
+pub(super) fn loaded(name: &Name, Service { namespace, counters, .. }: &Service) -> Task {
+    let sizes = namespace.published().map(|snapshot| sizes(&snapshot.head)).unwrap_or_default();
+    let task = Task { usage: Some(counters.usage().and(sizes)), ..loading(name) };
     let trouble = match namespace.published() {
         Err(refusal) if refusal == Refusal::from(&Error::Missing(name.clone())) => return task.done(),
         Err(Refusal::Unusable(why)) => Some(Severity::Disabling.because(why)),

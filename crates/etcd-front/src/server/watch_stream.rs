@@ -1,10 +1,11 @@
 //! Gives the [`Watchers`] of one stream their requests, states and ticks.
 
 use super::call::{Incoming, Input};
+use super::counters::{Count, Counted};
 use super::limits::{Limits, Permit};
 use crate::api::WatchResponse;
 use crate::blocking;
-use crate::machine::{Step, Watchers};
+use crate::machine::{Claim, Rights, Step, Watchers};
 use crate::namespace::{Listener, Namespace, Snapshot};
 use crate::refusal::Refusal;
 use futures::StreamExt;
@@ -26,14 +27,29 @@ pub(super) struct WatchStream {
     ticks: Interval,
     /// The namespace's ID, from the first request on.
     id: Option<u64>,
+    /// The version of the users and roles by which all watchers are allowed.
+    allowed_at: u64,
+    counted: (Count, Option<Counted>),
 }
 
+/// What the front knows about the client now.
+pub(super) type Claims<'a> = &'a (dyn Fn() -> Claim + Sync);
+
 impl WatchStream {
-    pub(super) fn new(namespace: &Namespace, input: Input) -> WatchStream {
+    pub(super) fn new(namespace: &Namespace, input: Input, count: Count) -> WatchStream {
         let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (requests, listener) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.listen());
-        WatchStream { watchers: Watchers::default(), room: None, requests, listener, ticks, id: None }
+        WatchStream {
+            watchers: Watchers::default(),
+            room: None,
+            requests,
+            listener,
+            ticks,
+            id: None,
+            allowed_at: 0,
+            counted: (count, None),
+        }
     }
 
     /// The next response, the namespace's ID, and a permit to keep until the response is encoded. The stream goes on when the client
@@ -42,13 +58,14 @@ impl WatchStream {
         &mut self,
         namespace: &Namespace,
         limits: &Limits,
+        claims: Claims<'_>,
     ) -> Result<(WatchResponse, u64, Option<Permit>), Refusal> {
         let mut is_idle = false;
         loop {
             tokio::select! {
                 biased;
                 Some(requests) = self.requests.next(), if self.watchers.accepts_requests() => {
-                    self.handle(requests, namespace, limits).await?;
+                    self.handle(requests, namespace, limits, claims).await?;
                 }
                 _ = self.ticks.tick() => self.watchers.tick(),
                 () = std::future::ready(()), if !is_idle => {}
@@ -58,8 +75,13 @@ impl WatchStream {
                 is_idle = true;
                 continue;
             };
-            match self.step(namespace, limits).await? {
-                (Step::Send(response), permit) => return Ok((response, id, permit)),
+            match self.step(namespace, limits, claims).await? {
+                (Step::Send(response), permit) => {
+                    if response.created || response.canceled {
+                        self.counted.1 = Some(self.counted.0.count(self.watchers.count()));
+                    }
+                    return Ok((response, id, permit));
+                }
                 (Step::Idle, _) => is_idle = !self.listener.begin_round(&mut self.watchers, id),
                 _ => {
                     is_idle = false;
@@ -69,29 +91,38 @@ impl WatchStream {
         }
     }
 
-    async fn step(&mut self, namespace: &Namespace, limits: &Limits) -> Result<(Step, Option<Permit>), Refusal> {
-        let snapshot = self.snapshot(namespace).await?;
+    async fn step(
+        &mut self,
+        namespace: &Namespace,
+        limits: &Limits,
+        claims: Claims<'_>,
+    ) -> Result<(Step, Option<Permit>), Refusal> {
+        let snapshot = self.snapshot(namespace, claims).await?;
         let step = self.watchers.step(&snapshot.state, false);
         if step != Step::Large {
             return Ok((step, None));
         }
         drop(snapshot);
         let permit = limits.scan_patiently().await;
-        let (snapshot, mut watchers) = (self.snapshot(namespace).await?, std::mem::take(&mut self.watchers));
+        let (snapshot, mut watchers) = (self.snapshot(namespace, claims).await?, std::mem::take(&mut self.watchers));
         let (step, watchers, permit) =
             blocking::run(move || (watchers.step(&snapshot.state, true), watchers, permit)).await;
         self.watchers = watchers;
         Ok((step, permit))
     }
 
-    async fn snapshot(&mut self, namespace: &Namespace) -> Result<Arc<Snapshot>, Refusal> {
+    async fn snapshot(&mut self, namespace: &Namespace, claims: Claims<'_>) -> Result<Arc<Snapshot>, Refusal> {
         let snapshot = loop {
             match namespace.published() {
                 Err(Refusal::NoLeader) => namespace.loaded().await,
                 published => break published?,
             }
         };
-        self.check_id(&snapshot).map(|()| snapshot)
+        self.check_id(&snapshot)?;
+        if std::mem::replace(&mut self.allowed_at, snapshot.state.accounts.changes) != self.allowed_at {
+            self.watchers.restrict(&Rights::of(&claims(), &snapshot.state)?, &snapshot.state);
+        }
+        Ok(snapshot)
     }
 
     fn check_id(&mut self, snapshot: &Snapshot) -> Result<(), Refusal> {
@@ -106,12 +137,14 @@ impl WatchStream {
         requests: Vec<Result<Incoming, Refusal>>,
         namespace: &Namespace,
         limits: &Limits,
+        claims: Claims<'_>,
     ) -> Result<(), Refusal> {
         // "From now on" means after everything that any front has acknowledged.
         let snapshot = namespace.current().await?;
         self.check_id(&snapshot)?;
+        let rights = Rights::of(&claims(), &snapshot.state)?;
         for request in requests {
-            self.watchers.handle(request?.decode()?, &snapshot.state);
+            self.watchers.handle_within(&rights, request?.decode()?, &snapshot.state);
         }
         self.room = None;
         self.room = Some(limits.watchers(self.watchers.bytes())?);

@@ -23,6 +23,10 @@ pub enum Error {
         "the namespace {0} doesn't fit into this front's memory; give the front more --memory, or compact the namespace at another one"
     )]
     TooLarge(Name),
+    #[error("{0}")]
+    Credentials(String),
+    #[error("the tenants' authority can't be used: {0}; restore a backup, or see docs/tenants.md")]
+    Authority(String),
     #[error("can't copy from {url}: {why}")]
     Source { url: String, why: String },
 }

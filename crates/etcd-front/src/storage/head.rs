@@ -1,15 +1,21 @@
 //! The one key of a namespace that changes. It is stored as JSON.
 
+use super::ages::Ages;
 use super::error::Error;
 use super::name::Name;
-use crate::machine::NUMBER_MAX;
+use crate::machine::{NUMBER_MAX, State};
 use bytes::Bytes;
 use client::Found;
 use serde::{Deserialize, Serialize};
 
 /// Earlier versions drop the fields that they don't know when they rewrite a head, and skip changes that they don't know. So a
 /// namespace gets a higher format when it first uses one of those, and not before: fronts of both versions serve it until then.
-const FORMAT: u64 = 1;
+///
+/// The second format has credentials, compaction by age, rate limits, and users and roles.
+const FORMAT: u64 = 2;
+const FIRST_FORMAT: u64 = 1;
+/// Stands for the time that is left if there is no lease.
+const NO_LEASE_S: u64 = u32::MAX as u64;
 /// Reading a slot takes as long as this many bytes of a checkpoint.
 const SLOT_COST_BYTES: u64 = 4096;
 /// A log of this size is not worth a checkpoint.
@@ -22,11 +28,41 @@ pub struct Settings {
     pub quota_bytes: u64,
     /// Fronts compact all history but this many revisions. With 0, that is left to the clients.
     pub keep_revisions: u64,
+    /// Fronts compact the history that is older than this. With 0 they don't, and `None` until somebody has chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_for_s: Option<u64>,
+    /// At each front. 0: without a limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub requests_per_second: u64,
+    /// Of requests, answers and events at each front. 0: without a limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub bytes_per_second: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// A client certificate that opens a namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Credential {
+    /// The first 16 digits of its SHA-256.
+    pub id: String,
+    /// Its common name.
+    pub user: String,
+    /// Seconds since 1970.
+    pub expires_s: u64,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { quota_bytes: 1 << 30, keep_revisions: 0 }
+        Settings {
+            quota_bytes: 1 << 30,
+            keep_revisions: 0,
+            keep_for_s: None,
+            requests_per_second: 0,
+            bytes_per_second: 0,
+        }
     }
 }
 
@@ -74,7 +110,15 @@ pub(crate) struct Head {
     pub(crate) revision: i64,
     pub(crate) used_bytes: u64,
     /// The head outlives its namespace, to tell that the name has been used.
-    pub(super) is_removed: bool,
+    pub(crate) is_removed: bool,
+    /// P40 (tenants): the certificates that are not revoked. `None` if the namespace has never had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) credentials: Option<Vec<Credential>>,
+    #[serde(default, skip_serializing_if = "Ages::is_empty")]
+    ages: Ages,
+    /// How long the first lease had left. It only tells fronts when to load an idle namespace, so version 0.3 may drop it.
+    #[serde(default)]
+    pub(crate) lease_left_s: u64,
     /// The key as it was read or written.
     #[serde(skip)]
     pub(super) stored: Option<Found>,
@@ -83,7 +127,7 @@ pub(crate) struct Head {
 impl Head {
     pub(super) fn new(id: u64, cluster: String, settings: Settings) -> Head {
         Head {
-            format: FORMAT,
+            format: FIRST_FORMAT,
             id,
             cluster,
             settings,
@@ -92,11 +136,14 @@ impl Head {
             revision: 1,
             used_bytes: 0,
             is_removed: false,
+            credentials: None,
+            ages: Ages::default(),
+            lease_left_s: NO_LEASE_S,
             stored: None,
         }
     }
 
-    pub(super) fn decode(name: &Name, stored: Found) -> Result<Head, Error> {
+    pub(crate) fn decode(name: &Name, stored: Found) -> Result<Head, Error> {
         #[derive(Deserialize)]
         struct AnyFormat {
             format: u64,
@@ -119,6 +166,35 @@ impl Head {
             && (1..=NUMBER_MAX).contains(&self.revision)
             && at.slot <= self.end.slot
             && at.bytes <= self.end.bytes
+    }
+
+    /// Makes it the head of this state. `now_ms` is the time of its leases.
+    pub(crate) fn describe(&mut self, state: &State, now_ms: i64) {
+        (self.revision, self.used_bytes) = (state.revision, state.bytes());
+        let left_s = |deadline_ms: i64| ((deadline_ms - now_ms).max(0) / 1000).cast_unsigned().min(NO_LEASE_S);
+        self.lease_left_s = state.next_deadline_ms().map_or(NO_LEASE_S, left_s);
+        if state.accounts.changes > 0 {
+            self.format = FORMAT;
+        }
+    }
+
+    /// The last step before it is stored.
+    pub(super) fn complete(&mut self, now_s: u64) {
+        let Settings { keep_for_s, requests_per_second, bytes_per_second, .. } = self.settings;
+        if self.credentials.is_some() || keep_for_s.is_some() || requests_per_second > 0 || bytes_per_second > 0 {
+            self.format = FORMAT;
+        }
+        self.ages.note(self.revision, now_s, keep_for_s.unwrap_or(0));
+    }
+
+    /// The compactions by age that `state` lacks: when each is due, in seconds since 1970, and its revision.
+    pub(crate) fn compactions(&self, state: &State) -> impl Iterator<Item = (u64, i64)> {
+        let lacking = state.keys.compacted().max(1) + 1..=state.revision;
+        self.ages.schedule(self.settings.keep_for_s.unwrap_or(0)).filter(move |(_, it)| lacking.contains(it))
+    }
+
+    pub(crate) fn credential(&self, id: &str) -> Option<&Credential> {
+        self.credentials.iter().flatten().find(|credential| credential.id == id && !self.is_removed)
     }
 
     pub(super) fn encode(&self) -> Bytes {

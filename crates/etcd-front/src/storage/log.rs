@@ -93,7 +93,7 @@ impl Log {
     }
 
     pub(crate) fn watch_head(&self) -> Result<Watch, Error> {
-        Ok(self.client.watch(WatchTarget::Key(self.key(HEAD).into()), WatchFrom::Now)?)
+        Ok(self.client.watch(WatchTarget::Key(self.key(HEAD).into()), WatchFrom::Current)?)
     }
 
     pub(crate) fn wait_in_line(&self) -> Turn {
@@ -124,6 +124,7 @@ impl Log {
             head.end = head.end.after(piece);
             slots.push((self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
         }
+        head.complete(tls::now_s());
         let value = head.encode();
         swap = swap.put(self.key(HEAD), value.clone()).delete(self.key(CONTENDED));
         swap = slots.into_iter().fold(swap, |swap, (key, piece)| swap.put(key, piece));

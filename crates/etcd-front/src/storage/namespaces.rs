@@ -1,7 +1,7 @@
 //! Creates, lists, changes, removes and brings back namespaces. No front has to run for that.
 
 use super::error::{Error, random};
-use super::head::{Head, Settings};
+use super::head::{Credential, Head, Settings};
 use super::log::{Log, Precedence, Swap};
 use super::name::{Name, Part};
 use super::revisions;
@@ -26,17 +26,29 @@ pub struct Summary {
     /// What counts toward the quota.
     pub used_bytes: u64,
     pub settings: Settings,
+    pub credentials: Vec<Credential>,
 }
 
 impl Summary {
     fn of(name: &Name, head: &Head) -> Summary {
-        Summary { name: name.clone(), revision: head.revision, used_bytes: head.used_bytes, settings: head.settings }
+        let Head { revision, used_bytes, settings, credentials, .. } = head.clone();
+        Summary { name: name.clone(), revision, used_bytes, settings, credentials: credentials.unwrap_or_default() }
     }
 }
 
 impl Namespaces {
     pub fn new(client: Client) -> Namespaces {
         Namespaces { client }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// # Errors
+    /// [`Error::Missing`], [`Error::Damaged`], [`Error::NewerFormat`], [`Error::Store`].
+    pub async fn summary(&self, name: &Name) -> Result<Summary, Error> {
+        Ok(Summary::of(name, &self.log(name).head().await?))
     }
 
     pub(crate) fn log(&self, name: &Name) -> Log {
@@ -95,10 +107,18 @@ impl Namespaces {
     }
 
     async fn change(&self, name: &Name, change: impl Fn(&mut Head)) -> Result<Summary, Error> {
+        self.try_change(name, |head| Ok(()).inspect(|()| change(head))).await
+    }
+
+    pub(super) async fn try_change(
+        &self,
+        name: &Name,
+        change: impl Fn(&mut Head) -> Result<(), Error>,
+    ) -> Result<Summary, Error> {
         let log = self.log(name);
         loop {
             let mut head = log.head().await?;
-            change(&mut head);
+            change(&mut head)?;
             if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
                 return Ok(Summary::of(name, &head));
             }
@@ -205,19 +225,12 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Store`].
     pub async fn list(&self) -> Result<Vec<Result<Summary, Error>>, Error> {
-        let (mut all, mut after) = (BTreeMap::new(), Bytes::new());
-        loop {
-            // A namespace has thousands of keys, so each scan fetches one and skips the rest.
-            let first =
-                ScanOptions { prefix: ROOT.into(), after, limit: Some(1), keys_only: true, ..Default::default() };
-            let Some(item) = self.client.scan(first).next().await? else { break };
-            after = item.key;
-            let Some((name, _)) = Name::of_key(&after) else { continue };
-            after = after.max(format!("{}~", name.prefix()).into());
-            match self.log(&name).head().await.map(|head| Summary::of(&name, &head)) {
-                Err(Error::Missing(_)) => {}
-                Err(Error::Store(error)) => return Err(Error::Store(error)),
-                summary => drop(all.insert(name, summary)),
+        let mut all = BTreeMap::new();
+        for (key, stored) in self.client.namespace_heads().await? {
+            let Some((name, _)) = Name::of_key(&key) else { continue };
+            match Head::decode(&name, stored) {
+                Ok(head) if head.is_removed => {}
+                head => drop(all.insert(name.clone(), head.map(|head| Summary::of(&name, &head)))),
             }
         }
         Ok(all.into_values().collect())

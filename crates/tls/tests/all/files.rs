@@ -41,7 +41,7 @@ impl Authority {
 async fn connect(server: &FileAcceptor, client: &CertificateFiles) -> Option<Option<String>> {
     let (near, far) = tokio::io::duplex(64 << 10);
     let (accepted, connected) = tokio::join!(server.accept(near, false), client.connect("localhost", far));
-    connected.and(accepted).ok().map(|(_, name)| name)
+    connected.and(accepted).ok().map(|(_, holder)| holder.map(|holder| holder.user))
 }
 
 #[tokio::test]

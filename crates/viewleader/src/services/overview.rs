@@ -13,7 +13,7 @@ use crate::raft::LockTable;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-use types::health::Program;
+use types::health::{Program, Task, busiest_namespaces};
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Duty, LeaseId, PartitionId};
 use viewcore::coordination::Lock;
@@ -29,6 +29,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// The most locks that are shown, and clients that wait for one of them.
 const LOCKS_MAX: usize = 20;
 const WAITING_MAX: usize = 5;
+/// The most namespaces that are shown.
+const NAMESPACES_MAX: usize = 50;
 /// The most partitions whose problem is explained.
 const STUCK_MAX: usize = 5;
 
@@ -56,7 +58,7 @@ impl LeadersService {
     }
 
     fn own_overview(&self, memory: Option<&LeaderMemory>) -> Overview {
-        let Assessment { state, facts, programs, .. } = self.assess(memory, &known_members(&self.introductions));
+        let Assessment { state, facts, programs, tasks, .. } = self.assess(memory, &known_members(&self.introductions));
         let (alarms, notices) = alarms_and_notices(&facts);
         let now_ms = self.history.now_ms();
         let overview = json!({
@@ -70,6 +72,7 @@ impl LeadersService {
             "alarms": alarms,
             "notices": notices,
             "fronts": programs.iter().filter(|program| program.kind == Program::FRONT).map(front).collect::<Vec<_>>(),
+            "namespaces": namespaces(&tasks),
             "stuck": self.stuck(&state, memory),
             "history": self.history_json(),
             "traffic": memory.map(traffic).unwrap_or_default(),
@@ -182,7 +185,16 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
 }
 
 fn front(front: &Program) -> Value {
-    json!({ "address": front.address, "namespaces": front.tasks.iter().map(|task| &task.name).collect::<Vec<_>>() })
+    let names: Vec<_> = front.tasks.iter().take(NAMESPACES_MAX).map(|task| &task.name).collect();
+    json!({ "address": front.address, "namespaces": names, "count": front.tasks.len(), "usage": front.usage() })
+}
+
+/// The busiest first. Full ones are shown, too, however idle they are.
+fn namespaces(tasks: &[Task]) -> Value {
+    let all = busiest_namespaces(tasks);
+    let full = all.iter().skip(NAMESPACES_MAX).filter(|(_, usage)| usage.used_bytes >= usage.quota_bytes);
+    let shown = all.iter().take(NAMESPACES_MAX).chain(full.take(NAMESPACES_MAX));
+    json!({ "count": all.len(), "shown": shown.map(|(name, usage)| json!({ "name": name, "usage": usage })).collect::<Vec<_>>() })
 }
 
 fn traffic(memory: &LeaderMemory) -> Vec<Value> {

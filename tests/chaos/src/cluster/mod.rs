@@ -111,7 +111,7 @@ impl TestCluster {
         if let Some(directory) = &access.identity {
             let refused =
                 |failure: Failure| Error::Machine { action: "create an authority".into(), why: failure.message };
-            new_authority::create(directory).await.map_err(refused)?;
+            new_authority::create(directory, new_authority::VALID).await.map_err(refused)?;
         }
         Ok(TestCluster {
             leaders: access.leaders()?,

@@ -73,7 +73,17 @@ async fn start_alone(role: Role, directory: &tempfile::TempDir) -> Result<(Proce
         Role::Viewleader => vec![grpc.clone(), free_address()?, free_address()?],
         Role::Storaged | Role::Etcd => vec![free_address()?],
     };
-    let process = Process { name: format!("{role:?}"), role, pid: 0, grpc, http, redis: None, data_dir };
+    let process = Process {
+        name: format!("{role:?}"),
+        role,
+        pid: 0,
+        grpc,
+        http,
+        redis: None,
+        tenants: None,
+        metrics: None,
+        data_dir,
+    };
     let server = Server::start(&process, &leaders, &[])?;
     await_status(&process, "/livez", 200).await?;
     Ok((process, server))
@@ -115,7 +125,17 @@ fn a_failed_look_up_ends_a_server_so_that_it_is_started_again() -> Result<()> {
     let directory = tempfile::tempdir()?;
     // No resolver is asked for a name with an empty label.
     let (grpc, http, data_dir) = ("no..name:38000".to_owned(), free_address()?, directory.path().to_owned());
-    let process = Process { name: "s1".into(), role: Role::Storaged, pid: 0, grpc, http, redis: None, data_dir };
+    let process = Process {
+        name: "s1".into(),
+        role: Role::Storaged,
+        pid: 0,
+        grpc,
+        http,
+        redis: None,
+        tenants: None,
+        metrics: None,
+        data_dir,
+    };
     let server = Server::start(&process, &[free_address()?], &[("DHT_INSECURE", "true")])?;
     server.ensure_refused(UNAVAILABLE, &["no..name"])
 }

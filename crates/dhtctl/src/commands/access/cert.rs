@@ -39,6 +39,9 @@ pub(crate) struct InitFlags {
     /// Encrypt a cluster that runs already. Its servers accept both kinds of connections until `cert finish`.
     #[arg(long)]
     running: bool,
+    /// How long the first certificates last. Choose a long time only if their files can't be renewed, as in Kubernetes. [default: 90d]
+    #[arg(long, value_name = "TIME", value_parser = first_validity, conflicts_with = "running")]
+    valid: Option<Duration>,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -72,11 +75,16 @@ pub(crate) struct CreateFlags {
     cluster: ClusterFlags,
 }
 
+fn first_validity(text: &str) -> Result<Duration, String> {
+    let time = daemon::settings::duration(text)?;
+    if (90..=3650).contains(&(time.as_secs() / DAY_S)) { Ok(time) } else { Err("choose 90d to 3650d".to_owned()) }
+}
+
 pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Exit, Failure> {
     match action {
-        CertAction::Init(InitFlags { running: false, .. }) => {
+        CertAction::Init(InitFlags { running: false, valid, .. }) => {
             let directory = globals.identity_directory()?;
-            new_authority::create(&directory).await?;
+            new_authority::create(&directory, valid.unwrap_or(new_authority::VALID)).await?;
             output::text(&format!(
                 "This host has the certificate authority of a new cluster now, in {}.\nStart the first viewleader here: \
                  dhtctl viewleader --listen HOST:39000",
@@ -84,7 +92,7 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
             ))?;
             Ok(Exit::Done)
         }
-        CertAction::Init(InitFlags { running: true, cluster }) => encrypt_running(globals, &cluster).await,
+        CertAction::Init(InitFlags { running: true, cluster, .. }) => encrypt_running(globals, &cluster).await,
         CertAction::Show(flags) => show(globals, &flags).await,
         CertAction::Rotate(flags) => rotate(globals, &flags).await,
         CertAction::Revoke(RevokeFlags { identity, cluster }) => {

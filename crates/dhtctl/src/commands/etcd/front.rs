@@ -5,24 +5,39 @@ use crate::terminal::waiting;
 use clap::Args;
 use daemon::logging::LogFormat;
 use daemon::{Exit, Failure, input};
-use etcd_front::{Config, Front, MEMORY_BYTES_MIN, Name, Port};
+use etcd_front::{Config, Front, MEMORY_BYTES_MIN, Name, Port, Tenants};
 use std::path::PathBuf;
+use std::time::Duration;
 use tls::CertificateFiles;
 
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "A front has no disk. Run two or more for each namespace, and give clients the addresses of all. A namespace that \
-    doesn't exist is created.\n\n\
+    has a port and doesn't exist is created. With --tenants, a front serves each namespace that has credentials: see \
+    docs/tenants.md.\n\n\
     In a cluster with users, the front needs the permissions operate and read,write,watch:_etcd/. docs/etcd.md has recipes for \
     Kubernetes and Patroni."
 )]
 pub(crate) struct EtcdFlags {
-    /// Where to serve gRPC and JSON.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379", value_parser = input::address)]
-    listen: String,
-    /// The namespaces to serve. Each needs a port of its own; without one, it has that of --listen.
-    #[arg(long, value_name = "NAME[=PORT],…", value_delimiter = ',', default_value = "default", value_parser = name_and_port)]
+    /// Where to serve gRPC and JSON for --namespace. [default without --tenants: 127.0.0.1:2379]
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    listen: Option<String>,
+    /// The namespaces to serve. Each needs a port of its own; without one, it has that of --listen. [default without --tenants:
+    /// default]
+    #[arg(long, value_name = "NAME[=PORT],…", value_delimiter = ',', value_parser = name_and_port)]
     namespace: Vec<(Name, Option<u16>)>,
+    /// Serve all tenants on this encrypted port. The client's certificate chooses the namespace.
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    tenants: Option<String>,
+    /// As --advertise, for the port of --tenants. [default: --advertise]
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = host, requires = "tenants")]
+    advertise_tenants: Vec<String>,
+    /// Let go of a tenant's namespace when it has had no client for this long.
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = daemon::settings::duration)]
+    unload_after: Duration,
+    /// Serve /metrics of all namespaces, /livez and /readyz here, unencrypted. Keep tenants away from it.
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    metrics: Option<String>,
     /// Where clients reach this front, and then the other fronts. The member list shows them. [default: the address that the
     /// client has used]
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = host)]
@@ -75,7 +90,18 @@ fn host(text: &str) -> Result<String, String> {
     if host.is_empty() { Err("write it as HOST or HOST:PORT".to_owned()) } else { Ok(host.to_owned()) }
 }
 
-fn ports(listen: &str, namespaces: Vec<(Name, Option<u16>)>) -> Result<Vec<Port>, Failure> {
+fn ports(flags: &EtcdFlags) -> Result<Vec<Port>, Failure> {
+    let (listen, namespaces) = match (flags.listen.as_deref(), flags.namespace.clone()) {
+        (None, named) if flags.tenants.is_some() && named.is_empty() => return Ok(Vec::new()),
+        (listen, named) if flags.tenants.is_some() && (listen.is_none() || named.is_empty()) => {
+            return Err(Failure::usage(
+                "with --tenants, --listen and --namespace have no defaults; give both or neither",
+            ));
+        }
+        (listen, named) if named.is_empty() => (listen, vec![name_and_port("default").map_err(Failure::bug)?]),
+        given => given,
+    };
+    let listen = listen.unwrap_or("127.0.0.1:2379");
     let (host, _) = listen.rsplit_once(':').unwrap_or_default();
     let mut ports: Vec<Port> = Vec::new();
     for (namespace, port) in namespaces {
@@ -94,8 +120,20 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: EtcdFlags) -> Result<Exit,
     waiting::end();
     daemon::logging::init(flags.log.as_deref(), flags.log_format)?;
     let leaders = globals.leaders(&flags.cluster)?;
+    let ports = ports(&flags)?;
+    // The ports in --advertise are those of --listen, if there is one.
+    let without_port = |entry: &String| match entry.rsplit_once(':') {
+        Some((host, port)) if !ports.is_empty() && port.parse::<u16>().is_ok() => host.to_owned(),
+        _ => entry.clone(),
+    };
+    let advertise = match flags.advertise_tenants {
+        given if given.is_empty() => flags.advertise.iter().map(without_port).collect(),
+        given => given,
+    };
     let config = Config {
-        ports: ports(&flags.listen, flags.namespace)?,
+        ports,
+        tenants: flags.tenants.map(|address| Tenants { address, advertise, unload_after: flags.unload_after }),
+        metrics: flags.metrics,
         advertise: flags.advertise,
         tls: CertificateFiles { own: flags.cert_file.zip(flags.key_file), authority: flags.trusted_ca_file },
         is_insecure: flags.insecure,

@@ -1,4 +1,5 @@
 //! etcd's API: the front that serves it, and the namespaces behind it.
 
+mod credentials;
 pub(crate) mod front;
 pub(crate) mod namespace;

@@ -1,5 +1,6 @@
 //! `namespace …`: the etcds that a cluster hosts.
 
+use super::credentials::{self, CredentialsFlags};
 use crate::connection::client_errors::namespace_failure as failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted, print};
@@ -9,6 +10,7 @@ use daemon::{Exit, Failure, input};
 use etcd_front::{Name, Namespaces, Settings, Source, Summary};
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::time::Duration;
 use tls::CertificateFiles;
 use types::health::Task;
 
@@ -19,8 +21,10 @@ pub(crate) enum NamespaceAction {
     Create(SettingsFlags),
     /// List the namespaces, and how full they are.
     List(ClusterFlags),
-    /// Change a namespace's quota, or how much history it keeps.
+    /// Change a namespace's limits, or how much history it keeps.
     Set(SettingsFlags),
+    /// Issue, list or revoke the certificates of a tenant.
+    Credentials(CredentialsFlags),
     /// Create a namespace with the keys and leases of a running etcd.
     Copy(Box<CopyFlags>),
     /// Delete a namespace with all its keys.
@@ -37,6 +41,15 @@ pub(crate) struct SettingsFlags {
     /// Compact all history but this many revisions. A new namespace has 0, which leaves that to its clients.
     #[arg(long, value_name = "N")]
     keep_revisions: Option<u64>,
+    /// Compact the history that is older than this. 0 leaves that to its clients. Its first credentials set 1h.
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    keep_for: Option<u64>,
+    /// Each front delays and then refuses its calls beyond this rate. A new namespace has 0, which means no limit.
+    #[arg(long, value_name = "N")]
+    requests_per_second: Option<u64>,
+    /// The same for the size of its requests, answers and events.
+    #[arg(long, value_name = "SIZE", value_parser = daemon::settings::size_bytes)]
+    bytes_per_second: Option<u64>,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -86,11 +99,31 @@ fn quota(text: &str) -> Result<u64, String> {
     }
 }
 
+fn seconds(text: &str) -> Result<u64, String> {
+    let time = daemon::settings::duration(text)?;
+    Ok(time.as_secs().saturating_add((time.subsec_nanos() > 0).into()))
+}
+
 impl SettingsFlags {
+    /// Those that are given, for the audit log.
+    fn text(&self) -> String {
+        let all = [
+            ("quota", self.quota, " bytes"),
+            ("keep-revisions", self.keep_revisions, ""),
+            ("keep-for", self.keep_for, " s"),
+            ("requests-per-second", self.requests_per_second, ""),
+            ("bytes-per-second", self.bytes_per_second, ""),
+        ];
+        all.into_iter().filter_map(|(flag, value, unit)| Some(format!(", {flag} {}{unit}", value?))).collect()
+    }
+
     fn over(&self, settings: Settings) -> Settings {
         Settings {
             quota_bytes: self.quota.unwrap_or(settings.quota_bytes),
             keep_revisions: self.keep_revisions.unwrap_or(settings.keep_revisions),
+            keep_for_s: self.keep_for.or(settings.keep_for_s),
+            requests_per_second: self.requests_per_second.unwrap_or(settings.requests_per_second),
+            bytes_per_second: self.bytes_per_second.unwrap_or(settings.bytes_per_second),
         }
     }
 }
@@ -98,18 +131,17 @@ impl SettingsFlags {
 impl NamespaceAction {
     /// The change for the audit log, and where that is.
     fn change(&self) -> Option<(String, &ClusterFlags)> {
-        let (verb, SettingsFlags { name, quota, keep_revisions, cluster }) = match self {
+        let (verb, flags) = match self {
             NamespaceAction::Create(flags) => ("create", flags),
             NamespaceAction::Set(flags) => ("set", flags),
             NamespaceAction::Copy(flags) => ("copy", &flags.settings),
             NamespaceAction::Remove(flags) => {
                 return Some((format!("remove namespace {}", flags.name), &flags.cluster));
             }
+            NamespaceAction::Credentials(flags) => return Some((flags.change()?, &flags.cluster)),
             NamespaceAction::List(_) => return None,
         };
-        let quota = quota.map(|bytes| format!(", quota {bytes} bytes")).unwrap_or_default();
-        let kept = keep_revisions.map(|count| format!(", keep-revisions {count}")).unwrap_or_default();
-        Some((format!("{verb} namespace {name}{quota}{kept}"), cluster))
+        Some((format!("{verb} namespace {}{}", flags.name, flags.text()), &flags.cluster))
     }
 }
 
@@ -131,11 +163,15 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
     match action {
         NamespaceAction::Create(flags) => {
             let created = connect(&flags.cluster).await?.create(&flags.name, flags.over(Settings::default())).await;
-            let text = format!("created {0}; serve it with: dhtctl etcd --namespace {0}", flags.name);
+            let text = format!(
+                "created {0}; let a tenant in with: dhtctl namespace credentials {0} DIRECTORY\nor serve it with: dhtctl etcd --namespace {0}",
+                flags.name
+            );
             show(globals.output, &created.map_err(failure)?, text)
         }
-        NamespaceAction::Set(SettingsFlags { quota: None, keep_revisions: None, .. }) => {
-            Err(Failure::usage("nothing to change; give --quota or --keep-revisions"))
+        NamespaceAction::Credentials(flags) => credentials::run(globals, &connect(&flags.cluster).await?, &flags).await,
+        NamespaceAction::Set(flags) if flags.text().is_empty() => {
+            Err(Failure::usage("nothing to change; give --quota, --keep-for or another setting"))
         }
         NamespaceAction::Set(flags) => {
             let changed = connect(&flags.cluster).await?.configure(&flags.name, |settings| flags.over(settings)).await;
@@ -214,23 +250,38 @@ fn as_json(summary: &Summary) -> Value {
         "used_bytes": summary.used_bytes,
         "quota_bytes": summary.settings.quota_bytes,
         "keep_revisions": summary.settings.keep_revisions,
+        "keep_for_s": summary.settings.keep_for_s.unwrap_or(0),
+        "requests_per_second": summary.settings.requests_per_second,
+        "bytes_per_second": summary.settings.bytes_per_second,
+        "credentials": summary.credentials.len(),
     })
 }
 
 fn table(all: &[Summary]) -> String {
-    let row = |Summary { name, revision, used_bytes, settings }: &Summary| {
+    let row = |Summary { name, revision, used_bytes, settings, credentials }: &Summary| {
         let full = if *used_bytes >= settings.quota_bytes { " (full)" } else { "" };
-        let history = match settings.keep_revisions {
-            0 => "until clients compact".to_owned(),
-            count => counted(count as usize, "revision"),
+        let those_set = |both: [(u64, String); 2], otherwise: &str| {
+            let set: Vec<String> = both.into_iter().filter(|(value, _)| *value > 0).map(|(_, text)| text).collect();
+            if set.is_empty() { otherwise.to_owned() } else { set.join(", ") }
         };
+        let Settings {
+            keep_revisions: count, keep_for_s, requests_per_second: requests, bytes_per_second: bytes, ..
+        } = *settings;
+        let age_s = keep_for_s.unwrap_or(0);
+        let history =
+            [(count, counted(count as usize, "revision")), (age_s, output::whole_seconds(Duration::from_secs(age_s)))];
         vec![
             name.to_string(),
             revision.to_string(),
             output::bytes(*used_bytes) + full,
             output::bytes(settings.quota_bytes),
-            history,
+            those_set(history, "until clients compact"),
+            those_set([(requests, format!("{requests} requests/s")), (bytes, output::bytes(bytes) + "/s")], "none"),
+            credentials.len().to_string(),
         ]
     };
-    output::table(&["namespace", "revision", "used", "quota", "history"], &all.iter().map(row).collect::<Vec<_>>())
+    output::table(
+        &["namespace", "revision", "used", "quota", "history", "rate limit", "credentials"],
+        &all.iter().map(row).collect::<Vec<_>>(),
+    )
 }

@@ -121,7 +121,7 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
     text
 }
 
-fn fronts(details: &StatusDetails) -> impl Iterator<Item = &Program> {
+pub(super) fn fronts(details: &StatusDetails) -> impl Iterator<Item = &Program> {
     details.programs.iter().filter(|program| program.kind == Program::FRONT)
 }
 

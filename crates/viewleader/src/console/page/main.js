@@ -4,7 +4,7 @@ import { cluster, learn } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
-import { showAlarms, showFronts, showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
+import { showAlarms, showFronts, showHistory, showLocks, showNamespaces, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
 import { $, put } from "./rows.js";
@@ -45,6 +45,7 @@ function render() {
   showAlarms(cluster);
   showNodes(cluster);
   showFronts(cluster);
+  showNamespaces(cluster);
   showViewleaders(cluster);
   showTraffic(cluster);
   showHistory(cluster);

@@ -87,6 +87,8 @@ async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>)
     let ports = vec![Port { namespace: "chaos".parse().expect("it is a name"), address: "127.0.0.1:0".to_owned() }];
     let config = Config {
         ports,
+        tenants: None,
+        metrics: None,
         advertise: Vec::new(),
         tls: tls::CertificateFiles::default(),
         is_insecure: false,

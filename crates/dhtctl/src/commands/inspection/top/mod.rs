@@ -1,15 +1,15 @@
-//! `top`: nodes, requests and moves, live. [`page`] draws them.
+//! `top`: nodes, requests, namespaces and moves, live. [`page`] draws them.
 //!
 //! The figures are those of the web console, but they come from calls that every user may make.
 
 mod page;
 
-use crate::commands::inspection::status::health;
+use crate::commands::inspection::status::{fronts, health};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format};
 use crate::terminal::waiting;
-use client::{ClusterStatus, Moves};
+use client::{ClusterStatus, Moves, StatusDetails};
 use daemon::{Exit, Failure};
 use page::Page;
 use ratatui::DefaultTerminal;
@@ -18,10 +18,11 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use types::health::{Usage, busiest_namespaces};
 
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the nodes. Without a terminal, one page is printed.\n\n\
+pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the nodes and namespaces. Without a terminal, one page is printed.\n\n\
     Requests are counted and timed at the storage nodes, so the way from and to the client is not included.";
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
@@ -32,34 +33,35 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
     if globals.output != Format::Table || !is_live {
         return output::print(
             globals.output,
-            || Page::new(&status, &moves).to_text(),
-            || as_json(&status, health, &moves),
+            || Page::new(&status, &details, &moves).to_text(),
+            || as_json(&status, &details, health, &moves),
             || vec![health.to_owned()],
         );
     }
     let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
     waiting::end();
     let mut terminal = ratatui::try_init().map_err(cannot)?;
-    let outcome = watch(&mut terminal, &admin, status, moves).await;
+    let outcome = watch(&mut terminal, &admin, (status, details), moves).await;
     ratatui::restore();
     outcome.map_err(cannot)
 }
 
-async fn fetch(admin: &Admin) -> Result<(ClusterStatus, Moves), Failure> {
-    tokio::try_join!(admin.status(), admin.moves(None))
+async fn fetch(admin: &Admin) -> Result<((ClusterStatus, StatusDetails), Moves), Failure> {
+    tokio::try_join!(admin.status_in_detail(), admin.moves(None))
 }
 
 async fn watch(
     terminal: &mut DefaultTerminal,
     admin: &Admin,
-    mut status: ClusterStatus,
+    (mut status, mut details): (ClusterStatus, StatusDetails),
     mut moves: Moves,
 ) -> std::io::Result<Exit> {
     let mut events = read_events();
     let (mut scrolled, mut failure) = (0usize, None);
     loop {
         terminal.draw(|frame| {
-            Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &moves) }.draw(frame);
+            Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &details, &moves) }
+                .draw(frame);
         })?;
         let next = async {
             tokio::time::sleep(REFRESH_EVERY).await;
@@ -71,7 +73,7 @@ async fn watch(
             tokio::select! {
                 fetched = &mut next => {
                     match fetched {
-                        Ok(fetched) => ((status, moves), failure) = (fetched, None),
+                        Ok(fetched) => (((status, details), moves), failure) = (fetched, None),
                         Err(why) => failure = Some(why.message),
                     }
                     break;
@@ -80,7 +82,7 @@ async fn watch(
                     None => return Ok(Exit::Done),
                     Some(Event::Key(key)) if quits(&key) => return Ok(Exit::Done),
                     Some(Event::Key(KeyEvent { code: KeyCode::Down, .. })) => {
-                        scrolled = (scrolled + 1).min(status.nodes.len().saturating_sub(1));
+                        scrolled = (scrolled + 1).min(status.nodes.len().max(details.tasks.len()).saturating_sub(1));
                     }
                     Some(Event::Key(KeyEvent { code: KeyCode::Up, .. })) => scrolled = scrolled.saturating_sub(1),
                     Some(Event::Resize(..)) => {}
@@ -88,7 +90,8 @@ async fn watch(
                 },
             }
             terminal.draw(|frame| {
-                Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &moves) }.draw(frame);
+                Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &details, &moves) }
+                    .draw(frame);
             })?;
         }
     }
@@ -112,7 +115,14 @@ fn read_events() -> mpsc::Receiver<Event> {
     events
 }
 
-fn as_json(status: &ClusterStatus, health: &str, moves: &Moves) -> Value {
+/// The fields of `usage`, and one more.
+fn with_usage(field: &str, value: &str, usage: Usage) -> Value {
+    let mut fields = json!(usage);
+    fields[field] = value.into();
+    fields
+}
+
+fn as_json(status: &ClusterStatus, details: &StatusDetails, health: &str, moves: &Moves) -> Value {
     let now = status.traffic.last().copied().unwrap_or_default();
     let node = |node: &client::NodeStatus| {
         json!({
@@ -123,6 +133,8 @@ fn as_json(status: &ClusterStatus, health: &str, moves: &Moves) -> Value {
     json!({
         "health": health, "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
+        "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
+        "namespaces": busiest_namespaces(&details.tasks).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })
 }

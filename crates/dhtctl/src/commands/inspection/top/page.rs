@@ -1,8 +1,9 @@
 //! Draws the page of `top`. It fits into 80 columns and 24 lines, and uses more if there is more.
 
 use crate::commands::inspection::nodes::duty_name;
+use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
-use client::{ClusterStatus, Move, Moves, NodeStatus};
+use client::{ClusterStatus, Move, Moves, NodeStatus, StatusDetails};
 use ratatui::backend::TestBackend;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
@@ -10,6 +11,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 use ratatui::{Frame, Terminal};
 use types::Duty;
+use types::health::{Usage, busiest_namespaces};
 
 /// The size of the page without a terminal.
 const COLUMNS: u16 = 80;
@@ -20,8 +22,9 @@ const MOVES_SHOWN: usize = 4;
 #[derive(Clone, Copy)]
 pub(super) struct Page<'a> {
     pub(super) status: &'a ClusterStatus,
+    pub(super) details: &'a StatusDetails,
     pub(super) moves: &'a Moves,
-    /// The first node that is shown.
+    /// The first node and the first namespace that are shown.
     pub(super) scrolled: usize,
     /// Why the figures are old.
     pub(super) failure: Option<&'a str>,
@@ -29,13 +32,13 @@ pub(super) struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn new(status: &'a ClusterStatus, moves: &'a Moves) -> Page<'a> {
-        Page { status, moves, scrolled: 0, failure: None, is_live: false }
+    pub(super) fn new(status: &'a ClusterStatus, details: &'a StatusDetails, moves: &'a Moves) -> Page<'a> {
+        Page { status, details, moves, scrolled: 0, failure: None, is_live: false }
     }
 
-    /// The page as text, long enough for all nodes.
+    /// The page as text, long enough for all nodes and namespaces.
     pub(super) fn to_text(self) -> String {
-        let lines = u16::try_from(self.status.nodes.len()).unwrap_or(u16::MAX - 100).saturating_add(16).max(LINES_MIN);
+        let lines = self.heights().into_iter().fold(15, u16::saturating_add).max(LINES_MIN);
         let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, lines));
         let Ok(_) = terminal.draw(|frame| self.draw(frame));
         let buffer = terminal.backend().buffer();
@@ -44,19 +47,36 @@ impl<'a> Page<'a> {
         lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
     }
 
+    /// The lines of the tables of nodes, fronts and namespaces.
+    fn heights(self) -> [u16; 3] {
+        let rows =
+            [self.status.nodes.len(), fronts(self.details).count(), busiest_namespaces(&self.details.tasks).len()];
+        rows.map(|rows| if rows == 0 { 0 } else { rows.min(20_000) as u16 + 2 })
+    }
+
     pub(super) fn draw(self, frame: &mut Frame<'_>) {
         let moves = self.moves_lines();
+        // A table that doesn't fit leaves the later ones their part.
+        let ([for_nodes, for_fronts, for_namespaces], free) =
+            (self.heights(), frame.area().height.saturating_sub(8 + moves.len() as u16));
+        let for_fronts = for_fronts.min(free.saturating_sub(for_nodes + for_namespaces).max(free / 4));
+        let for_nodes = for_nodes.min((free - for_fronts).saturating_sub(for_namespaces).max(free / 3));
         let heights = [
             Constraint::Length(3),
             Constraint::Length(4),
-            Constraint::Min(3),
+            Constraint::Length(for_nodes),
+            Constraint::Length(for_fronts),
+            Constraint::Fill(1),
             Constraint::Length(moves.len() as u16),
             Constraint::Length(1),
         ];
-        let [head, traffic, nodes, moving, foot] = Layout::vertical(heights).areas(frame.area());
+        let [head, traffic, nodes, of_fronts, of_namespaces, moving, foot] =
+            Layout::vertical(heights).areas(frame.area());
         frame.render_widget(Paragraph::new(self.head_lines()), head);
         self.draw_traffic(frame, traffic);
         self.draw_nodes(frame, nodes);
+        self.draw_fronts(frame, of_fronts);
+        self.draw_namespaces(frame, of_namespaces);
         frame.render_widget(Paragraph::new(moves), moving);
         let foot_line = match self.failure {
             Some(why) => Line::from(format!("old figures: {why}")).red(),
@@ -111,8 +131,45 @@ impl<'a> Page<'a> {
             Constraint::Length(10),
         ];
         let header = Row::new(["node", "address", "state", "requests/s", "leads/has", "keys", "data"]);
-        let rows = self.status.nodes.iter().skip(self.scrolled).map(node_row);
+        let rows = self.visible(&self.status.nodes, area).iter().map(node_row);
         frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
+    }
+
+    /// Scrolling ends when the last row is visible.
+    fn visible<T>(self, rows: &[T], area: Rect) -> &[T] {
+        &rows[self.scrolled.min(rows.len().saturating_sub(usize::from(area.height.saturating_sub(1))))..]
+    }
+
+    fn draw_fronts(self, frame: &mut Frame<'_>, area: Rect) {
+        let mut all: Vec<_> = fronts(self.details).map(|front| (front, front.usage())).collect();
+        all.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.calls_per_minute()));
+        let rows = all.iter().map(|(front, usage)| {
+            usage_row(
+                [
+                    front.address.clone(),
+                    format!("{}/{}", usage.loaded, front.tasks.len()),
+                    usage.connections.to_string(),
+                ],
+                usage,
+            )
+        });
+        frame.render_widget(usage_table(["front", "loaded", "clients"], rows), area);
+    }
+
+    fn draw_namespaces(self, frame: &mut Frame<'_>, area: Rect) {
+        let all = busiest_namespaces(&self.details.tasks);
+        let rows = self.visible(&all, area).iter().map(|(name, usage)| {
+            let [used, quota] = [usage.used_bytes, usage.quota_bytes].map(|bytes| ByteSize(bytes).to_string());
+            let is_held_back = usage.used_bytes >= usage.quota_bytes || usage.limited_per_minute > 0;
+            usage_row([(*name).to_owned(), used, quota], usage).style(if is_held_back {
+                Style::new().yellow()
+            } else {
+                Style::new()
+            })
+        });
+        if !all.is_empty() {
+            frame.render_widget(usage_table(["namespace", "size", "quota"], rows), area);
+        }
     }
 
     fn moves_lines(self) -> Vec<Line<'static>> {
@@ -152,6 +209,18 @@ fn node_row(node: &NodeStatus) -> Row<'static> {
     ])
 }
 
+fn usage_table(first: [&'static str; 3], rows: impl Iterator<Item = Row<'static>>) -> Table<'static> {
+    let widths = [Constraint::Fill(1)].into_iter().chain([10, 10, 8, 8, 8, 7].map(Constraint::Length));
+    Table::new(rows, widths)
+        .header(Row::new(first.into_iter().chain(["reads/s", "writes/s", "watchers", "p99"])).bold())
+}
+
+fn usage_row(first: [String; 3], usage: &Usage) -> Row<'static> {
+    let rates = [usage.reads_per_minute, usage.writes_per_minute].map(|calls| format!("{:.1}", calls as f64 / 60.0));
+    let rest = [usage.watchers.to_string(), time(usage.p99_us.try_into().unwrap_or(u32::MAX))];
+    Row::new(first.into_iter().chain(rates).chain(rest))
+}
+
 fn move_line(moving: &Move) -> Line<'static> {
     let joins = moving.joins.map(|node| format!(" to {node}")).unwrap_or_default();
     let leaves = moving.leaves.map(|node| format!(" from {node}")).unwrap_or_default();
@@ -183,7 +252,7 @@ mod tests {
     fn the_page_fits_into_80_columns() {
         let busy = TrafficSecond { reads: 123_456, writes: 98_765, p50_us: 840, p99_us: 12_345 };
         let status = ClusterStatus { traffic: vec![busy; 60], ..status() };
-        let text = Page::new(&status, &Moves::default()).to_text();
+        let text = Page::new(&status, &StatusDetails::default(), &Moves::default()).to_text();
         assert!(text.lines().count() <= LINES_MIN.into(), "{text}");
         for part in [
             "n2 is dead. Nothing is lost.",

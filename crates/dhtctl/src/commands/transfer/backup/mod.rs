@@ -68,7 +68,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     };
     let positions = copy.until_one_instant(&client).await?;
     let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
-    let setup = Setup::of_cluster(&Admin::new(globals, &cluster)?).await?;
+    let setup =
+        Setup::of_cluster(&Admin::new(globals, &cluster)?, &etcd_front::Namespaces::new(client.clone())).await?;
     copy.progress.say("checking");
     let partitions = copy.files.finish(&positions)?;
     drop(copy);

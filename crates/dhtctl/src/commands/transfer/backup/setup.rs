@@ -1,6 +1,7 @@
 //! The users and settings in a backup.
 
 use crate::connection::admin::Admin;
+use crate::connection::client_errors::namespace_failure;
 use crate::connection::tokens::fingerprint_text;
 use crate::terminal::output::{self, counted};
 use base64::Engine;
@@ -8,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use client::{Configure, Operation};
 use daemon::{Exit, Failure};
+use etcd_front::Namespaces;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use types::access::{self, ANYONE, Permissions, Users};
@@ -27,6 +29,9 @@ pub(crate) struct Setup {
     /// checksum leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     authority: Option<String>,
+    /// The certificate and the key of the tenants' authority. The checksum leaves it out for the same reason, so it has its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tenants: Option<(String, u32)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -39,7 +44,8 @@ struct User {
 }
 
 impl Setup {
-    pub(super) async fn of_cluster(admin: &Admin) -> Result<Setup, Failure> {
+    pub(super) async fn of_cluster(admin: &Admin, namespaces: &Namespaces) -> Result<Setup, Failure> {
+        let tenants = namespaces.stored_authority().await.map_err(namespace_failure)?;
         let settings = admin.moves_with_retries().await?;
         let users = admin.users_for_backup().await?.unwrap_or_else(|| {
             output::note("the backup has no users, because the viewleaders are of an earlier version");
@@ -58,18 +64,24 @@ impl Setup {
             users: v1::Users::from(&users).users.into_iter().map(user).collect(),
             crc32c: 0,
             authority: Some(authority_of(admin)),
+            tenants: tenants.map(|pem| (String::from_utf8_lossy(&pem).into_owned(), crc32c::crc32c(&pem))),
         };
         Ok(Setup { crc32c: setup.checksum(), ..setup })
     }
 
     fn checksum(&self) -> u32 {
-        crc32c::crc32c(&serde_json::to_vec(&Setup { crc32c: 0, authority: None, ..self.clone() }).unwrap_or_default())
+        crc32c::crc32c(
+            &serde_json::to_vec(&Setup { crc32c: 0, authority: None, tenants: None, ..self.clone() })
+                .unwrap_or_default(),
+        )
     }
 
     /// # Errors
     /// Why this part is damaged.
     pub(super) fn users(&self) -> Result<Users, String> {
-        if self.checksum() != self.crc32c {
+        if self.checksum() != self.crc32c
+            || self.tenants.iter().any(|(pem, sum)| crc32c::crc32c(pem.as_bytes()) != *sum)
+        {
             return Err("the checksum of its users and settings is wrong".to_owned());
         }
         let bytes = |text: &String| BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| error.to_string());
@@ -81,6 +93,15 @@ impl Setup {
         };
         let users = self.users.iter().map(user).collect::<Result<_, String>>()?;
         Users::try_from(v1::Users { changed_at: 0, users }).map_err(|error| error.to_string())
+    }
+
+    /// The credentials of the backup's namespaces need it.
+    pub(crate) async fn restore_tenants(&self, namespaces: &Namespaces) -> Result<(), Failure> {
+        let Some((pem, _)) = self.tenants.clone() else { return Ok(()) };
+        if !namespaces.restore_authority(pem.into(), |_| false).await.map_err(namespace_failure)? {
+            output::note("warning: this cluster has other tenants, so those of the backup need new credentials");
+        }
+        Ok(())
     }
 
     /// Users come last, because they may lock the caller out. Returns how many were added, and a sentence about their tokens.

@@ -38,6 +38,19 @@ impl NamespaceImport {
 
     /// An export has a namespace's head after its other keys. Without a `writer`, this is a dry run.
     pub(super) async fn take(&mut self, line: &KeyLine, writer: Option<&mut KeyWriter>) -> Result<Verdict, Failure> {
+        // Only `export --from-dir` has it.
+        if types::namespaces::is_secret(&line.key) {
+            let is_taken = writer.is_none()
+                || self
+                    .namespaces
+                    .restore_authority(line.value.clone().unwrap_or_default(), |name| {
+                        self.states.get(name) == Some(&State::Imported)
+                    })
+                    .await
+                    .map_err(namespace_failure)?;
+            let why = "with the tenants' authority, because this cluster has another; issue new credentials";
+            return Ok(if is_taken { Verdict::Done } else { Verdict::LeaveOut(why.to_owned()) });
+        }
         let Some((name, part)) = Name::of_key(&line.key) else {
             return Ok(Verdict::LeaveOut("under _etcd/{ that belong to no namespace".to_owned()));
         };

@@ -103,6 +103,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         begin_versions_after(version_offset(highest, SystemTime::now()), &leaders, &client, globals.timeout).await?;
     }
     let all = async {
+        if let Some(setup) = &manifest.setup {
+            setup.restore_tenants(&Namespaces::new(client.clone())).await?;
+        }
         let restored = journal.during(restore_keys(&client, &directory, &manifest, &journal)).await?;
         let users = match manifest.setup.as_ref().filter(|_| !keys_only) {
             None => (0, String::new()),

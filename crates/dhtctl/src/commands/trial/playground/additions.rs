@@ -86,7 +86,18 @@ impl Addition {
         let added = listed.is_none_or(|index| cluster.processes.remove(index).added);
         let (data_dir, http) = (self.data_dir.unwrap_or_else(|| directory.join(&name)), http.to_string());
         let (role, grpc) = (Role::Storaged, self.address);
-        cluster.processes.push(Process { name, role, pid: 0, grpc, http, redis: None, data_dir, added });
+        cluster.processes.push(Process {
+            name,
+            role,
+            pid: 0,
+            grpc,
+            http,
+            redis: None,
+            tenants: None,
+            metrics: None,
+            data_dir,
+            added,
+        });
         Ok(cluster.processes.len() - 1)
     }
 }

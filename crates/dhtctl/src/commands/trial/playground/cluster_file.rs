@@ -38,6 +38,12 @@ pub(crate) struct Process {
     /// `host:port`, for clients of Redis. Only storage nodes have it, and not those of earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<String>,
+    /// `host:port`, for the tenants of a front.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tenants: Option<String>,
+    /// `host:port`, for the metrics of all namespaces of a front.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) metrics: Option<String>,
     pub(crate) data_dir: PathBuf,
     /// `add_server` has asked for this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -91,6 +97,8 @@ mod tests {
             grpc: "127.0.0.1:38000".into(),
             http: "127.0.0.1:13800".into(),
             redis: Some("127.0.0.1:6379".into()),
+            tenants: None,
+            metrics: None,
             data_dir: "/data/s1".into(),
             added: false,
         };

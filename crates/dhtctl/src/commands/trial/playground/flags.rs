@@ -37,7 +37,7 @@ pub(crate) struct PlaygroundFlags {
     /// Encrypt all connections, as on a shared network.
     #[arg(long)]
     pub(crate) secure: bool,
-    /// Also start two fronts that serve etcd's API, for the namespace `default`.
+    /// Also start two fronts that serve etcd's API, for the namespace `default` and for tenants.
     #[arg(long)]
     pub(crate) etcd: bool,
     /// Restart processes that end.

@@ -151,7 +151,7 @@ async fn identity(flags: &PlaygroundFlags, directory: &Path) -> Result<Option<Id
     }
     let Some(identity) = IdentityDirectory::new(Some(path)) else { return Ok(None) };
     if is_new {
-        daemon::new_authority::create(&identity).await?;
+        daemon::new_authority::create(&identity, daemon::new_authority::VALID).await?;
     }
     Ok(Some(identity))
 }
@@ -250,6 +250,8 @@ mod tests {
             grpc: format!("127.77.0.1:{}", 40_000 + ports.next().unwrap_or(0)),
             http: format!("127.77.0.1:{}", 40_000 + ports.next().unwrap_or(0)),
             redis: None,
+            tenants: None,
+            metrics: None,
             data_dir: directory.join(name),
             added: false,
         };

@@ -89,7 +89,13 @@ pub(super) fn reserve(cluster: &ClusterFile) -> Result<Reservation, Failure> {
     for address in cluster
         .processes
         .iter()
-        .flat_map(|process| [&process.grpc, &process.http].into_iter().chain(&process.redis))
+        .flat_map(|process| {
+            [&process.grpc, &process.http]
+                .into_iter()
+                .chain(&process.redis)
+                .chain(&process.tenants)
+                .chain(&process.metrics)
+        })
         .collect::<BTreeSet<_>>()
     {
         reservation.take(address).map_err(|error| {
@@ -116,6 +122,13 @@ pub(super) fn plan_fronts(
     if flags.etcd && cluster.count(Role::Etcd) == 0 {
         let ports = reservation.next_free(flags.port_base.map_or(ETCD_PORT, |base| base + 5 * DISTANCE), FRONTS)?;
         cluster.processes.extend(processes_of(Role::Etcd, &ports, &ports, directory));
+    }
+    for front in cluster.processes.iter_mut().filter(|process| process.role == Role::Etcd && process.tenants.is_none())
+    {
+        for (address, kind) in [(&mut front.tenants, 1), (&mut front.metrics, 2)] {
+            let first = flags.port_base.map_or(ETCD_PORT, |base| base + 5 * DISTANCE) + kind * DISTANCE;
+            *address = reservation.next_free(first, 1)?.pop().map(|port| format!("127.0.0.1:{port}"));
+        }
     }
     Ok(())
 }
@@ -181,7 +194,7 @@ fn processes_of(role: Role, grpc: &[u16], http: &[u16], directory: &Path) -> Vec
         let name = format!("{letter}{}", index + 1);
         let data_dir = directory.join(&name);
         let [grpc, http] = [grpc, http].map(|port| format!("127.0.0.1:{port}"));
-        Process { name, role, pid: 0, grpc, http, redis: None, data_dir, added: false }
+        Process { name, role, pid: 0, grpc, http, redis: None, tenants: None, metrics: None, data_dir, added: false }
     };
     grpc.iter().zip(http).enumerate().map(process).collect()
 }

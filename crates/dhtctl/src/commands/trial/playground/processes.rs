@@ -239,6 +239,10 @@ impl Processes {
             Role::Etcd => {
                 arguments.extend([format!("--leaders={}", self.peers), "--namespace=default".to_owned()]);
                 arguments.extend(self.cluster.of(Role::Etcd).map(|front| format!("--advertise={}", front.grpc)));
+                arguments.extend(process.metrics.iter().map(|address| format!("--metrics={address}")));
+                arguments.extend(process.tenants.iter().map(|address| format!("--tenants={address}")));
+                let for_tenants = [process].into_iter().chain(self.cluster.of(Role::Etcd)).flat_map(|it| &it.tenants);
+                arguments.extend(for_tenants.map(|address| format!("--advertise-tenants={address}")));
             }
             Role::Storaged => {
                 arguments.push(format!("--leaders={}", self.peers));

@@ -1,0 +1,190 @@
+//! What the sender of a request may do. It is decided on the state that answers the request, so a change of a role counts at once.
+
+use super::accounts::ROOT;
+use super::state::State;
+use crate::api::permission::Type;
+use crate::api::request_op::Request;
+use crate::api::{DeleteRangeRequest, PutRequest, TxnRequest, User};
+use crate::refusal::Refusal;
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// What the front knows about a sender.
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    /// It counts while the namespace's own authentication is off.
+    pub(crate) admission: Result<(), Refusal>,
+    /// It counts while that is on.
+    pub(crate) identity: Result<Identity, Refusal>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Identity {
+    /// A user of the cluster who may make this call.
+    ClusterUser,
+    /// A common name. If the namespace has no such user, it may be that of a user of the cluster.
+    Certified { name: Arc<str>, is_cluster_user: bool },
+    /// A token, with the [`password_mark`] at the time of the login.
+    LoggedIn { name: Arc<str>, mark: u32 },
+}
+
+/// It changes with the password, and tells nothing about it.
+pub(crate) fn password_mark(user: &User) -> u32 {
+    crc32c::crc32c(&user.password)
+}
+
+/// Ranges that neither overlap nor touch, in order. An end of `None` lies behind all keys.
+#[derive(Debug)]
+struct Ranges(Vec<(Bytes, Option<Bytes>)>);
+
+fn end_of(key: &[u8], range_end: &Bytes) -> Option<Bytes> {
+    match &range_end[..] {
+        [] => Some([key, &[0]].concat().into()),
+        [0] => None,
+        _ => Some(range_end.clone()),
+    }
+}
+
+fn reaches(end: Option<&Bytes>, other: Option<&Bytes>) -> bool {
+    end.is_none_or(|end| other.is_some_and(|other| end >= other))
+}
+
+impl Ranges {
+    fn of(user: &User, state: &State, kind: Type) -> Ranges {
+        let granted = user.roles.iter().filter_map(|role| state.accounts.roles.get(role));
+        let granted = granted.flat_map(|role| &role.key_permission);
+        let granted = granted.filter(|it| [kind as i32, Type::Readwrite as i32].contains(&it.perm_type));
+        let mut ranges: Vec<_> = granted.map(|it| (it.key.clone(), end_of(&it.key, &it.range_end))).collect();
+        ranges.sort();
+        ranges.dedup_by(|(start, end), (_, earlier_end)| {
+            let touches = reaches(earlier_end.as_ref(), Some(start));
+            if touches && !reaches(earlier_end.as_ref(), end.as_ref()) {
+                *earlier_end = end.take();
+            }
+            touches
+        });
+        Ranges(ranges)
+    }
+
+    fn cover(&self, key: &Bytes, range_end: &Bytes) -> bool {
+        let last = self.0[..self.0.partition_point(|(start, _)| start <= key)].last();
+        let has_key = |end: &Option<Bytes>| end.as_ref().is_none_or(|end| key < end);
+        last.is_some_and(|(_, end)| has_key(end) && reaches(end.as_ref(), end_of(key, range_end).as_ref()))
+    }
+}
+
+#[derive(Debug)]
+struct Limited {
+    user: User,
+    reads: Ranges,
+    writes: Ranges,
+}
+
+/// Without limits, everything is allowed.
+#[derive(Debug)]
+pub(crate) struct Rights(Option<Box<Limited>>);
+
+impl Rights {
+    pub(crate) fn of(claim: &Claim, state: &State) -> Result<Rights, Refusal> {
+        let users = &state.accounts.users;
+        if !state.accounts.is_enabled {
+            return claim.admission.clone().map(|()| Rights(None));
+        }
+        let user = match claim.identity.as_ref().map_err(Refusal::clone)? {
+            Identity::ClusterUser => None,
+            Identity::Certified { name, is_cluster_user: true } => users.get(&**name),
+            Identity::Certified { name, .. } => Some(users.get(&**name).ok_or(Refusal::PermissionDenied)?),
+            Identity::LoggedIn { name, mark } => {
+                Some(users.get(&**name).filter(|user| password_mark(user) == *mark).ok_or(Refusal::InvalidToken)?)
+            }
+        };
+        Ok(Rights(user.filter(|user| !user.has_role(ROOT)).map(|user| {
+            let [reads, writes] = [Type::Read, Type::Write].map(|kind| Ranges::of(user, state, kind));
+            Box::new(Limited { user: user.clone(), reads, writes })
+        })))
+    }
+
+    fn require(&self, holds: impl FnOnce(&Limited) -> bool) -> Result<(), Refusal> {
+        if self.0.as_deref().is_none_or(holds) { Ok(()) } else { Err(Refusal::PermissionDenied) }
+    }
+
+    pub(crate) fn manage(&self) -> Result<(), Refusal> {
+        self.require(|_| false)
+    }
+
+    /// Users may look at themselves and at their roles.
+    pub(super) fn look(&self, is_own: impl FnOnce(&User) -> bool) -> Result<(), Refusal> {
+        self.require(|limited| is_own(&limited.user))
+    }
+
+    pub(crate) fn read(&self, key: &Bytes, range_end: &Bytes) -> Result<(), Refusal> {
+        self.require(|limited| limited.reads.cover(key, range_end))
+    }
+
+    /// A key that shares a lease could keep it from being revoked, so all keys of the lease count.
+    pub(crate) fn put(&self, put: &PutRequest, state: &State) -> Result<(), Refusal> {
+        self.require(|limited| limited.writes.cover(&put.key, &Bytes::new()))?;
+        self.change_lease(put.lease, state)?;
+        if put.prev_kv { self.read(&put.key, &Bytes::new()) } else { Ok(()) }
+    }
+
+    pub(crate) fn delete(&self, delete: &DeleteRangeRequest) -> Result<(), Refusal> {
+        self.require(|limited| limited.writes.cover(&delete.key, &delete.range_end))?;
+        if delete.prev_kv { self.read(&delete.key, &delete.range_end) } else { Ok(()) }
+    }
+
+    /// Both branches count.
+    pub(crate) fn transact(&self, transaction: &TxnRequest, state: &State) -> Result<(), Refusal> {
+        transaction.compare.iter().try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
+        let operations = transaction.success.iter().chain(&transaction.failure);
+        operations.filter_map(|operation| operation.request.as_ref()).try_for_each(|request| match request {
+            Request::RequestRange(range) => self.read(&range.key, &range.range_end),
+            Request::RequestPut(put) => self.put(put, state),
+            Request::RequestDeleteRange(delete) => self.delete(delete),
+            Request::RequestTxn(nested) => self.transact(nested, state),
+        })
+    }
+
+    pub(crate) fn change_lease(&self, id: i64, state: &State) -> Result<(), Refusal> {
+        self.require(|limited| {
+            id == 0 || state.keys.attached_to(id).all(|key| limited.writes.cover(key, &Bytes::new()))
+        })
+    }
+
+    pub(crate) fn read_lease(&self, id: i64, state: &State) -> Result<(), Refusal> {
+        self.require(|limited| state.keys.attached_to(id).all(|key| limited.reads.cover(key, &Bytes::new())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{Permission, Role};
+    use proptest::prelude::*;
+
+    fn range() -> impl Strategy<Value = (Bytes, Bytes)> {
+        let ends = prop_oneof![Just(vec![]), Just(vec![0]), (2_u8..9).prop_map(|end| vec![end])];
+        (1_u8..8, ends).prop_map(|(key, end)| (vec![key].into(), Bytes::from(end)))
+    }
+
+    /// Keys of one byte, and one between each two of them.
+    fn keys_in((key, end): &(Bytes, Bytes)) -> Vec<Vec<u8>> {
+        let has = |it: &Vec<u8>| if end.is_empty() { it == key } else { *it >= *key && (end[0] == 0 || *it < *end) };
+        (1..10).flat_map(|byte| [vec![byte], vec![byte, 7]]).filter(has).collect()
+    }
+
+    proptest! {
+        /// Guards against a gap between two permissions that is taken for covered, and against neighbours that are not joined.
+        #[test]
+        fn a_range_is_allowed_if_all_its_keys_are(granted in prop::collection::vec(range(), 0..6), asked in range()) {
+            let granted: Vec<_> = granted.into_iter().filter(|range| !keys_in(range).is_empty()).collect();
+            prop_assume!(!keys_in(&asked).is_empty());
+            let key_permission = granted.iter().cloned().map(|(key, range_end)| Permission { perm_type: 0, key, range_end });
+            let mut state = State::default();
+            state.accounts.set_role("r", Some(&Role { name: "r".into(), key_permission: key_permission.collect() }));
+            let ranges = Ranges::of(&User { roles: vec!["r".into()], ..User::default() }, &state, Type::Read);
+            let allowed: Vec<_> = granted.iter().flat_map(keys_in).collect();
+            prop_assert_eq!(ranges.cover(&asked.0, &asked.1), keys_in(&asked).iter().all(|key| allowed.contains(key)));
+        }
+    }
+}
