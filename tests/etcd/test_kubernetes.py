@@ -27,9 +27,10 @@ class Kubernetes:
     def __init__(self, cluster):
         self.cluster, self.port = cluster, free_port()
         self.url = f"https://127.0.0.1:{self.port}"
-        cluster.authority("kube-ca")
-        cluster.certificate("kube", "kube", "kube-ca")
-        cluster.certificate("admin", "admin/O=system:masters", "kube-ca")
+        if not (cluster.work / "kube-ca.pem").exists():
+            cluster.authority("kube-ca")
+            cluster.certificate("kube", "kube", "kube-ca")
+            cluster.certificate("admin", "admin/O=system:masters", "kube-ca")
         self.tls = ssl.create_default_context(cafile=cluster.work / "kube-ca.pem")
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self.tls.load_cert_chain(cluster.work / "admin.pem", cluster.work / "admin.key")
@@ -41,12 +42,13 @@ class Kubernetes:
         }
         (cluster.work / "kubeconfig").write_text(json.dumps(config))
 
-    def start(self, compaction_interval, flags="--watch-cache-sizes configmaps#0"):
+    def start(self, compaction_interval, flags="--watch-cache-sizes configmaps#0", etcd=None):
         """By default, ConfigMaps have no watch cache, so their lists and watches reach the fronts. All other kinds have one."""
         credentials = "--etcd-cafile ca.pem --etcd-certfile app.pem --etcd-keyfile app.key" if self.cluster.is_secure else ""
+        etcd = etcd or f"--etcd-servers {','.join(self.cluster.urls)} {credentials}"
         server = self.cluster.start(
             "kube-apiserver",
-            f"kube-apiserver --etcd-servers {','.join(self.cluster.urls)} {credentials} --etcd-compaction-interval {compaction_interval} "
+            f"kube-apiserver {etcd} --etcd-compaction-interval {compaction_interval} "
             f"{flags} --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port {self.port} "
             "--endpoint-reconciler-type none --tls-cert-file kube.pem --tls-private-key-file kube.key --client-ca-file kube-ca.pem "
             "--service-account-key-file kube.pem --service-account-signing-key-file kube.key --service-account-issuer test "

@@ -43,6 +43,8 @@ enum Workload {
     Neighbour,
     /// The CPU time in which a front loads a namespace, for each GiB.
     Loading,
+    /// Many control planes through the port for tenants. etcd gets the load of one.
+    Tenants,
     /// import, scan, export and restore.
     Transfers,
     /// The memory of keys with a TTL.
@@ -93,6 +95,9 @@ struct Arguments {
     /// For the workloads `transfers` and `ttls`.
     #[arg(long, value_name = "N", default_value_t = 300_000)]
     keys: usize,
+    /// For the workload `tenants`.
+    #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    tenants: u32,
     /// How often to measure everything. A verdict needs at least 7 rounds.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
@@ -142,6 +147,7 @@ fn measure(store: &Store, directory: &Path, arguments: &Arguments) -> Result<Vec
         Workload::Large => measurement::measure(store, directory, &LOADS[..2], 8 << 10, arguments.seconds),
         Workload::Neighbour => namespaces::neighbour(&store.start(directory)?, arguments.seconds),
         Workload::Loading => namespaces::loading(&store.start(directory)?),
+        Workload::Tenants => namespaces::tenants(store, directory, arguments.tenants, arguments.seconds),
         Workload::Transfers => bulk::transfers(store, directory, arguments.keys),
         Workload::Ttls => bulk::ttls(store, directory, arguments.keys),
         Workload::HotKey => bulk::hot_key(&store.start(directory)?, arguments.seconds),

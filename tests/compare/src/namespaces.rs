@@ -2,11 +2,12 @@
 
 use crate::bulk::sample;
 use crate::measurement::{Figure, KEYS, Sample, VALUE_BYTES, bench_results, command_for};
-use crate::stores::{Cluster, Server, free_addresses};
+use crate::stores::{Cluster, Server, Store, free_addresses};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,43 @@ pub(crate) fn loading(cluster: &Cluster) -> Result<Vec<Sample>> {
     let cpu_ms = 10.0 * ticks.map(str::parse::<f64>).sum::<Result<f64, _>>()?;
     let gib = (KEYS * LOADED_VALUE_BYTES) as f64 / f64::from(1 << 30);
     Ok(vec![sample("a front's CPU time to load 1 GiB", Figure::Ms, cpu_ms / gib)])
+}
+
+pub(crate) fn tenants(store: &Store, directory: &Path, count: u32, seconds: u64) -> Result<Vec<Sample>> {
+    let (started, cluster) = (Instant::now(), store.start(directory)?);
+    let (credentials, count) = (tempfile::tempdir_in(directory)?, if cluster.dhtctl.is_some() { count } else { 1 });
+    let run = |workload| -> Result<Value> {
+        let bench = cluster
+            .dhtctl
+            .as_ref()
+            .map_or(Ok(cluster.bench.clone()), |_| aimed_at(&cluster, &cluster.tenants.join(",")))?;
+        let mut command = command_for(&bench, (workload, count), VALUE_BYTES, seconds)?;
+        command.args(cluster.dhtctl.iter().flat_map(|_| ["--credentials".as_ref(), credentials.path()]));
+        let output = command.output()?;
+        serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    let mut began = started;
+    for (tenant, (program, leaders)) in (0..=count).zip(cluster.dhtctl.iter().cycle()) {
+        began = Instant::now();
+        for line in [format!("create {tenant}"), format!("credentials {tenant} {tenant}")] {
+            let mut command = Command::new(std::fs::canonicalize(program)?);
+            let output = command
+                .args(["--leaders", leaders, "namespace"])
+                .args(line.split(' '))
+                .current_dir(&credentials)
+                .output()?;
+            ensure!(output.status.success(), "namespace {line}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+    let first_put = run("first-put").map(|_| began.elapsed())?;
+    let results = run("tenants")?;
+    let each = |name: &str| number(&results[name]).map(|all| all / f64::from(count));
+    Ok(vec![
+        sample("one second of a tenant", Figure::CpuUs, each("cpu_us_per_second")?),
+        sample("all servers, for each tenant", Figure::PeakMemoryMib, each("memory_mib")?),
+        sample("a tenant's writes", Figure::P99Ms, number(&results["p99_ms"])?),
+        sample("a new tenant, until its first put", Figure::Ms, first_put.as_secs_f64() * 1000.0),
+    ])
 }
 
 fn number(value: &Value) -> Result<f64> {

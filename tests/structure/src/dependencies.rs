@@ -36,7 +36,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("model", &["types", "viewcore", "replcore"]),
     ("fuzz", &["types", "wire", "replcore", "viewcore", "wal", "engine", "client", "daemon", "doubles", "etcd-front"]),
     ("catalogue", &[]),
-    ("compare", &[]),
+    ("compare", &["tls", "etcd-front"]),
     ("structure", &[]),
     ("e2e", &["types", "tls", "engine", "wire", "client", "dhtctl"]),
 ];

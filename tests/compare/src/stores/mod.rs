@@ -105,6 +105,7 @@ impl Store {
                     dhtctl: None,
                     http: None,
                     redis,
+                    tenants: Vec::new(),
                     data_pids: pids,
                     _servers: servers,
                     directory: data,

@@ -81,5 +81,6 @@ pub(super) fn start(
     let ports = |name: &'static str| of("storaged").filter_map(move |node| Some(node[name].as_str()?.to_owned()));
     let (http, redis) = (ports("http").next(), ports("redis").collect());
     let dhtctl = Some((dhtctl.to_owned(), leaders.join(",")));
-    Ok(Cluster { bench, dhtctl, http, redis, data_pids, _servers: vec![playground], directory: data })
+    let tenants = of("etcd").filter_map(|front| Some(front["tenants"].as_str()?.to_owned())).collect();
+    Ok(Cluster { bench, dhtctl, http, redis, tenants, data_pids, _servers: vec![playground], directory: data })
 }

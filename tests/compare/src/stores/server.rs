@@ -15,6 +15,8 @@ pub(crate) struct Cluster {
     pub(crate) dhtctl: Option<(PathBuf, String)>,
     pub(crate) http: Option<String>,
     pub(crate) redis: Vec<String>,
+    /// The fronts' ports for tenants.
+    pub(crate) tenants: Vec<String>,
     /// The processes that hold data.
     pub(crate) data_pids: Vec<u32>,
     /// They end before their directory is deleted.

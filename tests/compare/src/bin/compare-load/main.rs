@@ -5,6 +5,7 @@
 //!
 //! - [`load`]: the clients' requests, and what is measured
 //! - [`etcd`] and [`redis`]: the connections
+//! - [`tenants`]: the load of many small clients of etcd
 //! - [`cpu_time`]: the CPU time of the servers
 #![allow(clippy::print_stdout, reason = "a command-line program's output")]
 
@@ -12,6 +13,7 @@ mod cpu_time;
 mod etcd;
 mod load;
 mod redis;
+mod tenants;
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
@@ -30,6 +32,10 @@ enum Store {
 enum Workload {
     Put,
     Get,
+    /// Each client is a tenant.
+    Tenants,
+    /// One put of the tenant after those.
+    FirstPut,
 }
 
 /// Put a load on etcd or Redis, for `compare`.
@@ -51,11 +57,26 @@ struct Arguments {
     value_bytes: u32,
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
+    /// Has a directory with the credentials of each tenant.
+    #[arg(long, value_name = "DIR")]
+    credentials: Option<std::path::PathBuf>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
+    let (servers, credentials, tenants) =
+        (&arguments.servers, arguments.credentials.as_deref(), arguments.clients as usize);
+    let results = match arguments.workload {
+        Workload::Tenants => tenants::run(servers, credentials, tenants, arguments.seconds, &arguments.pids).await?,
+        Workload::FirstPut => tenants::first_put(&servers[0], credentials, tenants).await?,
+        Workload::Put | Workload::Get => single_keys(arguments).await?,
+    };
+    println!("{results}");
+    Ok(())
+}
+
+async fn single_keys(arguments: Arguments) -> Result<serde_json::Value> {
     let load = Load {
         writes: matches!(arguments.workload, Workload::Put),
         clients: arguments.clients as usize,
@@ -65,11 +86,9 @@ async fn main() -> Result<()> {
         pids: arguments.pids,
     };
     let count = load.connections();
-    let results = match arguments.store {
+    Ok(match arguments.store {
         Store::Etcd => load.run(etcd::connect(&arguments.servers, count).await?).await?,
         Store::Redis => load.run(redis::connect(&arguments.servers, count).await?).await?,
         Store::Ringleader => load.run(redis::connect_to_ringleader(&arguments.servers, count).await?).await?,
-    };
-    println!("{results}");
-    Ok(())
+    })
 }

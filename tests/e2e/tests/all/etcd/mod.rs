@@ -10,7 +10,9 @@ mod random_requests;
 mod same_answers;
 mod stored_keys;
 mod support;
+mod tenants;
 mod turns;
 mod two_fronts;
+mod users_and_roles;
 
 pub(crate) use support::await_loaded;

@@ -12,8 +12,10 @@ use etcd_front::api::watch_request::RequestUnion;
 use etcd_front::api::*;
 use futures::channel::mpsc;
 use std::io::Write;
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
+use tls::CertificateFiles;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
@@ -115,6 +117,17 @@ impl Etcd {
     pub(super) fn at(address: &str) -> Result<Etcd> {
         let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
         Ok(Etcd { address: address.to_owned(), channel })
+    }
+
+    /// With the files that `dhtctl namespace credentials` has written.
+    pub(super) async fn of_tenant(address: &str, files: &Path) -> Result<Etcd> {
+        let own = Some((files.join("client.pem"), files.join("client.key")));
+        Etcd::encrypted(address, CertificateFiles { own, authority: Some(files.join("ca.pem")) }).await
+    }
+
+    pub(super) async fn encrypted(address: &str, tls: CertificateFiles) -> Result<Etcd> {
+        let source = etcd_front::Source { url: format!("https://{address}"), tls, user: None };
+        Ok(Etcd { address: address.to_owned(), channel: source.channel().await.map_err(anyhow::Error::msg)? })
     }
 
     pub(super) fn kv(&self) -> KvClient<Channel> {
