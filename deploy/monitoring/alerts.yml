@@ -59,6 +59,26 @@ groups:
         annotations:
           summary: "The namespace {{ $labels.name }} is nearly full, or a front doesn't serve it; dhtctl status says which"
           runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
+      - alert: RingleaderTenantAtItsLimit
+        expr: sum by (cluster, namespace, etcd_namespace) (rate(front_limited_calls_total[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Limits delay or refuse {{ $value | humanize }} calls per second of {{ $labels.etcd_namespace }}"
+          runbook: docs/tenants.md#limits
+      - alert: RingleaderTenantSlow
+        expr: histogram_quantile(0.99, sum by (cluster, namespace, etcd_namespace, le) (rate(front_call_duration_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Calls of {{ $labels.etcd_namespace }} take {{ $value | humanizeDuration }}"
+          runbook: docs/operations.md#requests-fail-or-are-slow
+      - alert: RingleaderCredentialsExpire
+        expr: min by (cluster, namespace, etcd_namespace) (front_credentials_expiry_timestamp_seconds) - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "Credentials of {{ $labels.etcd_namespace }} expire within 30 days; issue new ones, and revoke these"
+          runbook: docs/tenants.md#credentials
       - alert: RingleaderLogLinesDropped
         expr: increase(log_lines_dropped_total[10m]) > 0
         labels: { severity: warning }

@@ -62,6 +62,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingleaderNextFailureHurts",namespace="tight"}', value: 1 }
 
+  - name: each tenant has its own alerts
+    interval: 1m
+    input_series:
+      - { series: 'front_limited_calls_total{etcd_namespace="noisy",instance="a"}', values: 0+50x20 }
+      - { series: 'front_limited_calls_total{etcd_namespace="noisy",instance="b"}', values: 0+50x20 }
+      - { series: 'front_limited_calls_total{etcd_namespace="quiet",instance="a"}', values: 0+50x20 }
+      - { series: 'front_credentials_expiry_timestamp_seconds{etcd_namespace="noisy"}', values: 9000000+0x20 }
+      - { series: 'front_credentials_expiry_timestamp_seconds{etcd_namespace="quiet"}', values: 900000+0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, etcd_namespace) (ALERTS{alertstate="firing",etcd_namespace!=""})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RingleaderTenantAtItsLimit",etcd_namespace="noisy"}', value: 1 }
+          - { labels: '{alertname="RingleaderCredentialsExpire",etcd_namespace="quiet"}', value: 1 }
+
   - name: Prometheus scrapes no server
     interval: 1m
     promql_expr_test:

@@ -11,7 +11,8 @@ say "systemd units: what they may do"
 # 0 is best, 10 is worst. What is left is access to the network.
 for unit in deploy/*.service; do systemd-analyze security --offline=true --threshold=15 "$unit" | tail -n 1; done
 
-say "Kubernetes: a real API server and scheduler"
+say "Kubernetes: the chart, a real API server and a scheduler"
+deploy/helm/manifests.sh --check
 tests/deploy/kubernetes.py
 
 say "alerts for several clusters"
@@ -30,6 +31,7 @@ say "the Compose file and the Kubernetes manifests"
 if command -v docker-compose > /dev/null; then docker-compose --file deploy/container/compose.yaml config --quiet; fi
 tests/deploy/containers.py "$directory/dhtctl" compose
 tests/deploy/containers.py "$directory/dhtctl" kubernetes
+tests/deploy/containers.py "$directory/dhtctl" chart
 
 static=target/x86_64-unknown-linux-musl/release/dhtctl
 if [ -x "$static" ]; then

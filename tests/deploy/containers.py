@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Runs the Compose file and the Kubernetes manifests without Docker and Kubernetes: see README.md.
+"""Runs the Compose file, the Kubernetes manifests and the chart without Docker and Kubernetes: see README.md.
 
 Each container is a process with its own network address and file system, and with the command, the variables and the volumes
 that the file gives it.
 
-    containers.py PROGRAM compose|kubernetes
+    containers.py PROGRAM compose|kubernetes|chart
 """
 
+import base64
 import json
 import os
 import re
@@ -85,7 +86,8 @@ class Machine:
         for inside, outside in mounts.items():
             target = root / inside.lstrip("/")
             target.touch() if outside.is_file() else target.mkdir(parents=True)
-            script.append(f"mount --bind '{outside}' '{target}'")
+            options = "-o ro" if outside.is_relative_to(self.work / "secrets") else ""
+            script.append(f"mount --bind {options} '{outside}' '{target}'")
         script.append('exec "$@"')
         number = list(self.hosts).index(name) + 1
         variables = [f"{key}={value}" for key, value in variables.items()]
@@ -193,7 +195,8 @@ class Kubernetes:
     def what(self, pod, command=None):
         """Command, variables and volumes of a pod."""
         pod_name = pod.split(".")[0]
-        spec = self.objects["StatefulSet", pod_name.rsplit("-", 1)[0]]["spec"]["template"]["spec"]
+        owner = self.objects.get(("Deployment", pod_name)) or self.objects["StatefulSet", pod_name.rsplit("-", 1)[0]]
+        spec = owner["spec"]["template"]["spec"]
         (container,) = spec["containers"]
         variables = {"DHT_IDENTITY_DIR": "/identity"}
         for source in container.get("envFrom", []):
@@ -293,6 +296,54 @@ def kubernetes(machine):
     print("a viewleader with an empty volume joins again")
 
 
+def chart(machine: Machine) -> None:
+    """The steps of deploy/helm/README.md. One front has the name of the service."""
+    cluster, front = Kubernetes(machine), "ringleader-etcd.store.svc"
+    cluster.add_hosts(["viewleaders.yaml", "storage.yaml"])
+    machine.add_host(front)
+    machine.add_host("operator")
+    home = machine.volume("home", fs_group=False)
+
+    def dhtctl(*command: str) -> tuple[int, str, str]:
+        variables = {"DHT_IDENTITY_DIR": "/home/id", "DHT_LEADERS": "viewleader-0.viewleader.store.svc:39000"}
+        return machine.ask("operator", command, variables, {"/home": home})
+
+    def install(*flags: str) -> None:
+        files = ",".join(f"identity.{name}={home}/id/{name}.json" for name in ("authority", "host", "user"))
+        rendered = run("helm", "template", "store", DEPLOY / "helm", "--set-file", files, *flags, capture_output=True).stdout
+        cluster.objects = {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(rendered) if item}
+        secrets = {name: item["data"] for (kind, name), item in cluster.objects.items() if kind == "Secret"}
+        cluster.secrets = {name: {file: base64.b64decode(text).decode() for file, text in data.items()} for name, data in secrets.items()}
+
+    def etcdctl(flags: str, *command: str) -> str:
+        hosts = machine.work / "hosts"
+        hosts.write_text(f"{machine.hosts[front]} {front}\n")
+        script = f'mount --bind {hosts} /etc/hosts; exec etcdctl --command-timeout 30s {flags.replace("/home/", f"{home}/")} "$@"'
+        inside = ["ip", "netns", "exec", f"c{len(machine.hosts)}", "unshare", "--mount", "bash", "-ec", script, "bash"]
+        return run(*inside, *command, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+    dhtctl("cert", "init", "--valid", "3650d")
+    install()
+    pods = [*cluster.pods("viewleader"), *cluster.pods("storaged"), front]
+    for pod in pods:
+        cluster.start(pod)
+    machine.wait_ready(dhtctl, 3, 3)
+    end = time.monotonic() + READY_MAX_S
+    while front not in dhtctl("status")[1] or dhtctl("namespace", "create", "shop")[0] != 0:
+        if time.monotonic() > end:
+            machine.fail("no front serves")
+    flags = dhtctl("namespace", "credentials", "shop", "/home/shop", "--output", "raw")[1]
+    etcdctl(flags, "put", "a", "1")
+    install("--set", "founding=false")
+    for pod in pods:
+        machine.stop(pod)
+        cluster.start(pod)
+        machine.wait_ready(dhtctl, 3, 3)
+    if dhtctl("user", "add", "ann", "--allow", "read")[0] != 0 or etcdctl(flags, "get", "a", "--print-value-only") != "1":
+        machine.fail("the tenant has lost its key")
+    print("the chart works")
+
+
 def main():
     program, kind = Path(sys.argv[1]).resolve(), sys.argv[2]
     if os.environ.get("RINGLEADER_TEST_DIRECTORY") is None:
@@ -305,7 +356,7 @@ def main():
             environment = {**os.environ, "RINGLEADER_TEST_DIRECTORY": work}
             sys.exit(subprocess.run([*unshare, sys.executable, __file__, program, kind], env=environment).returncode)
     machine = Machine(program, Path(os.environ["RINGLEADER_TEST_DIRECTORY"]))
-    {"compose": compose, "kubernetes": kubernetes}[kind](machine)
+    {"compose": compose, "kubernetes": kubernetes, "chart": chart}[kind](machine)
 
 
 if __name__ == "__main__":

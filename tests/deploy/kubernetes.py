@@ -82,6 +82,24 @@ class ControlPlane:
         return sorted((pod["metadata"]["name"].split("-")[0], pod["spec"]["nodeName"]) for pod in pods)
 
 
+def install_chart(cluster: ControlPlane) -> None:
+    """As in the chart's README. The API server warns of pods that are not restricted."""
+    cluster.kubectl("create namespace chart")
+    cluster.kubectl("label namespace chart pod-security.kubernetes.io/warn=restricted")
+    helm = ["helm", "--kubeconfig", str(cluster.work / "config"), "--namespace", "chart"]
+    steps = [
+        ("install", ["--set", "identity.authority=a,identity.host=h,identity.user=u"], True),
+        ("upgrade", ["--reuse-values", "--set", "founding=false,identity.authority=,image=ringleader:2"], False),
+    ]
+    for verb, flags, has_authority in steps:
+        done = subprocess.run([*helm, verb, "store", str(MANIFESTS.with_name("helm")), *flags], text=True, capture_output=True, check=False)
+        assert done.returncode == 0, done.stderr
+        assert "PodSecurity" not in done.stderr, done.stderr
+        assert ("ringleader-authority" in cluster.kubectl("get secrets --namespace chart")) == has_authority
+    assert cluster.kubectl("get statefulsets,deployments --namespace chart --output wide").count("ringleader:2") == 3
+    print("the chart is installed and upgraded")
+
+
 def main():
     with tempfile.TemporaryDirectory() as work, ExitStack() as stack:
         cluster = ControlPlane(Path(work), stack)
@@ -90,6 +108,7 @@ def main():
         for name in ("first-start", "viewleaders", "storage", "later-starts"):
             print(cluster.kubectl(f"apply --validate=strict -f {MANIFESTS}/{name}.yaml"), end="")
         print(cluster.kubectl(f"apply --validate=strict --dry-run=server -f {MANIFESTS}/etcd.yaml"), end="")
+        install_chart(cluster)
         machines = ["a", "b"]
         for machine in machines:
             cluster.add_machine(machine)

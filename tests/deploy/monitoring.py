@@ -71,12 +71,13 @@ def raise_alerts(program, leaders, cluster):
 
 def check(program, work):
     cluster = json.loads((work / "data/cluster.json").read_text())
-    targets = [process["http"] for process in cluster["processes"] if process["role"] != "etcd"]
+    targets = [process.get("metrics", process["http"]) for process in cluster["processes"]]
     for target in targets:
         checked = subprocess.run(
             ["promtool", "check", "metrics"], input=fetch(f"http://{target}/metrics"), text=True, capture_output=True
         )
-        if checked.returncode != 0:
+        # The name of this gauge is etcd's.
+        if any("etcd_debugging_mvcc_watcher_total" not in line for line in checked.stderr.splitlines()):
             sys.exit(f"{target}/metrics: {checked.stderr}{checked.stdout}")
     scrape = {
         "job_name": "ringleader",
@@ -95,9 +96,14 @@ def check(program, work):
         leaders = ",".join(process["grpc"] for process in cluster["processes"] if process["role"] == "viewleader")
         for key in range(20):
             subprocess.run([program, "--leaders", leaders, "setr", f"key{key}", "value"], check=True, capture_output=True)
+        tenant = ["namespace", "credentials", "default", work / "tenant"]
+        subprocess.run([program, "--leaders", leaders, *tenant], check=True, capture_output=True)
+        front = next(process["http"] for process in cluster["processes"] if process["role"] == "etcd")
+        put = lambda: urllib.request.urlopen(f"http://{front}/v3/kv/put", b'{"key": "YQ=="}').close()
+        wait_for("rate of a front's calls", lambda: put() or ask("rate(grpc_server_handled_total[10s]) > 0"))
         wait_for(
             "rate of requests",
-            lambda: ask("sum(rate(storaged_request_duration_seconds_count[10s])) >= 0 and count(up == 1) == 6"),
+            lambda: ask("sum(rate(storaged_request_duration_seconds_count[10s])) >= 0 and count(up == 1) == 8"),
         )
         wait_for("two samples of the viewleaders", lambda: ask("count(count_over_time(viewleader_leads[10s]) > 1) == 3"))
         queries = [("alert", *alert) for alert in alerts()] + [("panel", *panel) for panel in panels()]
@@ -114,7 +120,7 @@ def check(program, work):
         base = {re.sub(r"_(bucket|sum|count)$", "", name) for name in known if not name.startswith(("up", "scrape_"))}
         problems += [f"docs/metrics.md lacks {name}" for name in sorted(base) if f"`{name}`" not in documented]
         for _, title, query in queries:
-            names = set(re.findall(r"\b(?:viewleader|storaged|server|log|process|build)_\w+", query))
+            names = set(re.findall(r"\b(?:viewleader|storaged|server|log|process|build|front|etcd(?!_namespace))_\w+", query))
             # Without encryption, no authority expires.
             missing = {name for name in names - known if "expiry" not in name}
             if missing:

@@ -1,0 +1,121 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: storaged
+  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+  ports:
+    - { name: grpc, port: 38000 }
+    - { name: http, port: 13800 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: storaged
+spec:
+  # A partition needs a majority of its replicas, so two nodes must never be away at the same time.
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: storaged
+  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+spec:
+  serviceName: storaged
+  replicas: {{ .Values.storage.replicas }}
+  podManagementPolicy: Parallel
+  # Kubernetes before 1.35 ignores this with Parallel. The readiness probe makes a rollout wait until a node has caught up.
+  minReadySeconds: 30
+  selector:
+    matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "13800" }
+    spec:
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          # Two storage nodes on one machine could be the majority of a partition.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+      containers:
+        - name: storaged
+          image: {{ .Values.image | quote }}
+          args: [storaged]
+          env:
+            - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            # Kubernetes 1.35 and later give pods this label. Without it, all nodes are in the same zone.
+            - { name: DHT_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
+            - { name: DHT_ADVERTISE, value: "$(POD_NAME).storaged.$(POD_NAMESPACE).svc:38000" }
+            - { name: DHT_LISTEN, value: "0.0.0.0:38000" }
+            - { name: DHT_HTTP, value: "0.0.0.0:13800" }
+            - name: DHT_LEADERS
+              value: {{ include "ringleader.leaders" . }}
+            - { name: DHT_IDENTITY_DIR, value: {{ include "ringleader.hostIdentity" . }} }
+            # Only needed by a pod whose volume is empty.
+            - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token{{ if .Values.identity.host }}, optional: true{{ end }} } } }
+            # For the whole process. The limit below leaves room for the program itself.
+            - { name: DHT_MEMORY, value: {{ .Values.storage.memory }} }
+          ports:
+            - { name: grpc, containerPort: 38000 }
+            - { name: http, containerPort: 13800 }
+          startupProbe:
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            periodSeconds: 2
+            # Reading the log after a crash takes longer on a slow disk.
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http, scheme: HTTPS }
+            periodSeconds: 5
+          resources:
+            {{- toYaml .Values.storage.resources | nindent 12 }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            {{- if .Values.identity.host }}
+            - { name: host, mountPath: /host, readOnly: true }
+      volumes:
+        - name: host
+          secret: { secretName: ringleader-host, defaultMode: 0440 }
+            {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.storage.volume }} }

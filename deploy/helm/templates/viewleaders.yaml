@@ -1,0 +1,123 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: viewleader
+  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+spec:
+  clusterIP: None
+  # They have to find each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+  ports:
+    - { name: grpc, port: 39000 }
+    - { name: http, port: 39080 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: viewleader
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: viewleader
+  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+spec:
+  serviceName: viewleader
+  replicas: {{ .Values.viewleaders.replicas }}
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "39080" }
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          # Two viewleaders on one machine would fail together.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+      containers:
+        - name: viewleader
+          image: {{ .Values.image | quote }}
+          args:
+            - viewleader
+            # START is peers or join.
+            - --$(START)={{ include "ringleader.leaders" . }}
+          env:
+            - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: DHT_NAME, value: $(POD_NAME) }
+            - { name: DHT_ADVERTISE, value: "$(POD_NAME).viewleader.$(POD_NAMESPACE).svc:39000" }
+            - { name: DHT_LISTEN, value: "0.0.0.0:39000" }
+            - { name: DHT_HTTP, value: "0.0.0.0:39080" }
+            # Only needed by a pod whose volume is empty.
+            - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token, optional: true } } }
+          envFrom:
+            # How they find each other.
+            - configMapRef: { name: viewleader-start }
+          ports:
+            - { name: grpc, containerPort: 39000 }
+            - { name: http, containerPort: 39080 }
+          startupProbe:
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http, scheme: HTTPS }
+            periodSeconds: 5
+          resources:
+            {{- toYaml .Values.viewleaders.resources | nindent 12 }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: authority, mountPath: /authority, readOnly: true }
+            {{- if .Values.identity.host }}
+            - { name: host, mountPath: /host, readOnly: true }
+            {{- end }}
+      volumes:
+        - name: authority
+          secret: { secretName: ringleader-authority, optional: true, defaultMode: 0440 }
+        {{- if .Values.identity.host }}
+        - name: host
+          secret: { secretName: ringleader-host, defaultMode: 0440 }
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.viewleaders.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.viewleaders.volume }} }
