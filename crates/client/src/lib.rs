@@ -43,6 +43,7 @@ mod transport;
 pub use admin::audit::Denial;
 pub use admin::examination::{Examination, Examined};
 pub use admin::reporter::Reporter;
+pub use admin::restoration::Lineage;
 pub use admin::security::SecurityStep;
 pub use admin::status::{ClusterStatus, MemberStatus, NodeStatus, StatusDetails, TrafficSecond, Verdict, VerifiedAt};
 pub use admin::verification::{CompactReply, Repair, Verification, VerifyProgress};

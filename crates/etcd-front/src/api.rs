@@ -33,6 +33,7 @@ macro_rules! answers {
 answers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, WatchResponse);
 answers!(LeaseGrantResponse, LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 answers!(MemberListResponse, AlarmResponse, StatusResponse, AuthenticateResponse);
+answers!(SnapshotResponse);
 answers!(AuthResponse, AuthStatusResponse, AuthUsersResponse, AuthRolesResponse, AuthPermissionsResponse);
 
 impl User {

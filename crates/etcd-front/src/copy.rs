@@ -1,14 +1,13 @@
 //! Copies a running etcd into a new namespace.
 //!
-//! The keys are read at one revision, and stored as a checkpoint. The namespace stays empty until its head names that.
+//! The keys are read at one revision. The namespace stays empty until all are stored.
 
 use crate::api::auth_client::AuthClient;
 use crate::api::kv_client::KvClient;
 use crate::api::lease_client::LeaseClient;
 use crate::api::*;
 use crate::machine::{Change, Kind, State, TTL_MAX_S};
-use crate::storage::{Error, Name, Namespaces, Precedence, Settings, Swap};
-use bytes::Bytes;
+use crate::storage::{Contents, Error, Name, Namespaces, Settings};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeSet;
@@ -56,30 +55,11 @@ pub async fn copy(
     change: impl Fn(Settings) -> Settings,
 ) -> Result<Copied, Error> {
     let failed = |why: String| Error::Source { url: source.url.clone(), why };
-    let log = namespaces.log(name);
-    let settings = change(match log.head().await {
-        Ok(head) if head.used_bytes > 0 => return Err(Error::Exists(name.clone())),
-        Err(Error::Missing(_)) => Settings::default(),
-        head => head?.settings,
-    });
+    let settings = change(namespaces.settings_if_empty(name).await?);
     let remote = Remote::connect(source).await.map_err(failed)?;
-    let (mut state, mut copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
-    namespaces.ensure(name).await?;
-    let mut head = log.head().await?;
-    if head.used_bytes > 0 {
-        return Err(Error::Exists(name.clone()));
-    }
-    copied.revision = copied.revision.max(head.revision + 1);
+    let (mut state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
     Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
-    // Running fronts find no such slot, and load the checkpoint.
-    head.end = head.end.after(&[]);
-    head.settings = settings;
-    head.describe(&state, 0);
-    head.checkpoint = log.save(head.id, head.end, state).await?;
-    match log.swap(head, Bytes::new(), Precedence::First).await? {
-        Swap::Done { .. } => Ok(copied),
-        Swap::Lost => Err(Error::Exists(name.clone())),
-    }
+    Ok(Copied { revision: namespaces.fill(name, Contents(state), settings).await?.revision, ..copied })
 }
 
 struct Remote {

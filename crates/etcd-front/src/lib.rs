@@ -27,4 +27,4 @@ mod storage;
 pub use copy::{Copied, Source, copy};
 pub use namespace::MEMORY_BYTES_MIN;
 pub use server::{Config, Front, Port, Tenants};
-pub use storage::{Credential, Error, Name, Namespaces, Part, Settings, Summary};
+pub use storage::{Contents, Credential, Error, Name, Namespaces, Part, Settings, Summary};

@@ -315,6 +315,11 @@ fn no_certificate() -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, "this process has no certificate")
 }
 
+/// Lets libraries that open connections of their own use the same cryptography.
+pub fn share_provider() {
+    let _done_before = CryptoProvider::clone(&provider()).install_default();
+}
+
 #[allow(deprecated, reason = "the others need a C compiler and cmake; rustls only misses post-quantum keys here")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();

@@ -37,7 +37,7 @@ mod verifier;
 pub use authority::{Authority, Request};
 pub use certificate::{Certificate, fingerprint};
 pub use clock::{CLOCKS_DIFFER_MAX, KnownTime, now_s};
-pub use credentials::{Credentials, Protocol};
+pub use credentials::{Credentials, Protocol, share_provider};
 pub use credentials_file::CredentialsFile;
 pub use error::Error;
 pub use expected::Expected;

@@ -51,7 +51,7 @@ pub fn disabling(troubles: &[Trouble]) -> Option<&str> {
 /// is done, so they notice when all its programs are gone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Task {
-    /// [`Task::NAMESPACE`] or [`Task::RESTORE`].
+    /// [`Task::NAMESPACE`], [`Task::RESTORE`] or [`Task::BACKUP`].
     pub kind: String,
     /// Tells tasks of one kind apart.
     pub name: String,
@@ -63,6 +63,8 @@ pub struct Task {
     pub is_done: bool,
     /// Of a namespace. The viewleaders add up what its fronts report.
     pub usage: Option<Usage>,
+    /// Of a backup: how long ago it was last known to be current. `None` if it never was.
+    pub age_ms: Option<u64>,
 }
 
 /// How full and how busy a namespace is. Rates and the latency are those of the last ten seconds.
@@ -126,6 +128,8 @@ impl Task {
     pub const NAMESPACE: &str = "namespace";
     /// Restoring a backup. It has no name, because a cluster has only one.
     pub const RESTORE: &str = "restore";
+    /// A continuous backup to the target with the task's name.
+    pub const BACKUP: &str = "backup";
 
     /// A task that is under way, without trouble.
     pub fn new(kind: &str, name: impl Into<String>) -> Task {

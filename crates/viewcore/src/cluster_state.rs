@@ -49,6 +49,10 @@ pub struct ClusterState {
     pub version_offset: u64,
 }
 
+/// Viewleaders that were restored from a backup have lost fewer epochs than this. A node that claims to have seen more
+/// has a damaged data directory.
+pub(crate) const EPOCHS_LOST_MAX: u64 = 10_000_000;
+
 /// A replica that is moving: the partition's learner, and the replica that it will replace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MoveUnderway {
@@ -163,6 +167,12 @@ impl ClusterState {
     /// The latest recoveries, the oldest first.
     pub fn recoveries(&self) -> &[Recovery] {
         &self.recoveries
+    }
+
+    /// P41 (continuous backup): it changes whenever partitions may have lost writes, by a recovery or by a jump of the epochs.
+    pub fn recovered_at(&self) -> Epoch {
+        let jumped_at = Epoch(self.epoch().0 / EPOCHS_LOST_MAX * EPOCHS_LOST_MAX);
+        self.recoveries.last().map_or(jumped_at, |last| last.epoch.max(jumped_at))
     }
 
     /// Whether the node's replica of this partition can vote: the node is alive, and the replica is not damaged.

@@ -1,8 +1,7 @@
 //! Applying operators' orders. An order that can't succeed is refused at once, with the reason and what to do instead.
 
-use crate::cluster_state::{ClusterState, RECOVERIES_MAX, Recovery};
+use crate::cluster_state::{ClusterState, EPOCHS_LOST_MAX, RECOVERIES_MAX, Recovery};
 use crate::command::{Done, Outcome, Refusal};
-use crate::registration::EPOCHS_LOST_MAX;
 use crate::view_change::begin_term;
 use std::sync::Arc;
 use types::limits::REPLICATION_MAX;

@@ -3,9 +3,9 @@
 //! A node acts on a view only when it is on its disk (P5). So later views than the newest one on any disk have changed nothing,
 //! with one exception: a primary may hear of an activation before any node has its view. The logs tell whether it may have.
 
+use crate::cluster_state::EPOCHS_LOST_MAX;
 use crate::cluster_state::{ClusterState, NODES_MAX};
 use crate::coordination::{Coordination, Request};
-use crate::registration::EPOCHS_LOST_MAX;
 use crate::view_change::begin_term;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

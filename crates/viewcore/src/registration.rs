@@ -7,6 +7,7 @@
 //!
 //! Nobody else can register as a known node: each data directory has a random key, and must present it.
 
+use crate::cluster_state::EPOCHS_LOST_MAX;
 use crate::cluster_state::{ClusterState, NODES_MAX};
 use crate::command::{Command, Done, Outcome, Refusal, Registration};
 use crate::view_change::begin_term;
@@ -15,9 +16,6 @@ use types::{ClusterId, DirectoryKey, Duty, Epoch, NodeId, NodeInfo, Term, View};
 
 /// The longest address or zone, in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// Viewleaders that were restored from a backup have lost fewer epochs than this. A node that claims to have seen more
-/// has a damaged data directory.
-pub(crate) const EPOCHS_LOST_MAX: u64 = 10_000_000;
 
 impl Registration {
     /// Checks everything that does not depend on the cluster's state. Servers check a registration before it goes into

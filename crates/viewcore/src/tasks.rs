@@ -14,6 +14,10 @@ use types::health::{Program, Severity, Task, Trouble, Usage};
 pub const SILENCE_MAX_MS: u64 = 8_000;
 /// A member that returns after a longer time may bring back a task that is done.
 const DONE_KEPT_MS: u64 = 30 * 24 * 3_600_000;
+/// A backup that was not current for this long is behind.
+pub const BACKUP_AGE_MAX_MS: u64 = 60_000;
+/// Each change of the roster is written to the disks.
+const BACKUP_NOTE_MS: u64 = 60_000;
 const TASKS_MAX: usize = 16_384;
 const PROGRAMS_MAX: usize = 1_024;
 
@@ -86,19 +90,31 @@ impl Roster {
 
 /// The programs that have reported lately, and when.
 #[derive(Clone, Debug, Default)]
-pub struct Programs(BTreeMap<u64, (Program, u64)>);
+pub struct Programs {
+    heard: BTreeMap<u64, (Program, u64)>,
+    /// When each backup was last known to be current, by the calendar. The roster has that only to a [`BACKUP_NOTE_MS`].
+    backups: BTreeMap<String, u64>,
+}
 
 impl Programs {
     /// Takes a report. `now_ms` never jumps, and `calendar_ms` is the time of day. Returns whether the roster has changed.
     pub fn report(&mut self, mut program: Program, roster: &mut Roster, now_ms: u64, calendar_ms: u64) -> bool {
-        self.0.retain(|_, (_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
+        self.heard.retain(|_, (_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
         // An earlier report may have been overtaken by the last one.
-        if self.0.get(&program.id).is_some_and(|(known, _)| known.is_leaving) {
+        if self.heard.get(&program.id).is_some_and(|(known, _)| known.is_leaving) {
             return false;
         }
-        self.0.remove(&program.id);
+        self.heard.remove(&program.id);
         let mut has_changed = false;
-        let staying = self.0.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
+        for task in program.tasks.iter_mut().filter(|task| task.kind == Task::BACKUP) {
+            let reported_ms = task.age_ms.map(|age_ms| calendar_ms.saturating_sub(age_ms));
+            let current_ms = self.backup_current_ms(&task.name, roster).max(reported_ms).filter(|_| !task.is_done);
+            task.note = current_ms.map(|ms| (ms - ms % BACKUP_NOTE_MS).to_string()).unwrap_or_default();
+            self.backups.remove(&task.name);
+            self.backups
+                .extend(current_ms.filter(|_| self.backups.len() < PROGRAMS_MAX).map(|ms| (task.name.clone(), ms)));
+        }
+        let staying = self.heard.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
         let shared: BTreeSet<_> = staying.flat_map(|(other, _)| &other.tasks).map(|it| (&it.kind, &it.name)).collect();
         for task in &program.tasks {
             let is_shared = || shared.contains(&(&task.kind, &task.name));
@@ -109,15 +125,20 @@ impl Programs {
             };
         }
         program.tasks.retain(|task| !task.is_done);
-        if self.0.len() < PROGRAMS_MAX {
-            self.0.insert(program.id, (program, now_ms));
+        if self.heard.len() < PROGRAMS_MAX {
+            self.heard.insert(program.id, (program, now_ms));
         }
         has_changed
     }
 
+    fn backup_current_ms(&self, name: &str, roster: &Roster) -> Option<u64> {
+        let noted_ms = roster.get(Task::BACKUP, name).and_then(|entry| entry.note.parse().ok());
+        self.backups.get(name).copied().max(noted_ms)
+    }
+
     /// By kind and address.
     pub fn running(&self, now_ms: u64) -> Vec<&Program> {
-        let heard = self.0.values().filter(|(_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
+        let heard = self.heard.values().filter(|(_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
         let mut running: Vec<&Program> =
             heard.map(|(program, _)| program).filter(|program| !program.is_leaving).collect();
         running.sort_by_key(|program| (&program.kind, &program.address));
@@ -126,7 +147,7 @@ impl Programs {
 
     /// The tasks that are not done. Each trouble is a whole line for operators. Programs report only to the leader, so their
     /// absence means something only if it `has_listened` for [`SILENCE_MAX_MS`].
-    pub fn tasks(&self, roster: &Roster, now_ms: u64, has_listened: bool) -> Vec<Task> {
+    pub fn tasks(&self, roster: &Roster, (now_ms, calendar_ms): (u64, u64), has_listened: bool) -> Vec<Task> {
         let mut reports: BTreeMap<(&str, &str), Vec<Report<'_>>> = BTreeMap::new();
         for program in self.running(now_ms) {
             for task in &program.tasks {
@@ -137,14 +158,17 @@ impl Programs {
         let task = |(kind, name, entry): (&String, &String, &Entry)| {
             let reports = reports.get(&(kind.as_str(), name.as_str()));
             let usage = reports.into_iter().flatten().filter_map(|(_, task)| task.usage).reduce(Usage::and);
+            let current_ms = self.backup_current_ms(name, roster).filter(|_| kind == Task::BACKUP);
+            let age_ms = current_ms.map(|current_ms| calendar_ms.saturating_sub(current_ms));
             let trouble = match (kind.as_str(), reports) {
+                (Task::BACKUP, _) => backup_trouble(name, age_ms, reports).filter(|_| has_listened),
                 (Task::RESTORE, _) => None,
                 (_, Some(reports)) => shared_trouble(&format!("{kind} {name}"), reports),
                 (Task::NAMESPACE, None) => without_front(name, entry.stage, has_listened),
                 // A later version knows what that means.
                 (_, None) => None,
             };
-            Task { note: entry.note.clone(), trouble, usage, ..Task::new(kind, name) }
+            Task { note: entry.note.clone(), trouble, usage, age_ms, ..Task::new(kind, name) }
         };
         open.map(task).collect()
     }
@@ -162,6 +186,27 @@ fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
         _ if disabled == reports.len() => Severity::Failure.because(format!("{task}: {what}")),
         _ => Severity::Notice.because(format!("{task}, at the {} {}: {what}", program.kind, program.address)),
     })
+}
+
+/// Short troubles are normal for a backup, so only its age counts.
+fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'_>>>) -> Option<Trouble> {
+    let reported = reports.into_iter().flatten().find_map(|(_, task)| task.trouble.as_ref());
+    let state = match age_ms {
+        Some(..=BACKUP_AGE_MAX_MS) => return None,
+        Some(age_ms) => format!("was last current {} min ago", age_ms / 60_000),
+        None if reports.is_some() && reported.is_none() => {
+            return Some(Severity::Notice.because(format!("the backup {name} is making its first copy")));
+        }
+        None => "has nothing to restore yet".to_owned(),
+    };
+    let why = match (reports, reported) {
+        (None, _) => {
+            format!("start `dhtctl backup --follow {name}`, or give it up with `dhtctl backup --forget {name}`")
+        }
+        (_, Some(trouble)) => trouble.what.clone(),
+        (_, None) => "it is catching up".to_owned(),
+    };
+    Some(Severity::Warning.because(format!("the backup {name} {state}; {why}")))
 }
 
 fn without_front(name: &str, stage: Stage, has_listened: bool) -> Option<Trouble> {

@@ -71,7 +71,10 @@ impl TaskKeeper {
     /// The running programs, and the tasks that are not done: see [`Programs::tasks`].
     pub(crate) fn survey(&self, has_listened: bool) -> (Vec<Program>, Vec<Task>) {
         let ((roster, programs), now_ms) = (&*self.lock(), self.now_ms());
-        (programs.running(now_ms).into_iter().cloned().collect(), programs.tasks(roster, now_ms, has_listened))
+        (
+            programs.running(now_ms).into_iter().cloned().collect(),
+            programs.tasks(roster, (now_ms, self.calendar.now_ms()), has_listened),
+        )
     }
 
     /// Saves each change, until `stop`.

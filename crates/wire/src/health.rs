@@ -79,14 +79,23 @@ impl From<v1::Task> for Task {
             note: cut(task.note, TEXT_BYTES_MAX),
             trouble: task.trouble.map(Into::into),
             is_done: task.done,
+            age_ms: task.age_ms,
             usage: task.usage.map(Into::into),
         }
     }
 }
 
 impl From<Task> for v1::Task {
-    fn from(Task { kind, name, note, trouble, is_done, usage }: Task) -> v1::Task {
-        v1::Task { kind, name, note, trouble: trouble.map(Into::into), done: is_done, usage: usage.map(Into::into) }
+    fn from(Task { kind, name, note, trouble, is_done, usage, age_ms }: Task) -> v1::Task {
+        v1::Task {
+            kind,
+            name,
+            note,
+            trouble: trouble.map(Into::into),
+            done: is_done,
+            usage: usage.map(Into::into),
+            age_ms,
+        }
     }
 }
 

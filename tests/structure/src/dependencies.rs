@@ -24,17 +24,52 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("door", &["types", "wire", "replcore", "client", "daemon"]),
     ("http-front", &["types", "client", "daemon", "door"]),
     ("redis-front", &["types", "tls", "client", "daemon", "door"]),
-    ("etcd-front", &["types", "tls", "client", "daemon"]),
+    ("bolt", &[]),
+    ("archive", &["types", "tls", "client"]),
+    ("etcd-front", &["types", "tls", "client", "daemon", "bolt"]),
     ("client", &["types", "tls", "wire"]),
     ("ringleader", &["types", "tls", "client"]),
-    ("dhtctl", &["types", "tls", "wire", "client", "daemon", "door", "viewleader", "storaged", "etcd-front"]),
+    (
+        "dhtctl",
+        &["types", "tls", "wire", "client", "daemon", "door", "viewleader", "storaged", "etcd-front", "archive"],
+    ),
     ("check", &["types"]),
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
     ("doubles", &["types", "wal", "engine"]),
     ("faults", &["daemon", "wal"]),
-    ("chaos", &["types", "tls", "wal", "client", "daemon", "faults", "check", "viewleader", "storaged", "etcd-front"]),
+    (
+        "chaos",
+        &[
+            "types",
+            "tls",
+            "wal",
+            "client",
+            "daemon",
+            "faults",
+            "check",
+            "viewleader",
+            "storaged",
+            "etcd-front",
+            "archive",
+        ],
+    ),
     ("model", &["types", "viewcore", "replcore"]),
-    ("fuzz", &["types", "wire", "replcore", "viewcore", "wal", "engine", "client", "daemon", "doubles", "etcd-front"]),
+    (
+        "fuzz",
+        &[
+            "types",
+            "wire",
+            "replcore",
+            "viewcore",
+            "wal",
+            "engine",
+            "client",
+            "daemon",
+            "doubles",
+            "etcd-front",
+            "bolt",
+        ],
+    ),
     ("catalogue", &[]),
     ("compare", &["tls", "etcd-front"]),
     ("structure", &[]),
@@ -42,14 +77,20 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O, clocks and randomness.
-const PURE: &[&str] = &["types", "replcore", "viewcore", "check"];
+const PURE: &[&str] = &["types", "replcore", "viewcore", "check", "bolt"];
 
 /// Libraries that a pure crate must not use, not even indirectly.
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "sled", "redb", "rand", "getrandom", "rustix", "axum", "mio"];
 
 /// Libraries that change often or have many pitfalls, and the only crate that may use each.
-const CONFINED: &[(&str, &str)] =
-    &[("openraft", "viewleader"), ("sled", "engine"), ("redb", "engine"), ("rustls", "tls"), ("rcgen", "tls")];
+const CONFINED: &[(&str, &str)] = &[
+    ("openraft", "viewleader"),
+    ("sled", "engine"),
+    ("redb", "engine"),
+    ("rustls", "tls"),
+    ("rcgen", "tls"),
+    ("object_store", "archive"),
+];
 
 struct Graph {
     /// Direct dependencies by package, without optional, build and dev-dependencies.

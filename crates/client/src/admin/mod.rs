@@ -7,7 +7,7 @@ pub(crate) mod orders;
 mod questions;
 mod rebalancing;
 pub(crate) mod reporter;
-mod restoration;
+pub(crate) mod restoration;
 pub(crate) mod security;
 pub(crate) mod status;
 pub(crate) mod verification;

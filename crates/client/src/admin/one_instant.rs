@@ -86,7 +86,7 @@ impl Client {
         let mut backoff = BACKOFF_MIN;
         loop {
             let why = match self.try_one_instant().await {
-                Ok(cursor) => return Ok(cursor),
+                Ok((cursor, _)) => return Ok(cursor),
                 Err(Failed::Denied(message)) => return Err(Error::NotDone { code: ErrorCode::Refused, message }),
                 Err(Failed::Now(why)) => why,
             };
@@ -100,7 +100,19 @@ impl Client {
         }
     }
 
-    async fn try_one_instant(&self) -> Result<Cursor, Failed> {
+    /// One attempt of [`Client::one_instant`]. It also tells when that instant was: the positions include every write that was
+    /// acknowledged before, and none that began later. If a primary doesn't answer at first, no write has to wait.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn one_instant_now(&self) -> Result<(Cursor, Instant), Error> {
+        self.try_one_instant().await.map_err(|failed| match failed {
+            Failed::Denied(message) => Error::NotDone { code: ErrorCode::Refused, message },
+            Failed::Now(message) => Error::NotDone { code: ErrorCode::Unavailable, message },
+        })
+    }
+
+    async fn try_one_instant(&self) -> Result<(Cursor, Instant), Failed> {
         let view = self.view();
         if !view.has_map() {
             return Err(Failed::Now(NO_MAP.to_owned()));
@@ -114,7 +126,7 @@ impl Client {
         ask(&primaries, sender, hold, true).await?;
         let positions = positions(&primaries, sender, hold).await;
         let released = ask(&primaries, sender, hold, true).await;
-        let positions = positions?;
+        let (positions, at) = positions?;
         check_held(&released?)?;
         let view = self.leaders().confirmed_view().await.map_err(|error| Failed::Now(error.to_string()))?;
         for partition in view.partition_count.ids() {
@@ -123,7 +135,8 @@ impl Client {
                 return Err(Failed::Now(format!("{partition} has no primary, or has just got another one")));
             }
         }
-        Ok(Cursor { positions: positions.into_iter().map(|(partition, (_, _, seq))| (partition, seq)).collect() })
+        let positions = positions.into_iter().map(|(partition, (_, _, seq))| (partition, seq)).collect();
+        Ok((Cursor { positions }, at))
     }
 
     fn primaries(&self, view: &View) -> Result<Vec<Primary>, Failed> {
@@ -140,7 +153,7 @@ impl Client {
 }
 
 /// Steps 1 to 3.
-async fn positions(primaries: &[Primary], sender: &Sender, hold: u64) -> Result<Positions, Failed> {
+async fn positions(primaries: &[Primary], sender: &Sender, hold: u64) -> Result<(Positions, Instant), Failed> {
     ask(primaries, sender, hold, false).await?;
     loop {
         let answers = ask(primaries, sender, hold, false).await?;
@@ -150,6 +163,7 @@ async fn positions(primaries: &[Primary], sender: &Sender, hold: u64) -> Result<
         }
         tokio::time::sleep(TRANSACTION_PAUSE).await;
     }
+    let at = Instant::now();
     let answers = ask(primaries, sender, hold, false).await?;
     check_held(&answers)?;
     let position = |node, at: v1::HeldPartition| (PartitionId(at.partition), (node, Term(at.term), Seq(at.through)));
@@ -163,7 +177,7 @@ async fn positions(primaries: &[Primary], sender: &Sender, hold: u64) -> Result<
             newest.insert(partition, at);
         }
     }
-    Ok(newest)
+    Ok((newest, at))
 }
 
 fn check_held(answers: &[(NodeId, v1::HoldWritesReply)]) -> Result<(), Failed> {

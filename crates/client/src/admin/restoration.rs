@@ -1,13 +1,51 @@
 //! What backups and restores need from the viewleaders. All of it needs the permission `operate`.
 
 use crate::error::Error;
-use crate::transport::leaders::Leaders;
+use crate::transport::hedged_call::CallFailure;
+use crate::transport::leaders::{Leaders, check_error};
 use types::Epoch;
 use types::access::Users;
 use wire::v1;
 use wire::v1::operate_request::Operation;
 
+/// What tells a cluster's history from that of a copy, or from its own before a loss.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Lineage {
+    /// The cluster's ID.
+    pub cluster: types::ClusterId,
+    /// The newest epoch.
+    pub epoch: Epoch,
+    /// It changes with each `dhtctl recover`, after which partitions may use positions again.
+    pub recovered_at: Epoch,
+    /// The addresses of the viewleaders.
+    pub viewleaders: Vec<String>,
+    /// The time on which most hosts agree, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
 impl Leaders {
+    /// Confirmed by a majority of the viewleaders.
+    ///
+    /// # Errors
+    /// As [`Leaders::view`].
+    pub async fn lineage(&self) -> Result<Lineage, Error> {
+        self.ask_viewleaders(|mut client| async move {
+            let request = self.request(v1::GetViewRequest { have_epoch: u64::MAX, linearizable: true });
+            let reply = client.get_view(request).await.map_err(|status| CallFailure::from(&status))?.into_inner();
+            check_error(reply.error)?;
+            let cluster = wire::convert::cluster_from_wire(&reply.cluster);
+            Ok(Lineage {
+                cluster: cluster.map_err(|error| CallFailure::Failed(error.to_string()))?,
+                epoch: Epoch(reply.epoch),
+                recovered_at: Epoch(reply.recovered_at),
+                viewleaders: reply.member_addresses,
+                time_ms: reply.server_time_ms,
+            })
+        })
+        .await
+    }
+
     /// The cluster's users with the hashes of their tokens. `None` if the viewleaders are of an earlier version and have users.
     ///
     /// # Errors

@@ -171,6 +171,11 @@ impl Replay {
         if self.rest.len() > CHANGE_BYTES_MAX { Err(Implausible) } else { Ok(()) }
     }
 
+    /// Of the state so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.state.bytes()
+    }
+
     /// `None` if the log ends within a change.
     pub(crate) fn finish(self) -> Option<State> {
         self.rest.is_empty().then_some(self.state)

@@ -16,6 +16,7 @@ mod leases;
 mod management;
 mod range;
 mod rights;
+mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -27,5 +28,6 @@ pub(crate) use draft::Draft;
 pub(crate) use leases::TTL_MAX_S;
 pub(crate) use management::Management;
 pub(crate) use rights::{Claim, Identity, Rights, password_mark};
+pub(crate) use snapshot::{Snapshot, read_snapshot};
 pub(crate) use state::State;
 pub(crate) use watchers::{Step, Watchers};

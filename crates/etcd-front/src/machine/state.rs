@@ -58,6 +58,25 @@ impl State {
         }
     }
 
+    /// The keys that exist now.
+    pub(crate) fn present(&self) -> impl Iterator<Item = &KeyValue> {
+        let all = KeyRange::new(&Bytes::new(), &Bytes::from_static(&[0]));
+        self.keys.scan(all, self.revision).flatten().map(|version| &**version)
+    }
+
+    /// The same contents without history, as if each key had been written again after this revision, in the same order.
+    pub(crate) fn rewritten_after(&self, revision: i64) -> State {
+        let (mut state, mut present) = (State { revision, ..self.without_keys() }, Vec::from_iter(self.present()));
+        present.sort_by_key(|version| version.mod_revision);
+        for version in present {
+            state.revision += 1;
+            state.keys.record(KeyValue { mod_revision: state.revision, ..version.clone() });
+        }
+        state.revision += 1;
+        state.keys.compact(state.revision);
+        state
+    }
+
     /// Enough to renew leases.
     pub(crate) fn without_keys(&self) -> State {
         State { keys: Keys::default(), ..self.clone() }

@@ -52,6 +52,7 @@ pub(super) enum Method {
     MemberList,
     Alarm,
     Status,
+    Snapshot,
     Authenticate,
     AuthEnable,
     AuthDisable,
@@ -79,7 +80,7 @@ pub(super) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
 
 /// Each method with its gRPC name, its JSON route, and the permissions that it needs at least. Patroni may list the
 /// members before it authenticates.
-pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 31] = [
+pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 32] = [
     (Method::Range, "KV/Range", "kv/range", READ),
     (Method::Put, "KV/Put", "kv/put", WRITE),
     (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
@@ -94,6 +95,7 @@ pub(super) const METHODS: [(Method, &str, &str, &[Permission]); 31] = [
     (Method::MemberList, "Cluster/MemberList", "cluster/member/list", &[]),
     (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
     (Method::Status, "Maintenance/Status", "maintenance/status", READ),
+    (Method::Snapshot, "Maintenance/Snapshot", "maintenance/snapshot", READ),
     (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),
     (Method::AuthEnable, "Auth/AuthEnable", "auth/enable", WRITE),
     (Method::AuthDisable, "Auth/AuthDisable", "auth/disable", WRITE),
@@ -132,7 +134,7 @@ impl Method {
     }
 
     pub(super) fn is_stream(self) -> bool {
-        matches!(self, Method::Watch | Method::LeaseKeepAlive)
+        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Snapshot)
     }
 
     pub(super) fn descriptor(self) -> MethodDescriptor {

@@ -17,6 +17,8 @@ const STRANGERS_MAX: usize = 1024;
 const SCANS_MAX: usize = 8;
 /// Writes that look at a range of keys. They wait for the writer, and must not hold up reads meanwhile.
 const SCANNING_WRITES_MAX: usize = 64;
+/// Each takes a thread, and keeps its state in memory.
+const SNAPSHOTS_MAX: usize = 2;
 /// What a request takes besides its bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// Small answers never wait. Medium and large ones each have their own room, so that neither can hold up the other.
@@ -87,6 +89,7 @@ pub(super) struct Limits {
     calls: Limit,
     strangers: Limit,
     scans: Limit,
+    snapshots: Limit,
     scanning_writes: Limit,
     request_bytes: Limit,
     watcher_bytes: Limit,
@@ -115,6 +118,7 @@ impl Limits {
             calls: limit(CALLS_MAX, "calls and streams"),
             strangers: limit(STRANGERS_MAX, "calls without a known user"),
             scans: limit(SCANS_MAX, "reads of ranges"),
+            snapshots: limit(SNAPSHOTS_MAX, "snapshots"),
             scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
             request_bytes: pooled(0, 2 * fifth, "memory for requests"),
             watcher_bytes: pooled(1, fifth, "memory for watchers"),
@@ -130,6 +134,10 @@ impl Limits {
 
     pub(super) fn call(&self) -> Result<Permit, Refusal> {
         self.calls.take(1)
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Permit, Refusal> {
+        self.snapshots.take(1)
     }
 
     pub(super) fn stranger(&self) -> Result<Permit, Refusal> {

@@ -2,6 +2,7 @@
 //!
 //! The series of a namespace come and go with it, and a tenant sees only its own. So no recorder for the whole process keeps them.
 
+use super::call::Method;
 use super::counters::{Count, Counters, Shown};
 use crate::storage::Head;
 use std::fmt::Write;
@@ -44,7 +45,11 @@ impl Page<'_> {
         for (label, counters) in loaded() {
             for ((method, code), count) in counters.handled() {
                 let (service, name) = method.names();
-                let kind = if method.is_stream() { "bidi_stream" } else { "unary" };
+                let kind = match method {
+                    Method::Snapshot => "server_stream",
+                    _ if method.is_stream() => "bidi_stream",
+                    _ => "unary",
+                };
                 let code = if code == 0 { "OK".to_owned() } else { format!("{:?}", Code::from(code)) };
                 let _infallible = writeln!(
                     handled,

@@ -25,6 +25,7 @@ mod pieces;
 mod port;
 mod report;
 mod service;
+mod snapshots;
 mod talk;
 mod tenants;
 mod throttle;

@@ -110,6 +110,7 @@ divisible! {
     WatchResponse { events = 11 }
     LeaseTimeToLiveResponse { keys = 5 }
     LeaseLeasesResponse { leases = 2 }
+    SnapshotResponse { blob = 3 }
     LeaseStatus {} CompactionResponse {} LeaseGrantResponse {} LeaseRevokeResponse {} LeaseKeepAliveResponse {}
     MemberListResponse {} AlarmResponse {} StatusResponse {} AuthenticateResponse {}
     AuthResponse {} AuthStatusResponse {} AuthUsersResponse {} AuthRolesResponse {} AuthPermissionsResponse {}

@@ -7,8 +7,8 @@ use super::limits::{Limits, Permit, Pool};
 use super::logins::Logins;
 use super::pieces::Divisible;
 use super::throttle::{Company, Throttle};
-use super::users;
 use super::watch_stream::WatchStream;
+use super::{snapshots, users};
 use crate::api::alarm_request::AlarmAction;
 use crate::api::*;
 use crate::blocking;
@@ -106,6 +106,7 @@ impl Service {
         let answers = match call.method {
             Method::Watch => self.until_outage(call.requires_leader, self.clone().watch(call, input)),
             Method::LeaseKeepAlive => self.until_outage(call.requires_leader, self.clone().keep_alive(call, input)),
+            Method::Snapshot => self.clone().snapshot(call).await?,
             _ => {
                 let request =
                     tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
@@ -291,7 +292,7 @@ impl Service {
                 let AuthenticateRequest { name, password } = request.decode()?;
                 self.authenticate(call, &name, password).await.inspect_err(|why| self.audit(call, Some(&name), why))
             }
-            Method::Watch | Method::LeaseKeepAlive => unreachable!("these are streams"),
+            Method::Watch | Method::LeaseKeepAlive | Method::Snapshot => unreachable!("these are streams"),
             _ => Box::pin(self.users_and_roles(call, request)).await,
         }
     }
@@ -458,6 +459,20 @@ impl Service {
             let _later_calls_wait = self.charge([0, bytes], false);
         }
         encoded
+    }
+
+    async fn snapshot(self: Arc<Self>, call: Arc<Call>) -> Result<Output, Refusal> {
+        let (snapshot, permit) = (self.namespace.current().await?, self.limits.snapshot()?);
+        Rights::of(&self.claim(&call, call.method.needs()), &snapshot.state)?.manage()?;
+        let (responses, id) = (snapshots::responses(snapshot.state.clone(), permit), snapshot.head.id);
+        let send = move |response| {
+            let (service, call) = (self.clone(), call.clone());
+            async move {
+                service.wait(service.charge([0, 0], false)?).await;
+                Ok(service.encode(&call, response, id).await)
+            }
+        };
+        Ok(responses.then(send).boxed())
     }
 
     fn watch(self: Arc<Self>, call: Arc<Call>, input: Input) -> Output {

@@ -10,7 +10,7 @@ use crate::namespace::{Listener, Namespace, Snapshot};
 use crate::refusal::Refusal;
 use futures::StreamExt;
 use futures::stream::{Fuse, ReadyChunks};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
@@ -35,10 +35,20 @@ pub(super) struct WatchStream {
 /// What the front knows about the client now.
 pub(super) type Claims<'a> = &'a (dyn Fn() -> Claim + Sync);
 
+/// The streams of a namespace tick together, so their notices share writes to the sockets. Each namespace has its own moment, so
+/// those of tenants that have connected together don't pile up.
+fn first_tick(namespace: &Namespace) -> Instant {
+    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let (every_ms, phase_ms) =
+        (PROGRESS_EVERY.as_millis() as u64, crc32c::crc32c(namespace.name().prefix().as_bytes()));
+    let ticks = BEGAN.elapsed().as_millis() as u64 / every_ms + 1;
+    *BEGAN + Duration::from_millis(ticks * every_ms + u64::from(phase_ms) % every_ms)
+}
+
 impl WatchStream {
     pub(super) fn new(namespace: &Namespace, input: Input, count: Count) -> WatchStream {
-        let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval_at(first_tick(namespace), PROGRESS_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (requests, listener) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.listen());
         WatchStream {
             watchers: Watchers::default(),

@@ -80,6 +80,11 @@ impl Position {
         self.bytes.saturating_sub(earlier.bytes)
     }
 
+    /// No writer gets there while a checkpoint is written. Fronts find no slot that leads there, so they load that checkpoint.
+    pub(super) fn far_after(self) -> Position {
+        Position { slot: self.slot + (1 << 32), ..self }
+    }
+
     pub(crate) fn after(self, piece: &[u8]) -> Position {
         let checksum = crc32c::crc32c_append(self.checksum, piece);
         Position { slot: self.slot + 1, checksum, bytes: self.bytes + piece.len() as u64 }

@@ -152,6 +152,16 @@ impl Log {
         }
     }
 
+    /// The keys that [`Log::load`] reads: those of the checkpoint, and those of the log.
+    pub(super) fn keys_of(&self, head: &Head) -> [impl Iterator<Item = String>; 2] {
+        let (prefix, id) = (self.checkpoint_prefix(head.id, &head.checkpoint), head.id);
+        let key = move |is_chunk: bool| {
+            let prefix = prefix.clone();
+            move |slot: u64| if is_chunk { format!("{prefix}{slot:08x}") } else { self.slot_key(id, slot) }
+        };
+        [(1..=head.checkpoint.end.slot).map(key(true)), (head.checkpoint.at.slot + 1..=head.end.slot).map(key(false))]
+    }
+
     /// The state at the head, from the state at an earlier place.
     pub(crate) async fn replay(
         &self,

@@ -9,6 +9,7 @@
 //! | `ID/checkpoint/SLOT-NONCE/CHUNK` | a piece of the state at that slot; written before the head names it |
 
 mod ages;
+mod contents;
 mod credentials;
 mod error;
 mod head;
@@ -18,6 +19,7 @@ mod namespaces;
 pub(crate) mod revisions;
 mod turns;
 
+pub use contents::Contents;
 pub use error::Error;
 pub(crate) use error::random;
 pub(crate) use head::{Checkpoint, Head, Position};

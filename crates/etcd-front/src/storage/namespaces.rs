@@ -30,7 +30,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn of(name: &Name, head: &Head) -> Summary {
+    pub(super) fn of(name: &Name, head: &Head) -> Summary {
         let Head { revision, used_bytes, settings, credentials, .. } = head.clone();
         Summary { name: name.clone(), revision, used_bytes, settings, credentials: credentials.unwrap_or_default() }
     }

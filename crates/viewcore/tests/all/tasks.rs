@@ -17,7 +17,7 @@ impl Member {
 
     /// For each task that is not done.
     fn troubles(&self, now_ms: u64) -> Vec<Option<Severity>> {
-        let tasks = self.programs.tasks(&self.roster, now_ms, true);
+        let tasks = self.programs.tasks(&self.roster, (now_ms, now_ms), true);
         tasks.into_iter().map(|task| task.trouble.map(|trouble| trouble.severity)).collect()
     }
 }
@@ -43,7 +43,11 @@ fn users_notice_only_the_last_front() {
     member.hear(front(2, None), 2);
     assert_eq!(member.troubles(2 + SILENCE_MAX_MS), [None]);
     assert_eq!(member.troubles(3 + SILENCE_MAX_MS), [Some(Severity::Failure)]);
-    assert_eq!(member.programs.tasks(&member.roster, 3 + SILENCE_MAX_MS, false)[0].trouble, None, "the leader is new");
+    assert_eq!(
+        member.programs.tasks(&member.roster, (3 + SILENCE_MAX_MS, 0), false)[0].trouble,
+        None,
+        "the leader is new"
+    );
 }
 
 /// Guards against a lasting alarm because a program's last report has overtaken an earlier one.
@@ -69,4 +73,27 @@ fn the_latest_change_wins_whoever_has_heard_it() {
     assert_eq!((leader.troubles(6_000), away.troubles(6_000)), (vec![], vec![]));
     assert!(away.roster.merge(&Roster::default(), u64::MAX), "tasks that are done are forgotten some day");
     assert_eq!(away.roster, Roster::default());
+}
+
+/// Guards against a backup that looks current because its process lives, and against one that a new leader forgets.
+#[test]
+fn a_backup_is_judged_by_its_age() {
+    let (mut programs, mut roster) = (Programs::default(), Roster::default());
+    let follower = |id, age_ms| Program {
+        id,
+        tasks: vec![Task { age_ms, ..Task::new(Task::BACKUP, "/b") }],
+        ..Program::default()
+    };
+    let at = |programs: &Programs, roster: &Roster, ms| {
+        let task = programs.tasks(roster, (ms, ms), true).remove(0);
+        (task.age_ms, task.trouble.map(|trouble| trouble.severity))
+    };
+    programs.report(follower(1, None), &mut roster, 600_000, 600_000);
+    assert_eq!(at(&programs, &roster, 600_000), (None, Some(Severity::Notice)));
+    assert!(programs.report(follower(1, Some(1_000)), &mut roster, 611_000, 611_000));
+    assert!(!programs.report(follower(2, None), &mut roster, 612_000, 612_000), "a standby changes the roster");
+    assert_eq!(at(&programs, &roster, 612_000), (Some(2_000), None));
+    programs.report(follower(1, Some(90_000)), &mut roster, 700_000, 700_000);
+    assert_eq!(at(&programs, &roster, 700_000), (Some(90_000), Some(Severity::Warning)));
+    assert_eq!(at(&Programs::default(), &roster, 700_000), (Some(100_000), Some(Severity::Warning)));
 }

@@ -71,7 +71,13 @@ impl LeadersService {
                 vec![("kind", task.kind.clone()), ("name", task.name.clone()), ("severity", severity)],
             ))
         });
-        self.raised.set(sick.chain(troubled).collect());
+        let ages =
+            || tasks.iter().filter(|_| memory.is_some()).filter_map(|task| Some((task.name.clone(), task.age_ms?)));
+        let backups = ages().map(|(name, _)| ("viewleader_backup_age_seconds", vec![("name", name)]));
+        self.raised.set(sick.chain(troubled).chain(backups).collect());
+        for (name, age_ms) in ages() {
+            gauge!("viewleader_backup_age_seconds", "name" => name).set(age_ms as f64 / 1000.0);
+        }
     }
 }
 
@@ -113,7 +119,8 @@ pub(crate) fn show_metrics() {
     describe_gauge!("viewleader_verdict", "1 for the level of what dhtctl status says first");
     describe_gauge!("viewleader_sick_node", "1 while this storage node is alive, but can't be relied on");
     describe_gauge!("viewleader_fronts", "etcd fronts that report to the viewleaders");
-    describe_gauge!("viewleader_task_trouble", "1 while something is wrong with this namespace or restore");
+    describe_gauge!("viewleader_task_trouble", "1 while something is wrong with this namespace, backup or restore");
+    describe_gauge!("viewleader_backup_age_seconds", "How long ago this backup was last known to be current");
     describe_gauge!("viewleader_locks", "Locks that are held");
     describe_gauge!("viewleader_leases", "Leases that have not ended");
     describe_gauge!("viewleader_authority_expiry_timestamp_seconds", "When the cluster's authority expires");

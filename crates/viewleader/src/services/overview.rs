@@ -73,6 +73,7 @@ impl LeadersService {
             "notices": notices,
             "fronts": programs.iter().filter(|program| program.kind == Program::FRONT).map(front).collect::<Vec<_>>(),
             "namespaces": namespaces(&tasks),
+            "backups": tasks.iter().filter(|task| task.kind == Task::BACKUP).map(|task| backup(task, now_ms)).collect::<Vec<_>>(),
             "stuck": self.stuck(&state, memory),
             "history": self.history_json(),
             "traffic": memory.map(traffic).unwrap_or_default(),
@@ -195,6 +196,12 @@ fn namespaces(tasks: &[Task]) -> Value {
     let full = all.iter().skip(NAMESPACES_MAX).filter(|(_, usage)| usage.used_bytes >= usage.quota_bytes);
     let shown = all.iter().take(NAMESPACES_MAX).chain(full.take(NAMESPACES_MAX));
     json!({ "count": all.len(), "shown": shown.map(|(name, usage)| json!({ "name": name, "usage": usage })).collect::<Vec<_>>() })
+}
+
+/// `current_at` can lie before the beginning of the console's clock.
+fn backup(task: &Task, now_ms: u64) -> Value {
+    let current_at = task.age_ms.map(|age_ms| rounded(now_ms).cast_signed() - rounded(age_ms).cast_signed());
+    json!({ "target": task.name, "current_at": current_at, "is_behind": task.trouble.is_some() })
 }
 
 fn traffic(memory: &LeaderMemory) -> Vec<Value> {

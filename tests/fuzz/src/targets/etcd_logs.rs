@@ -3,9 +3,9 @@
 use crate::Target;
 use crate::api::watch_request::RequestUnion;
 use crate::api::{
-    DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+    DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, User, WatchCreateRequest, WatchRequest,
 };
-use crate::machine::{Audience, Change, Draft, Replay, State, Step, Watchers};
+use crate::machine::{Audience, Change, Draft, Management, Replay, State, Step, Watchers};
 use bytes::Bytes;
 
 pub(super) const TARGET: Target = Target { name: "etcd_logs", seeds, check };
@@ -16,6 +16,10 @@ const ALL: Bytes = Bytes::from_static(&[0]);
 pub(super) fn sample() -> Draft {
     let mut draft = Draft::new(State::default(), u64::MAX, 0);
     draft.jump_to(100);
+    let root = User { name: "root".into(), roles: vec!["root".into()], ..User::default() };
+    for change in [Management::AddRole("root".into()), Management::AddUser(root), Management::Switch(true)] {
+        draft.manage(&change).expect("it is valid");
+    }
     write_some(&mut draft);
     draft
 }
@@ -56,7 +60,7 @@ fn check(input: &[u8]) {
     }
 }
 
-fn read_everything(draft: &mut Draft) {
+pub(super) fn read_everything(draft: &mut Draft) {
     let oldest = draft.state.keys.compacted();
     for revision in [0, oldest] {
         let _refused = draft.range(&RangeRequest { key: ALL, range_end: ALL, revision, ..RangeRequest::default() });

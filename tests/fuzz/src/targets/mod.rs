@@ -4,6 +4,7 @@ mod client_requests;
 mod etcd_heads;
 mod etcd_json;
 mod etcd_logs;
+mod etcd_snapshots;
 mod hidden_records;
 mod http_requests;
 mod local_files;
@@ -30,6 +31,7 @@ pub const TARGETS: &[Target] = &[
     etcd_heads::TARGET,
     etcd_json::TARGET,
     etcd_logs::TARGET,
+    etcd_snapshots::TARGET,
     hidden_records::TARGET,
     http_requests::TARGET,
     local_files::TARGET,

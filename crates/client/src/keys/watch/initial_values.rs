@@ -64,19 +64,40 @@ pub(super) async fn current_position(client: &Client, partition: PartitionId) ->
     Ok(StartPosition { after: page.at, pages: InitialPages::default() })
 }
 
-/// Reports the heads of etcd namespaces, however long the partition is unavailable.
+/// Starts a partition, however long it is unavailable.
+pub(super) async fn insist<F: Future<Output = Result<StartPosition, Error>>>(
+    start: impl Fn() -> F,
+) -> Result<StartPosition, Error> {
+    loop {
+        match start().await {
+            Err(error) if !matches!(error, Error::NotDone { code: ErrorCode::Refused, .. }) => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// One page of values with their lifetimes, and where the next one begins.
+pub(super) async fn next_values(
+    client: &Client,
+    partition: PartitionId,
+    after: Bytes,
+) -> Result<(Vec<WatchEvent>, Option<Bytes>), Error> {
+    let page = client.page(partition, query(Bytes::new(), after, PAGE_RECORDS_WITH_LIFETIMES, true)).await?;
+    let mut events = Vec::with_capacity(page.items.len());
+    for item in page.items {
+        events.extend(present_event(client, item, page.at).await?);
+    }
+    Ok((events, page.resume))
+}
+
+/// Reports the heads of etcd namespaces.
 pub(super) async fn report_heads(
     client: &Client,
     partition: PartitionId,
     batches: &queue::Sender,
 ) -> Result<StartPosition, Error> {
-    let (after, heads) = loop {
-        match client.heads_in(partition).await {
-            Ok(found) => break found,
-            Err(error @ Error::NotDone { code: ErrorCode::Refused, .. }) => return Err(error),
-            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
-        }
-    };
+    let (after, heads) = client.heads_in(partition).await?;
     let present = |(key, Found { value, version })| WatchEvent::Present { key, value, version, lifetime: None };
     let events = heads.into_iter().map(present).collect();
     let _dropped = batches.send(Ok(EventBatch { partition, events, complete_through: None })).await;

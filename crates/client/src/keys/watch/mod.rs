@@ -33,7 +33,7 @@ use crate::keys::retry::NO_MAP;
 use bytes::Bytes;
 use events::EventBatch;
 use std::collections::VecDeque;
-use subscriber::Subscriber;
+use subscriber::{Purpose, Subscriber};
 use tokio::task::JoinHandle;
 use types::limits::KEY_BYTES_MAX;
 use types::{ErrorCode, PartitionId, Seq, namespaces};
@@ -58,7 +58,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`]; [`Error::NotDone`] before partitions are assigned.
     pub fn watch(&self, target: WatchTarget, from: WatchFrom) -> Result<Watch, Error> {
-        self.begin_watch(target, from, false)
+        self.begin_watch(target, from, Purpose::Ordinary)
     }
 
     /// Watches the heads of all [etcd namespaces](types::namespaces), beginning with their current values. A head may be reported
@@ -67,10 +67,40 @@ impl Client {
     /// # Errors
     /// As [`Client::watch`].
     pub fn watch_namespace_heads(&self) -> Result<Watch, Error> {
-        self.begin_watch(WatchTarget::Prefix(namespaces::ROOT.into()), WatchFrom::Current, true)
+        self.begin_watch(WatchTarget::Prefix(namespaces::ROOT.into()), WatchFrom::Current, Purpose::Heads)
     }
 
-    fn begin_watch(&self, target: WatchTarget, from: WatchFrom, only_heads: bool) -> Result<Watch, Error> {
+    /// Watches all keys for a backup, which reads it with [`Watch::next_batch`]. Neither an unavailable partition nor lost changes
+    /// end this watch. After [`WatchEvent::Restarted`], the partition's next batch tells from where it continues.
+    ///
+    /// # Errors
+    /// As [`Client::watch`].
+    pub fn watch_for_backup(&self, after: Cursor) -> Result<Watch, Error> {
+        self.begin_watch(WatchTarget::Prefix(Bytes::new()), WatchFrom::After(after), Purpose::Backup)
+    }
+
+    /// How far a partition is. Linearizable.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub async fn position_of(&self, partition: PartitionId) -> Result<Seq, Error> {
+        Ok(initial_values::current_position(self, partition).await?.after)
+    }
+
+    /// The next values of a partition after a key, as [`WatchEvent::Present`], and the key after which more follow. A value that
+    /// changes meanwhile may be left out.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub async fn values_of(
+        &self,
+        partition: PartitionId,
+        after: Bytes,
+    ) -> Result<(Vec<WatchEvent>, Option<Bytes>), Error> {
+        initial_values::next_values(self, partition, after).await
+    }
+
+    fn begin_watch(&self, target: WatchTarget, from: WatchFrom, purpose: Purpose) -> Result<Watch, Error> {
         match &target {
             WatchTarget::Key(key) => check_key(key).map_err(|error| Error::Invalid(error.to_string()))?,
             WatchTarget::Prefix(prefix) if prefix.len() > KEY_BYTES_MAX => {
@@ -98,7 +128,7 @@ impl Client {
         };
         let (sender, batches) = queue::new();
         let subscriber = Subscriber::new(self.clone(), target, from, &partitions, sender);
-        let subscriber = tokio::spawn(subscriber.run(only_heads));
+        let subscriber = tokio::spawn(subscriber.run(purpose));
         Ok(Watch { batches, queue: VecDeque::new(), cursor, hiding_prefix, failure: None, subscriber })
     }
 }
@@ -126,6 +156,17 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// Instead of [`Watch::next`]: the next events of one partition, and the position up to which all are reported with them.
+    /// Safe to cancel.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn next_batch(&mut self) -> Result<(PartitionId, Vec<WatchEvent>, Option<Seq>), Error> {
+        let ended = || Error::NotDone { code: ErrorCode::Internal, message: "the watch ended unexpectedly".to_owned() };
+        let EventBatch { partition, events, complete_through } = self.batches.next().await.ok_or_else(ended)??;
+        Ok((partition, events, complete_through))
     }
 
     /// The position after the last event that [`Watch::next`] returned. A later watch can continue from it with

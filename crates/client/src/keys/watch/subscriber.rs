@@ -30,14 +30,22 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 struct Ended;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Ordinary,
+    /// Of the target, only the heads of etcd namespaces are wanted.
+    Heads,
+    /// A partition whose changes are lost continues from now on.
+    Backup,
+}
+
 pub(super) struct Subscriber {
     client: Client,
     target: WatchTarget,
     /// Report current values first, and again if changes were lost.
     with_current: bool,
     with_lifetimes: bool,
-    /// Of the target, only the heads of etcd namespaces are wanted.
-    only_heads: bool,
+    purpose: Purpose,
     batches: queue::Sender,
     partitions: BTreeMap<PartitionId, Partition>,
     connections: BTreeMap<NodeId, NodeConnection>,
@@ -108,7 +116,7 @@ impl Subscriber {
             target,
             with_current,
             with_lifetimes,
-            only_heads: false,
+            purpose: Purpose::Ordinary,
             batches,
             partitions,
             connections: BTreeMap::new(),
@@ -124,8 +132,8 @@ impl Subscriber {
     }
 
     /// Runs until the watch is dropped or fails.
-    pub(super) async fn run(mut self, only_heads: bool) {
-        self.only_heads = only_heads;
+    pub(super) async fn run(mut self, purpose: Purpose) {
+        self.purpose = purpose;
         let _ended = self.run_until_ended().await;
     }
 
@@ -184,15 +192,21 @@ impl Subscriber {
     // ------------------------------------------------------------------------------------------------ starting
 
     fn start_partitions(&mut self) {
-        let most = if self.with_current && !self.only_heads { VALUE_REQUESTS_MAX } else { POSITION_REQUESTS_MAX };
+        let most = if self.with_current && self.purpose == Purpose::Ordinary {
+            VALUE_REQUESTS_MAX
+        } else {
+            POSITION_REQUESTS_MAX
+        };
         while self.starting.len() < most
             && let Some(id) = self.to_start.pop_front()
         {
             let (client, target, batches) = (self.client.clone(), self.target.clone(), self.batches.clone());
-            let (with_current, with_lifetimes, only_heads) = (self.with_current, self.with_lifetimes, self.only_heads);
+            let (with_current, with_lifetimes, purpose) = (self.with_current, self.with_lifetimes, self.purpose);
             self.starting.push(Box::pin(async move {
-                let position = if only_heads {
-                    initial_values::report_heads(&client, id, &batches).await
+                let position = if purpose == Purpose::Heads {
+                    initial_values::insist(|| initial_values::report_heads(&client, id, &batches)).await
+                } else if purpose == Purpose::Backup {
+                    initial_values::insist(|| initial_values::current_position(&client, id)).await
                 } else if with_current {
                     initial_values::report_current_values(&client, &target, id, with_lifetimes, &batches).await
                 } else {
@@ -264,7 +278,7 @@ impl Subscriber {
             WatchTarget::Key(key) => v1::watch_request::Filter::Key(key.clone()),
             WatchTarget::Prefix(prefix) => v1::watch_request::Filter::Prefix(prefix.clone()),
         });
-        let suffix = if self.only_heads { types::namespaces::HEAD } else { "" }.into();
+        let suffix = if self.purpose == Purpose::Heads { types::namespaces::HEAD } else { "" }.into();
         let request = v1::WatchRequest { cluster, filter, subscriptions, suffix };
         if let Some(connection) = self.connections.get(&node) {
             connection.subscribe(request);
@@ -358,7 +372,7 @@ impl Subscriber {
 
     /// Handles that the changes after the cursor are no longer kept.
     async fn compacted(&mut self, id: PartitionId, after: Seq, oldest: Seq) -> Result<(), Ended> {
-        if !self.with_current {
+        if !self.with_current && self.purpose != Purpose::Backup {
             return self.fail(Error::Compacted { partition: id, after, oldest }).await;
         }
         if let Some(partition) = self.partitions.get_mut(&id) {

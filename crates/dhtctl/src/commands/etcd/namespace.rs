@@ -7,9 +7,9 @@ use crate::terminal::output::{self, Format, counted, print};
 use clap::{Args, Subcommand};
 use client::Reporter;
 use daemon::{Exit, Failure, input};
-use etcd_front::{Name, Namespaces, Settings, Source, Summary};
+use etcd_front::{Contents, Copied, Name, Namespaces, Settings, Source, Summary};
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tls::CertificateFiles;
 use types::health::Task;
@@ -25,7 +25,7 @@ pub(crate) enum NamespaceAction {
     Set(SettingsFlags),
     /// Issue, list or revoke the certificates of a tenant.
     Credentials(CredentialsFlags),
-    /// Create a namespace with the keys and leases of a running etcd.
+    /// Create a namespace with the keys and leases of a running etcd, or from its snapshot.
     Copy(Box<CopyFlags>),
     /// Delete a namespace with all its keys.
     Remove(RemoveFlags),
@@ -58,8 +58,9 @@ pub(crate) struct SettingsFlags {
 pub(crate) struct CopyFlags {
     #[command(flatten)]
     settings: SettingsFlags,
-    /// The etcd to copy. Stop its clients first: later changes are not copied.
-    #[arg(long, value_name = "URL")]
+    /// The etcd to copy. Stop its clients first: later changes are not copied. Or a file from `etcdctl snapshot save`, which also
+    /// has the history, the users and the roles.
+    #[arg(long, value_name = "URL|FILE")]
     from: String,
     /// The authority of its certificate.
     #[arg(long, value_name = "FILE")]
@@ -212,6 +213,15 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
 }
 
 async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Result<Exit, Failure> {
+    if !flags.from.contains(':') || Path::new(&flags.from).exists() {
+        let (name, path) = (&flags.settings.name, Path::new(&flags.from));
+        let settings = flags.settings.over(namespaces.settings_if_empty(name).await.map_err(failure)?);
+        let contents =
+            Contents::of_snapshot(path, settings.quota_bytes).map_err(|error| Failure::usage(error.to_string()))?;
+        let (keys, leases) = (contents.keys().count() as u64, contents.leases());
+        let revision = namespaces.fill(name, contents, settings).await.map_err(failure)?.revision;
+        return show_copy(format, name, Copied { keys, leases, revision, revisions_missed: 0 });
+    }
     let password = flags.password_file.map(|path| {
         let text = input::read_text(&path, daemon::settings::TOKEN_FILE_BYTES_MAX);
         let text =
@@ -230,6 +240,10 @@ async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Resu
             source.url
         ));
     }
+    show_copy(format, name, copied)
+}
+
+fn show_copy(format: Format, name: &Name, copied: Copied) -> Result<Exit, Failure> {
     let (keys, leases) = (counted(copied.keys as usize, "key"), counted(copied.leases, "lease"));
     print(
         format,

@@ -10,7 +10,7 @@ use client::{ClusterStatus, MemberStatus, Moves, StatusDetails, Verdict};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use types::PartitionId;
-use types::health::Program;
+use types::health::{Program, Task};
 
 const NAMESPACES_SHOWN_MAX: usize = 6;
 
@@ -113,6 +113,12 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
     if !fronts.is_empty() {
         text.push_str(&format!("\n\netcd fronts\n{}", output::table(&["address", "namespaces"], &fronts)));
     }
+    let age = |age_ms| output::whole_seconds(std::time::Duration::from_millis(age_ms)) + " ago";
+    let backups: Vec<Vec<String>> =
+        backups(details).map(|task| vec![task.name.clone(), task.age_ms.map_or("never".to_owned(), age)]).collect();
+    if !backups.is_empty() {
+        text.push_str(&format!("\n\nbackups\n{}", output::table(&["target", "last current"], &backups)));
+    }
     for (title, lines) in [("alarms", &status.alarms), ("notices", &details.notices)] {
         if !lines.is_empty() {
             text.push_str(&format!("\n\n{title}\n  {}", lines.join("\n  ")));
@@ -123,6 +129,10 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
 
 pub(super) fn fronts(details: &StatusDetails) -> impl Iterator<Item = &Program> {
     details.programs.iter().filter(|program| program.kind == Program::FRONT)
+}
+
+fn backups(details: &StatusDetails) -> impl Iterator<Item = &Task> {
+    details.tasks.iter().filter(|task| task.kind == Task::BACKUP)
 }
 
 fn namespaces(front: &Program) -> Vec<&str> {
@@ -201,6 +211,7 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "alarms": status.alarms,
         "notices": details.notices,
         "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
+        "backups": backups(details).map(|task| json!({ "target": task.name, "age_ms": task.age_ms })).collect::<Vec<_>>(),
         "verdict": status.verdict.as_ref().map(|verdict| json!({
             "level": verdict.level, "sentence": verdict.sentence, "meaning": verdict.meaning, "advice": verdict.advice,
             "command": verdict.command, "afterwards": verdict.afterwards,

@@ -5,4 +5,6 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod key_lines;
 mod key_writer;
+mod moments;
 pub(crate) mod restore;
+mod targets;

@@ -58,6 +58,14 @@ export function showNamespaces({ namespaces: { count, shown } = { count: 0, show
   });
 }
 
+export function showBackups({ backups = [], now }) {
+  $("backups").hidden = !backups.length;
+  rows("backup-rows", backups, backup => backup.target, ({ target, current_at: at, is_behind: isBehind }, row) => {
+    row.className = isBehind ? "held" : "";
+    return { target, age: at == null ? "never" : `${span(now - at)} ago` };
+  });
+}
+
 const LINES = [["reads", "reads", number], ["writes", "writes", number], ["p50 latency", "p50_us", latency], ["p99 latency", "p99_us", latency]];
 
 export function showTraffic({ traffic, history, now }) {

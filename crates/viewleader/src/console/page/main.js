@@ -4,7 +4,7 @@ import { cluster, learn } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
-import { showAlarms, showFronts, showHistory, showLocks, showNamespaces, showTraffic, showViewleaders } from "./lists.js";
+import { showAlarms, showBackups, showFronts, showHistory, showLocks, showNamespaces, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
 import { $, put } from "./rows.js";
@@ -46,6 +46,7 @@ function render() {
   showNodes(cluster);
   showFronts(cluster);
   showNamespaces(cluster);
+  showBackups(cluster);
   showViewleaders(cluster);
   showTraffic(cluster);
   showHistory(cluster);

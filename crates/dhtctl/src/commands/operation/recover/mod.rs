@@ -1,7 +1,6 @@
 //! `recover`: lets partitions that have lost a majority of their replicas continue with the rest. It shows what may be
 //! lost, and asks before it changes anything.
 
-mod confirmation;
 mod new_viewleader;
 
 use crate::connection::admin::Admin;
@@ -9,9 +8,9 @@ use crate::connection::client_errors::namespace_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::{self, NodeName};
 use crate::terminal::output::{self, counted, node_list, partition_list, print};
+use crate::terminal::question;
 use clap::Args;
 use client::{Moves, Operation, Stranded};
-use confirmation::ask_for_confirmation;
 use daemon::{Exit, Failure};
 use etcd_front::Namespaces;
 use serde_json::{Value, json};
@@ -112,7 +111,11 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
         if confirmed.as_ref() != Some(&recoveries) {
             output::note(&recoveries_table(&recoveries));
             if !flags.yes {
-                ask_for_confirmation(&confirmation(recoveries.len()))?;
+                question::confirm(
+                    "What is lost stays lost, even if the nodes return. ",
+                    &confirmation(recoveries.len()),
+                    "recovered",
+                )?;
             }
         }
         let survivors = recoveries.iter().map(|r| (r.stranded.partition, r.continues_on.clone())).collect();
@@ -157,7 +160,7 @@ async fn continue_alone(globals: &GlobalFlags, data_dir: &Path, yes: bool) -> Re
         return Err(Failure::usage("this viewleader has no others; start it again"));
     }
     if !yes {
-        ask_for_confirmation("continue alone")?;
+        question::confirm("What is lost stays lost, even if the nodes return. ", "continue alone", "recovered")?;
     }
     last.continue_alone().await.map_err(to_failure)?;
     let address = &known.address;
@@ -196,7 +199,7 @@ async fn accept_lost_changes(globals: &GlobalFlags, admin: &Admin, yes: bool) ->
          writes that only they have are lost. So are locks and leases granted since.",
     );
     if !yes {
-        ask_for_confirmation("accept lost changes")?;
+        question::confirm("What is lost stays lost, even if the nodes return. ", "accept lost changes", "recovered")?;
     }
     let epoch = admin.operate(&Operation::ContinueAfterLoss).await?;
     print(
@@ -237,7 +240,7 @@ async fn accept_stale_copy(globals: &GlobalFlags, admin: &Admin, data_dir: &Path
         partition_list(&kept),
     ));
     if !yes {
-        ask_for_confirmation("accept the stale copy")?;
+        question::confirm("What is lost stays lost, even if the nodes return. ", "accept the stale copy", "recovered")?;
     }
     copy.accept(info.incarnation, &outdated)?;
     let numbers = |partitions: &[PartitionId]| partitions.iter().map(|partition| partition.0).collect::<Vec<_>>();

@@ -1,9 +1,9 @@
 //! `recover --new-viewleader`: founds a new group from the disks of the storage nodes. P33 (a new group).
 
-use super::confirmation::ask_for_confirmation;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::connection::tokens::fingerprint_text;
 use crate::terminal::output::{self, counted, node_list, partition_list, print};
+use crate::terminal::question;
 use daemon::{Exit, Failure, new_authority};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -110,7 +110,11 @@ pub(super) async fn found(
     let group = NewGroup::prepare(data_dir, address).map_err(to_failure)?;
     output::note(&consequences(&refounding, summaries.len(), is_encrypted));
     if !yes {
-        ask_for_confirmation(if refounding.at_risk.is_empty() { "found a new group" } else { "accept lost writes" })?;
+        question::confirm(
+            "What is lost stays lost, even if the nodes return. ",
+            if refounding.at_risk.is_empty() { "found a new group" } else { "accept lost writes" },
+            "recovered",
+        )?;
     }
 
     let (mut authority, mut about_authority) = (None, String::new());

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::{ClusterId, FencingToken, PartitionId};
 
-const FILE: &str = "backup.json";
+pub(crate) const FILE: &str = "backup.json";
 /// Increased when older programs would misunderstand a backup.
 const FORMAT: u32 = 1;
 
@@ -18,7 +18,7 @@ const FORMAT: u32 = 1;
 pub(crate) struct Manifest {
     format: u32,
     /// The ID of the cluster.
-    cluster: String,
+    pub(crate) cluster: String,
     /// The newest fencing token.
     pub(crate) tokens_issued: u64,
     pub(crate) partitions: Vec<Partition>,

@@ -1,154 +1,160 @@
-//! `backup`: copies all keys, as they were at one instant, into a directory.
+//! `backup`: copies all keys as they were at one instant, once or continuously.
 //!
-//! 1. The backup reads the current values of all partitions, several at a time, and then follows their changes.
-//! 2. Once it has everything, it asks for the positions of all partitions at one instant
-//!    ([`Client::one_instant`] explains why no transaction is cut in half there).
-//! 3. It follows the changes until it has passed all of these positions.
-//!
-//! Everything it receives is appended to the files as it comes, with versions. Changes after a partition's position don't
-//! count. Only a complete backup has a [`Manifest`], which tells the positions and the checksums of all files.
-//!
-//! If a partition's changes come faster than they can be copied, the nodes may have forgotten some of them. Then the
-//! partition's values are read again from the start. If that happens after step 2, the new values are too new, and the
-//! backup asks for another instant.
+//! A single backup into a directory is made of [`files`] of JSON. All others are an [`archive`].
 
+mod files;
 pub(super) mod manifest;
 mod partition_files;
-mod setup;
+pub(super) mod setup;
 
-use crate::commands::transfer::key_lines::KeyLine;
+use super::{moments, targets};
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
-use crate::terminal::output;
-use crate::terminal::progress::Progress;
-use bytesize::ByteSize;
+use crate::terminal::{output, waiting};
+use archive::{Follower, Reader, Target};
 use clap::Args;
-use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchTarget};
+use client::{Client, Leaders, Options, Reporter};
 use daemon::{Exit, Failure};
-use manifest::Manifest;
-use partition_files::PartitionFiles;
+use etcd_front::Namespaces;
+use futures::FutureExt;
 use serde_json::json;
 use setup::Setup;
-use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
-use types::{FencingToken, PartitionId, Seq};
+use types::ErrorCode;
+use types::health::Task;
 
-/// How long changes are copied before the positions are compared again.
-const COPY_SLICE: Duration = Duration::from_millis(50);
+const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
+const EVERY: Duration = Duration::from_secs(5);
+/// `dhtctl status` complains about a backup that is a minute behind.
+const EVERY_MAX: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The backup shows the cluster as it was at one instant, which is soon before the command ends. It never has half a \
-    transaction. For that, all writes wait for a few milliseconds.\n\n\
-    It has all keys with their times to live, the users, the settings, and the newest fencing token. It has no certificates, \
-    leases or locks. The files can be read by others than dhtctl: they have a JSON object per line. Protect them like the cluster."
+    after_help = "A backup shows the cluster as it was at one instant. It never has half a transaction. For that, all writes wait for a \
+    few milliseconds. With --follow, it has such a point every five seconds, and dhtctl status tells whether it is current.\n\n\
+    It has all keys with their times to live, the users, the settings, and the newest fencing token. It has no certificates of the \
+    cluster, leases or locks. Protect it like the cluster. A single backup into a directory has a JSON object per line, unless it is \
+    encrypted.\n\n\
+    For a bucket, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL unless it is at Amazon."
 )]
 pub(crate) struct BackupFlags {
-    /// Where to put the backup: a directory that is empty or doesn't exist.
-    directory: PathBuf,
+    /// Where to put the backup: a directory, or s3://BUCKET/PREFIX. It must be empty or new, unless --follow continues it.
+    target: PathBuf,
+    /// Keep the backup current until the command is stopped.
+    #[arg(long)]
+    follow: bool,
+    /// How far back points are kept. [default: 7d]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = keep)]
+    keep: Option<Duration>,
+    /// The time between two points. [default: 5s]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = every)]
+    every: Option<Duration>,
+    /// Encrypt it with the key in this file. Without the key, nothing can be restored.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Only tell the cluster that this target is no longer followed, so that dhtctl status doesn't complain.
+    #[arg(long, conflicts_with_all = ["follow", "key_file"])]
+    forget: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
-pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exit, Failure> {
-    let BackupFlags { directory, cluster } = flags;
-    let client = globals.connect(&cluster).await?;
-    let coordination = globals.coordination(&cluster)?;
-    let view = client.view();
-    let watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::CurrentWithLifetimes).map_err(to_failure)?;
-    let mut copy = Copy {
-        files: PartitionFiles::create(&directory, view.partition_count)?,
-        watch,
-        restarts: BTreeMap::new(),
-        restart_count: 0,
-        progress: Progress::of_keys(),
+fn keep(text: &str) -> Result<Duration, String> {
+    let time = daemon::settings::duration(text)?;
+    if (1..1 << 32).contains(&time.as_secs()) { Ok(time) } else { Err("choose 1s to 100y".to_owned()) }
+}
+
+fn every(text: &str) -> Result<Duration, String> {
+    let time = daemon::settings::duration(text)?;
+    if (Duration::from_millis(100)..=EVERY_MAX).contains(&time) {
+        Ok(time)
+    } else {
+        Err("choose 100ms to 30s".to_owned())
+    }
+}
+
+async fn follower(leaders: Leaders, timeout: Duration, target: Target) -> Result<Follower, Failure> {
+    let client = Client::connect_through(leaders.clone(), Options { timeout }).await.map_err(to_failure)?;
+    let means = Rc::new((Admin::of(leaders.clone(), timeout), Namespaces::new(client.clone())));
+    let setup = move || {
+        let means = means.clone();
+        async move {
+            let setup = Setup::of_cluster(&means.0, &means.1).await.map_err(|Failure { exit, message }| {
+                let code = if exit == Exit::Denied { ErrorCode::Refused } else { ErrorCode::Unavailable };
+                client::Error::NotDone { code, message }
+            })?;
+            Ok(serde_json::to_string(&setup).expect("it has only numbers and text"))
+        }
+        .boxed_local()
     };
-    let positions = copy.until_one_instant(&client).await?;
-    let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
-    let setup =
-        Setup::of_cluster(&Admin::new(globals, &cluster)?, &etcd_front::Namespaces::new(client.clone())).await?;
-    copy.progress.say("checking");
-    let partitions = copy.files.finish(&positions)?;
-    drop(copy);
-    let manifest = Manifest::new(view.cluster, tokens_issued, partitions, setup);
-    manifest.write(&directory)?;
-    let (bytes, name) = (manifest.bytes(), directory.display());
-    output::print(
-        globals.output,
-        || format!("backed up {} partitions to {name}, {}", manifest.partitions.len(), ByteSize(bytes)),
-        || json!({ "directory": name.to_string(), "partitions": manifest.partitions.len(), "bytes": bytes }),
-        || vec![bytes.to_string()],
-    )
+    Ok(Follower {
+        client,
+        leaders,
+        target,
+        setup: Box::new(setup),
+        keep: KEEP,
+        every: EVERY,
+        progress: Default::default(),
+    })
 }
 
-struct Copy {
-    files: PartitionFiles,
-    watch: Watch,
-    /// Partitions that were read again, and how far they had been before.
-    restarts: BTreeMap<PartitionId, Seq>,
-    restart_count: u64,
-    progress: Progress,
+/// For the playground. It runs until it fails.
+pub(crate) async fn follow_into(leaders: Leaders, directory: &Path) -> Result<(), Failure> {
+    let follower = follower(leaders, TIMEOUT, targets::open(directory, None)?).await?;
+    follower.follow(std::future::pending()).await.map_err(|error| targets::failure(follower.target.name(), error))
 }
 
-impl Copy {
-    /// Copies until the files have everything up to one instant. Returns the positions of that instant.
-    async fn until_one_instant(&mut self, client: &Client) -> Result<Cursor, Failure> {
-        let partitions: Vec<PartitionId> = client.view().partition_count.ids().collect();
-        loop {
-            self.progress.say("copying");
-            // Any position after the one before the restart will do: before, the values are not complete.
-            while !partitions.iter().all(|id| self.position(*id) > self.restarts.get(id).copied()) {
-                self.copy_for(COPY_SLICE).await?;
-            }
-            let restarts = self.restart_count;
-            self.progress.say("waiting for transactions");
-            let instant = tokio::select! {
-                instant = client.one_instant() => instant.map_err(to_failure)?,
-                failure = self.copy() => return Err(failure.map(|never| match never {}).unwrap_or_else(|error| error)),
-            };
-            self.progress.say("copying the last changes");
-            let is_reached =
-                |copy: &Copy| instant.positions.iter().all(|(id, wanted)| copy.position(*id) >= Some(*wanted));
-            while restarts == self.restart_count && !is_reached(self) {
-                self.copy_for(COPY_SLICE).await?;
-            }
-            if restarts == self.restart_count {
-                return Ok(instant);
-            }
-        }
+pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exit, Failure> {
+    if flags.forget {
+        return forget(globals, &flags).await;
+    } else if !flags.follow && flags.key_file.is_none() && !Target::is_url(&flags.target) {
+        return files::run(globals, flags.target, flags.cluster).await;
     }
+    let target = targets::open(&flags.target, flags.key_file.as_deref())?;
+    let (name, leaders) = (target.name().to_owned(), globals.leaders(&flags.cluster)?);
+    let follower = follower(leaders, globals.timeout, target.clone()).await?;
+    let failed = |error| targets::failure(&name, error);
+    if !flags.follow {
+        let time = moments::text(follower.once().await.map_err(failed)?);
+        let (partitions, (_, bytes)) =
+            (follower.client.view().partition_count.get(), Reader::open(target).await.map_err(failed)?.size().await);
+        return output::print(
+            globals.output,
+            || format!("backed up {partitions} partitions to {name}, {}, as of {time}", output::bytes(bytes)),
+            || json!({ "directory": name, "partitions": partitions, "bytes": bytes, "time": time }),
+            || vec![bytes.to_string()],
+        );
+    }
+    waiting::end();
+    if std::env::var_os("RUST_LOG").is_none() {
+        daemon::logging::init(Some("warn,archive=info"), daemon::logging::LogFormat::Text)?;
+    }
+    let follower = Follower { keep: flags.keep.unwrap_or(KEEP), every: flags.every.unwrap_or(EVERY), ..follower };
+    let mut signal = Ok(());
+    follower.follow(async { signal = daemon::shutdown::requested(false).await.map(drop) }).await.map_err(failed)?;
+    signal.map(|()| Exit::Done).map_err(|error| {
+        Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"))
+    })
+}
 
-    fn position(&self, partition: PartitionId) -> Option<Seq> {
-        self.watch.cursor().positions.get(&partition).copied()
-    }
-
-    async fn copy_for(&mut self, time: Duration) -> Result<(), Failure> {
-        match tokio::time::timeout(time, self.copy()).await {
-            Ok(Ok(never)) => match never {},
-            Ok(Err(failure)) => Err(failure),
-            Err(_) => Ok(()),
-        }
-    }
-
-    /// Copies everything that the watch reports. Safe to cancel.
-    async fn copy(&mut self) -> Result<Infallible, Failure> {
-        loop {
-            let (key, value, version, lifetime) = match self.watch.next().await.map_err(to_failure)? {
-                WatchEvent::Watching => continue,
-                WatchEvent::Present { key, value, version, lifetime } => (key, Some(value), version, lifetime),
-                WatchEvent::Changed { key, value, version, lifetime, .. } => (key, value, version, lifetime),
-                WatchEvent::Restarted { partition } => {
-                    self.restart_count += 1;
-                    self.restarts.insert(partition, self.position(partition).unwrap_or_default());
-                    self.files.restart(partition)?;
-                    continue;
-                }
-            };
-            self.files.add(&KeyLine { key, value, lifetime, version: Some(version) })?;
-            self.progress.add(1);
-        }
-    }
+async fn forget(globals: &GlobalFlags, flags: &BackupFlags) -> Result<Exit, Failure> {
+    let (_, details) = Admin::new(globals, &flags.cluster)?.status_in_detail().await?;
+    // The directory may be on another machine, so its name counts as it is given, too.
+    let names = [flags.target.display().to_string(), Target::name_of(&flags.target)];
+    let is_meant = |task: &&Task| task.kind == Task::BACKUP && names.contains(&task.name);
+    let Some(task) = details.tasks.iter().find(is_meant) else {
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("the cluster knows no backup {}; dhtctl status lists them", names[1]),
+        ));
+    };
+    let reporter = Reporter::new(globals.leaders(&flags.cluster)?, Task::BACKUP, "");
+    reporter.leave(vec![Task::new(Task::BACKUP, &task.name).done()]).await.map_err(to_failure)?;
+    let text =
+        format!("the cluster has forgotten {}; its objects stay, and a running follower announces it again", task.name);
+    output::print(globals.output, || text, || json!({ "forgotten": task.name }), Vec::new)
 }

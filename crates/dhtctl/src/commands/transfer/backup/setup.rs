@@ -32,6 +32,9 @@ pub(crate) struct Setup {
     /// The certificate and the key of the tenants' authority. The checksum leaves it out for the same reason, so it has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tenants: Option<(String, u32)>,
+    /// When a single backup in files was made, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) time_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -63,6 +66,7 @@ impl Setup {
             moves_per_node: settings.moves_per_node,
             users: v1::Users::from(&users).users.into_iter().map(user).collect(),
             crc32c: 0,
+            time_ms: None,
             authority: Some(authority_of(admin)),
             tenants: tenants.map(|pem| (String::from_utf8_lossy(&pem).into_owned(), crc32c::crc32c(&pem))),
         };
@@ -71,14 +75,14 @@ impl Setup {
 
     fn checksum(&self) -> u32 {
         crc32c::crc32c(
-            &serde_json::to_vec(&Setup { crc32c: 0, authority: None, tenants: None, ..self.clone() })
+            &serde_json::to_vec(&Setup { crc32c: 0, authority: None, tenants: None, time_ms: None, ..self.clone() })
                 .unwrap_or_default(),
         )
     }
 
     /// # Errors
     /// Why this part is damaged.
-    pub(super) fn users(&self) -> Result<Users, String> {
+    pub(crate) fn users(&self) -> Result<Users, String> {
         if self.checksum() != self.crc32c
             || self.tenants.iter().any(|(pem, sum)| crc32c::crc32c(pem.as_bytes()) != *sum)
         {

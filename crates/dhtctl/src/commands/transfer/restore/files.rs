@@ -43,7 +43,7 @@ fn check_file(partition: &Partition, path: &Path, progress: &Progress) -> Result
     }
     match (bytes, checksum) == (partition.bytes, partition.crc32c) {
         // A line that this version can't read would end the restore halfway.
-        true => for_each_line(path, Seq(partition.through), |_, _, _| true),
+        true => for_each_line(path, Seq(partition.through), |_, _| true),
         false => Err(damaged(path, "its checksum is wrong")),
     }
 }
@@ -52,27 +52,21 @@ fn damaged(path: &Path, why: &str) -> Failure {
     Failure::unavailable(format!("{} is damaged: {why}; use another backup", path.display()))
 }
 
-/// Sends the last line of each key that counts, with its number, unless the key was deleted.
-pub(super) fn read_final_lines(
-    path: &Path,
-    through: Seq,
-    progress: &Progress,
-    lines: &mpsc::Sender<(u64, KeyLine)>,
-) -> Result<(), Failure> {
+/// Sends the last line of each key that counts, unless the key was deleted.
+pub(super) fn read_final_lines(path: &Path, through: Seq, lines: &mpsc::Sender<KeyLine>) -> Result<(), Failure> {
     let mut last: HashMap<Bytes, u64> = HashMap::new();
-    for_each_line(path, through, |number, line, _| {
+    for_each_line(path, through, |number, line| {
         last.insert(line.key, number);
         true
     })?;
-    for_each_line(path, through, |number, line, bytes| {
-        progress.add(bytes as u64);
+    for_each_line(path, through, |number, line| {
         // Fails if the restore has failed elsewhere.
-        line.value.is_none() || last.get(&line.key) != Some(&number) || lines.blocking_send((number, line)).is_ok()
+        line.value.is_none() || last.get(&line.key) != Some(&number) || lines.blocking_send(line).is_ok()
     })
 }
 
 /// Calls `with` for each line up to a position, until it returns false.
-fn for_each_line(path: &Path, through: Seq, mut with: impl FnMut(u64, KeyLine, usize) -> bool) -> Result<(), Failure> {
+fn for_each_line(path: &Path, through: Seq, mut with: impl FnMut(u64, KeyLine) -> bool) -> Result<(), Failure> {
     let mut file =
         BufReader::with_capacity(256 << 10, File::open(path).map_err(|error| damaged(path, &error.to_string()))?);
     let mut text = Vec::new();
@@ -82,7 +76,7 @@ fn for_each_line(path: &Path, through: Seq, mut with: impl FnMut(u64, KeyLine, u
             break;
         }
         let line = KeyLine::parse(&text).map_err(|why| damaged(path, &format!("line {number}: {why}")))?;
-        if line.version.is_none_or(|version| version <= through) && !with(number, line, text.len()) {
+        if line.version.is_none_or(|version| version <= through) && !with(number, line) {
             break;
         }
     }
@@ -107,8 +101,8 @@ mod tests {
         ];
         std::fs::write(&path, lines.join("\n") + "\n").unwrap();
         let (sender, mut received) = mpsc::channel(9);
-        read_final_lines(&path, Seq(4), &Progress::hidden(), &sender).unwrap();
-        assert_eq!(received.try_recv().unwrap().1.value.unwrap(), "new");
+        read_final_lines(&path, Seq(4), &sender).unwrap();
+        assert_eq!(received.try_recv().unwrap().value.unwrap(), "new");
         assert!(received.try_recv().is_err());
     }
 }

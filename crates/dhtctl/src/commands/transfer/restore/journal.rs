@@ -1,7 +1,7 @@
 //! P38 (tasks): tells the viewleaders that a restore has begun, and how far it has got. So `dhtctl status` knows of an
 //! unfinished one, and a second run can continue it.
 
-use crate::commands::transfer::backup::manifest::Manifest;
+use super::source::Source;
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::terminal::output;
@@ -23,19 +23,19 @@ impl Journal {
     ///
     /// # Errors
     /// If that is a restore of another backup.
-    pub(super) async fn open(leaders: Leaders, admin: &Admin, manifest: &Manifest) -> Result<Journal, Failure> {
+    pub(super) async fn open(leaders: Leaders, admin: &Admin, source: &Source) -> Result<Journal, Failure> {
         let (_, details) = admin.with_retries(async || admin.status_in_detail().await).await?;
         let earlier = details.tasks.iter().find(|task| task.kind == Task::RESTORE);
         let done_count = match earlier.map(|task| task.note.split_once(' ').unwrap_or_default()) {
             None => 0,
-            Some((backup, count)) if backup == manifest.id() => count.parse().unwrap_or(0),
+            Some((backup, count)) if backup == source.id() => count.parse().unwrap_or(0),
             Some(_) => {
-                let why = "the restore of another backup is unfinished; finish that one, or restore into a new cluster";
+                let why = "the restore of another backup or point is unfinished; finish that one, or restore into a new cluster";
                 return Err(Failure::new(Exit::Denied, why));
             }
         };
-        let done = (0..manifest.partitions.len()).map(|index| AtomicBool::new(index < done_count)).collect();
-        Ok(Journal { reporter: reporter(leaders), backup: manifest.id(), done, is_continued: earlier.is_some() })
+        let done = (0..source.partitions()).map(|index| AtomicBool::new(index < done_count)).collect();
+        Ok(Journal { reporter: reporter(leaders), backup: source.id(), done, is_continued: earlier.is_some() })
     }
 
     /// The note is the backup, and how many of its first partitions are written.

@@ -40,6 +40,10 @@ pub(crate) struct PlaygroundFlags {
     /// Also start two fronts that serve etcd's API, for the namespace `default` and for tenants.
     #[arg(long)]
     pub(crate) etcd: bool,
+    /// Also keep a continuous backup in this directory. [default: backup, in --data-dir]
+    #[arg(long, value_name = "DIR", requires = "data_dir")]
+    #[allow(clippy::option_option, reason = "a flag whose value may be left out")]
+    pub(crate) backup: Option<Option<PathBuf>>,
     /// Restart processes that end.
     #[arg(long)]
     pub(crate) restart: bool,

@@ -101,6 +101,21 @@ async fn serve(
     if let Some(front) = cluster.of(Role::Etcd).next() {
         output::line(&format!("So can clients of etcd: etcdctl --endpoints {} put greeting hello", front.grpc))?;
     }
+    let backup = flags.backup.clone().map(|given| given.unwrap_or_else(|| directory.join("backup")));
+    if let Some(backup) = &backup {
+        output::line(&format!("A backup follows it: dhtctl restore {} --list", backup.display()))?;
+    }
+    let sender = processes.token().map_or(client::Sender::Unnamed, client::Sender::Token);
+    let leaders = client::Leaders::through(connector.clone(), &cluster.leaders());
+    let mut follow = Box::pin(async {
+        if let (Some(backup), Ok(leaders)) = (&backup, leaders)
+            && let Err(failure) =
+                crate::commands::transfer::backup::follow_into(leaders.on_behalf_of(sender), backup).await
+        {
+            output::note(&format!("the backup has ended: {}", failure.message));
+        }
+        std::future::pending::<std::convert::Infallible>().await
+    });
     output::line(&format!("Data and logs are in {}.", directory.display()))?;
     output::line(match flags.data_dir {
         Some(_) => "Ctrl-C stops the cluster. The same command starts it again, with its data.\n",
@@ -109,6 +124,7 @@ async fn serve(
     output::line(&format!("Paste this into another terminal:\n{}", lines_to_paste(&cluster, processes.identity())))?;
     loop {
         tokio::select! {
+            never = &mut follow => match never {},
             ended = processes.next_end() => on_end(processes, &ended, &client.view(), flags.restart).await?,
             (addition, file) = additions::next(directory) => {
                 processes.add(addition).unwrap_or_else(|failure| output::note(&failure.message));
@@ -236,6 +252,7 @@ mod tests {
             preferred_primary: false,
             secure: false,
             etcd: false,
+            backup: None,
             restart: false,
         }
     }

@@ -215,6 +215,7 @@ mod tests {
             preferred_primary: false,
             secure: false,
             etcd: false,
+            backup: None,
             restart: false,
         }
     }

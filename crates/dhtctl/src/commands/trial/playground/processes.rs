@@ -50,7 +50,7 @@ pub(super) struct Processes {
     memory_bytes: Option<u64>,
     engines: Vec<EngineKind>,
     prefers_first_node: bool,
-    /// For the etcd fronts. A cluster from an earlier start may have users.
+    /// For the etcd fronts and the backup. A cluster from an earlier start may have users.
     token: Option<OsString>,
     running: BTreeMap<String, Running>,
     ends: (mpsc::UnboundedSender<Ended>, mpsc::UnboundedReceiver<Ended>),
@@ -82,6 +82,10 @@ impl Processes {
         }
         processes.cluster.write(directory)?;
         Ok(processes)
+    }
+
+    pub(super) fn token(&self) -> Option<client::Token> {
+        client::Token::parse(self.token.as_ref()?.to_str()?).ok()
     }
 
     pub(super) fn cluster(&self) -> &ClusterFile {

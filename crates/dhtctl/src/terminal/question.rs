@@ -3,7 +3,8 @@
 use daemon::{Exit, Failure};
 use std::io::{IsTerminal, Write};
 
-pub(super) fn ask_for_confirmation(expected: &str) -> Result<(), Failure> {
+/// `warning` stands before the question. `verb` completes "nothing was".
+pub(crate) fn confirm(warning: &str, expected: &str, verb: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message =
             format!("can't ask whether to `{expected}`, because there is no terminal; check the list, then add --yes");
@@ -11,13 +12,11 @@ pub(super) fn ask_for_confirmation(expected: &str) -> Result<(), Failure> {
     }
     let mut stderr = std::io::stderr();
     let failed = |error: std::io::Error| Failure::unavailable(format!("can't ask for a confirmation: {error}"));
-    write!(stderr, "\nWhat is lost stays lost, even if the nodes return. To continue, type `{expected}`: ")
-        .and_then(|()| stderr.flush())
-        .map_err(failed)?;
+    write!(stderr, "\n{warning}To continue, type `{expected}`: ").and_then(|()| stderr.flush()).map_err(failed)?;
     let mut typed = String::new();
     std::io::stdin().read_line(&mut typed).map_err(failed)?;
     if typed.trim() == expected {
         return Ok(());
     }
-    Err(Failure::new(Exit::NotFound, "not confirmed; nothing was recovered"))
+    Err(Failure::new(Exit::NotFound, format!("not confirmed; nothing was {verb}")))
 }

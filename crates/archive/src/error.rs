@@ -1,0 +1,46 @@
+//! What can go wrong with an archive.
+
+/// Each message is one line for people. The caller names the target.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Cluster(#[from] client::Error),
+    #[error("{0}")]
+    Usage(String),
+    #[error("{0}; check the target, its credentials and its free space")]
+    Target(String),
+    #[error("it is encrypted; name its key with --key-file")]
+    KeyNeeded,
+    #[error("it is encrypted with another key; check --key-file")]
+    WrongKey,
+    #[error("it is not encrypted; leave out --key-file, or choose another target")]
+    NotEncrypted,
+    #[error("a later version of Ringleader has written it; use that one")]
+    NewerFormat,
+    #[error("it is the backup of {0}; choose another target")]
+    Foreign(String),
+    #[error("the object {0} is damaged")]
+    Damaged(String),
+    #[error("the object {0} is missing")]
+    Missing(String),
+    #[error("this point can't be restored, because {0}; choose another one from dhtctl restore --list")]
+    Incomplete(String),
+    /// A follower begins again, from what the archive has.
+    #[error("{0}")]
+    Interrupted(String),
+}
+
+impl Error {
+    /// Whether trying again can't help.
+    pub fn is_final(&self) -> bool {
+        use Error::*;
+        matches!(self, Usage(_) | KeyNeeded | WrongKey | NotEncrypted | NewerFormat | Foreign(_))
+            || matches!(self, Cluster(client::Error::NotDone { code: types::ErrorCode::Refused, .. }))
+    }
+}
+
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the client library has used random numbers before");
+    bytes
+}

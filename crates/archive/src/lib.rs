@@ -1,0 +1,41 @@
+//! The continuous backup. A *follower* writes every change of a cluster into an *archive*, in a directory or a bucket. A *reader*
+//! gets the keys back as they were at any *point*.
+//!
+//! ```text
+//! cluster ──► follower ──► recording ──► packs in the target ──► catalog ──► history ──► reader
+//!                 └───────── upkeep: merges packs, and deletes what no point needs ◄──┘
+//! ```
+//!
+//! An archive is a set of *packs*, which never change. They consist of blocks, and each block states a fact:
+//!
+//! | Block | Fact |
+//! | --- | --- |
+//! | changes | all changes of one partition between two positions |
+//! | values, base | all values of one partition, read while it went from one position to another |
+//! | points | the positions of all partitions at some instants, with the users and settings |
+//!
+//! A partition at a point is a base, and the changes from there to the point's position. No block refers to a pack, and a fact that is
+//! there twice does no harm. So packs can be merged at any time, and two followers can't damage each other's work. Facts fit together
+//! only within one *chain*. A new one begins whenever the cluster may have used a position twice. P41 (continuous backup) has the rules.
+
+mod block;
+mod catalog;
+mod error;
+mod follower;
+mod history;
+mod pack;
+mod reader;
+mod recording;
+mod session;
+mod target;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+pub use block::{Expiry, Point, Record};
+pub use error::Error;
+pub use follower::{Follower, Setup};
+pub use pack::Key;
+pub use reader::{Findings, Reader};
+pub use session::Progress;
+pub use target::Target;

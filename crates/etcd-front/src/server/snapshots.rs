@@ -1,0 +1,48 @@
+//! Sends a state as a snapshot of etcd, as fast as the client reads it.
+
+use super::limits::Permit;
+use crate::api::{SnapshotResponse, header};
+use crate::machine::{Snapshot, State};
+use futures::{Stream, stream};
+use std::io::{self, BufWriter, Write};
+use tokio::sync::mpsc;
+
+const PAGE_BYTES: usize = 4096;
+/// It is sent in one piece.
+const BLOB_BYTES: usize = 28 << 10;
+
+struct Responses<'a> {
+    sender: &'a mpsc::Sender<SnapshotResponse>,
+    revision: i64,
+    remaining_bytes: u64,
+}
+
+impl Write for Responses<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let blob = bytes[..bytes.len().min(BLOB_BYTES)].to_vec();
+        let count = blob.len();
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(count as u64);
+        let response = SnapshotResponse {
+            header: header(self.revision),
+            remaining_bytes: self.remaining_bytes,
+            blob: blob.into(),
+        };
+        self.sender.blocking_send(response).map(|()| count).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// It takes a thread, which keeps the permit until the client has all of it or has left.
+pub(super) fn responses(state: State, permit: Permit) -> impl Stream<Item = SnapshotResponse> {
+    let (sender, mut responses) = mpsc::channel(4);
+    tokio::task::spawn_blocking(move || {
+        let (_permit, open) =
+            (permit, |remaining_bytes| Responses { sender: &sender, revision: state.revision, remaining_bytes });
+        let hash = Snapshot::of(&state).write(PAGE_BYTES, |bytes| BufWriter::with_capacity(BLOB_BYTES, open(bytes)))?;
+        open(0).write_all(&hash)
+    });
+    stream::poll_fn(move |context| responses.poll_recv(context))
+}

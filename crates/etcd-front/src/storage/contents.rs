@@ -1,0 +1,167 @@
+//! All that a namespace contains, on its way from a backup or from etcd into the store.
+//!
+//! It is stored as a checkpoint far beyond the end of the log. The namespace changes in one step, when its head names that.
+
+use super::error::Error;
+use super::head::{Head, Position, Settings};
+use super::log::{Precedence, Swap};
+use super::name::{HEAD, Name};
+use super::namespaces::{Namespaces, Summary};
+use super::revisions;
+use crate::blocking;
+use crate::machine::{Replay, State, read_snapshot};
+use bytes::Bytes;
+use client::Found;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
+use types::Seq;
+
+/// Keys with their history, leases, users and roles.
+#[derive(Clone, Debug, Default)]
+pub struct Contents(pub(crate) State);
+
+impl Contents {
+    /// Reads a file that `etcdctl snapshot save` has written.
+    ///
+    /// # Errors
+    /// [`Error::Source`].
+    pub fn of_snapshot(path: &Path, quota_bytes: u64) -> Result<Contents, Error> {
+        let opened =
+            File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))).map_err(|error| error.to_string());
+        let state = opened.and_then(|(bytes, file)| read_snapshot(&file, bytes, quota_bytes));
+        state.map(Contents).map_err(|why| Error::Source { url: path.display().to_string(), why })
+    }
+
+    /// The keys that exist, with their values, in order.
+    pub fn keys(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        self.0.present().map(|version| (&version.key, &version.value))
+    }
+
+    pub fn leases(&self) -> usize {
+        self.0.deadlines_ms().count()
+    }
+
+    /// Whether both have the same users and roles.
+    pub fn has_accounts_of(&self, other: &Contents) -> bool {
+        let (own, other) = (&self.0.accounts, &other.0.accounts);
+        (own.is_enabled, &own.users, &own.roles) == (other.is_enabled, &other.users, &other.roles)
+    }
+}
+
+impl Namespaces {
+    /// A namespace and its settings, from the keys that a backup has of it. `None` if it didn't exist then.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`], [`Error::NewerFormat`].
+    pub fn decode(&self, name: &Name, mut keys: BTreeMap<Bytes, Bytes>) -> Result<Option<(Contents, Settings)>, Error> {
+        let Some(value) = keys.remove((name.prefix() + HEAD).as_bytes()) else { return Ok(None) };
+        let (head, log) = (Head::decode(name, Found { value, version: Seq(0) })?, self.log(name));
+        if head.is_removed {
+            return Ok(None);
+        }
+        let ranges = [(Position::default(), head.checkpoint.end), (head.checkpoint.at, head.end)];
+        let state = log.keys_of(&head).into_iter().zip(ranges).try_fold(
+            State::default(),
+            |state, (names, (mut position, end))| {
+                let mut replay = Replay::pruning(state);
+                for name in names {
+                    let piece = keys.remove(name.as_bytes())?;
+                    position = position.after(&piece);
+                    replay.feed(&piece, 0).ok()?;
+                }
+                replay.finish().filter(|_| position == end)
+            },
+        );
+        let state = state.ok_or_else(|| Error::Damaged(name.clone(), "the backup lacks a part of it"))?;
+        Ok(Some((Contents(state), head.settings)))
+    }
+
+    /// What a namespace contains now. `None` if its log can't be read.
+    ///
+    /// # Errors
+    /// [`Error::Missing`], and those of its head.
+    pub async fn contents(&self, name: &Name) -> Result<Option<Contents>, Error> {
+        let log = self.log(name);
+        // A new checkpoint may replace the first one meanwhile.
+        for _ in 0..3 {
+            if let Ok(state) = log.load(&log.head().await?, 0).await? {
+                return Ok(Some(Contents(state)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The settings of a namespace that [`Namespaces::fill`] accepts.
+    ///
+    /// # Errors
+    /// [`Error::Exists`] unless it is missing or empty; those of its head.
+    pub async fn settings_if_empty(&self, name: &Name) -> Result<Settings, Error> {
+        match self.log(name).head().await {
+            Ok(head) if head.used_bytes > 0 => Err(Error::Exists(name.clone())),
+            Err(Error::Missing(_)) => Ok(Settings::default()),
+            head => Ok(head?.settings),
+        }
+    }
+
+    /// Gives a new or empty namespace these contents. They keep their revisions, unless the name has had some already.
+    ///
+    /// # Errors
+    /// [`Error::Exists`], [`Error::Store`]. The namespace is then still empty.
+    pub async fn fill(&self, name: &Name, Contents(mut state): Contents, settings: Settings) -> Result<Summary, Error> {
+        self.ensure(name).await?;
+        let head = self.log(name).head().await?;
+        if head.revision > 1 {
+            // P36 (etcd namespaces): no revision is used twice.
+            let after = revisions::unused_after(head.revision.max(state.revision));
+            state = blocking::run(move || state.rewritten_after(after)).await;
+        }
+        let is_unchanged = |now: &Head| now.used_bytes == 0 && now.end == head.end;
+        self.install(name, &head, state, Some(settings), is_unchanged).await?.ok_or_else(|| Error::Exists(name.clone()))
+    }
+
+    /// Replaces the contents of a namespace, while fronts serve it. It keeps its ID, its settings and its credentials. All keys get
+    /// revisions that are later than any before, so clients list again, and take each for new.
+    ///
+    /// # Errors
+    /// [`Error::Missing`], and those of its head.
+    pub async fn rewind(&self, name: &Name, contents: &Contents) -> Result<Summary, Error> {
+        loop {
+            let (head, state) = (self.log(name).head().await?, contents.0.clone());
+            let after = revisions::unused_after(head.revision.max(state.revision));
+            let state = blocking::run(move || state.rewritten_after(after)).await;
+            if let Some(summary) = self.install(name, &head, state, None, |now| now.revision < after).await? {
+                return Ok(summary);
+            }
+        }
+    }
+
+    /// `None` if a later head is not `acceptable`.
+    async fn install(
+        &self,
+        name: &Name,
+        before: &Head,
+        state: State,
+        settings: Option<Settings>,
+        acceptable: impl Fn(&Head) -> bool,
+    ) -> Result<Option<Summary>, Error> {
+        let log = self.log(name);
+        if !acceptable(before) {
+            return Ok(None);
+        }
+        let checkpoint = log.save(before.id, before.end.far_after(), state.clone()).await?;
+        loop {
+            let mut head = log.head().await?;
+            if head.id != before.id || head.end.slot >= checkpoint.at.slot || !acceptable(&head) {
+                return Ok(None);
+            }
+            (head.end, head.checkpoint, head.cluster) = (checkpoint.at, checkpoint, log.cluster());
+            head.settings = settings.unwrap_or(head.settings);
+            head.describe(&state, 0);
+            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
+                let _until_the_next_checkpoint = log.collect_garbage(&head).await;
+                return Ok(Some(Summary::of(name, &head)));
+            }
+        }
+    }
+}
