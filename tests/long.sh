@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e budget spread security redis etcd book upgrade power chaos ansible)
+[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
@@ -43,6 +43,9 @@ for suite in "${suites[@]}"; do
             run cargo build --release --locked -p dhtctl
             run env DHTCTL=target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests/etcd/programs.sh
             run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored --skip budgets:: ;;
+        bucket) # a continuous backup into SeaweedFS; needs its program weed
+            run cargo build --release --locked -p dhtctl
+            run tests/bucket/run.py target/release/dhtctl ;;
         book) # every command of the README and the book; needs root, and what tests/book/README.md lists
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs programs that are built on etcd under target/, and runs them against the fronts of $DHTCTL.
 #
-#   tests/etcd/programs.sh            all parts: clients, patroni, kubernetes and tenants
+#   tests/etcd/programs.sh            all parts: clients, patroni, kubernetes, tenants and undo
 #   tests/etcd/programs.sh patroni    only these
 set -euo pipefail
 DHTCTL=$(realpath --canonicalize-missing "${DHTCTL:-$(dirname "$0")/../../target/debug/dhtctl}")
@@ -18,7 +18,7 @@ need etcdctl "install Debian's etcd-client"
 /usr/bin/python3 -m venv "$packages" # Patroni's user may be unable to run a Python in your home directory.
 from_pypi pytest pytest-timeout
 
-[ $# -gt 0 ] || set -- clients patroni kubernetes tenants
+[ $# -gt 0 ] || set -- clients patroni kubernetes tenants undo
 files=()
 for part; do
     case $part in
@@ -30,9 +30,9 @@ for part; do
         patroni)
             need initdb "install Debian's postgresql-15"
             from_pypi 'patroni[etcd3,psycopg3]==4.1.5' ;;
-        kubernetes | tenants)
-            hash kube-apiserver kube-controller-manager kubeadm 2>/dev/null ||
-                from_conda kubernetes kubernetes-server=1.34.3 kubernetes-node=1.34.3 ;;
+        kubernetes | tenants | undo)
+            hash kube-apiserver kube-controller-manager kubeadm kubectl 2>/dev/null ||
+                from_conda kubernetes kubernetes-server=1.34.3 kubernetes-node=1.34.3 kubernetes-client=1.34.3 ;;
         *) echo "unknown part: $part" >&2; exit 2 ;;
     esac
     files+=("tests/etcd/test_$part.py")

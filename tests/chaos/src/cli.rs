@@ -198,9 +198,10 @@ impl RunFlags {
     /// One line that names an unknown or repeated workload.
     pub(crate) fn chosen_workloads(&self) -> Result<Vec<usize>, String> {
         if self.workloads == ["all"] {
-            // One workload doesn't know the Redis ports of a running cluster, and another would leave its namespace there.
+            // One workload doesn't know the Redis ports of a running cluster, another would leave its namespace there, and a third
+            // would copy all its keys.
             let is_possible =
-                |which: &usize| self.attach.is_empty() || !["redis", "etcd"].contains(&WORKLOADS[*which].0);
+                |which: &usize| self.attach.is_empty() || !["redis", "etcd", "backup"].contains(&WORKLOADS[*which].0);
             return Ok((0..WORKLOADS.len()).filter(is_possible).collect());
         }
         let index = |wanted: &String| {

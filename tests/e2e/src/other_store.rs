@@ -28,16 +28,22 @@ impl OtherStore {
     /// # Errors
     /// If it is not installed, or does not start.
     pub fn etcd() -> Result<OtherStore> {
+        OtherStore::etcd_with("")
+    }
+
+    /// # Errors
+    /// As [`OtherStore::etcd`].
+    pub fn etcd_with(flags: &str) -> Result<OtherStore> {
         let (address, peer) = (free_address()?, free_address()?);
         let arguments = format!(
-            "--listen-client-urls http://{address} --advertise-client-urls http://{address} --listen-peer-urls http://{peer}"
+            "--listen-client-urls http://{address} --advertise-client-urls http://{address} --listen-peer-urls http://{peer} {flags}"
         );
         OtherStore::start("etcd", &arguments, address)
     }
 
     fn start(program: &str, arguments: &str, address: String) -> Result<OtherStore> {
         let (directory, mut command) = (tempfile::tempdir()?, Command::new(program));
-        command.args(arguments.split(' ')).current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null());
+        command.args(arguments.split_whitespace()).current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().with_context(|| format!("this test needs {program}; see docs/contributing.md"))?;
         let store = OtherStore { address, child, _directory: directory };
         await_condition("the server listens", || Ok(std::net::TcpStream::connect(&store.address).is_ok()))?;

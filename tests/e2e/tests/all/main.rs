@@ -33,6 +33,7 @@ mod sick_servers;
 mod stale_copies;
 mod stopped_clusters;
 mod strangers;
+mod undo;
 mod users;
 mod verification;
 mod viewleader_changes;

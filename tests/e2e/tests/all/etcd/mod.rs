@@ -13,6 +13,7 @@ mod support;
 mod tenants;
 mod turns;
 mod two_fronts;
+mod undo;
 mod users_and_roles;
 
 pub(crate) use support::await_loaded;

@@ -1,0 +1,244 @@
+//! P41 (continuous backup), and restoring to a time. `etcd::undo` has the namespaces, and `tests/bucket` a real bucket.
+
+use anyhow::{Context, Result, ensure};
+use e2e::browser::Browser;
+use e2e::dhtctl_commands::exit_code::{DENIED, NOT_FOUND, UNAVAILABLE, USAGE};
+use e2e::dhtctl_commands::{command, json, run, run_refused};
+use e2e::http_client::ask;
+use e2e::playground::await_condition;
+use e2e::status::{ALL_RIGHT, await_status, await_verdict, status};
+use e2e::{Playground, Process, Role, Server};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+/// `dhtctl backup --follow`. It is killed when this is dropped.
+pub(crate) struct Follower(Child);
+
+impl Follower {
+    pub(crate) fn start(leaders: &[String], target: &str) -> Result<Follower> {
+        Ok(Follower(
+            command(leaders, &format!("backup --follow --every 200ms {target}")).stderr(Stdio::null()).spawn()?,
+        ))
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Waits for a point that has everything up to now, and returns its time. It writes a key, because an idle cluster gets few points.
+pub(crate) fn point(leaders: &[String], target: &str) -> Result<String> {
+    let now = SystemTime::now() + Duration::from_millis(5);
+    let mut last = None;
+    await_condition("the backup has a new point", || {
+        run(leaders, "setr tick x", 0)?;
+        let listed = command(&[], &format!("restore --list --output raw {target}")).env("TZ", "UTC").output()?.stdout;
+        last = String::from_utf8(listed)?.lines().last().map(str::to_owned);
+        Ok(last.as_ref().is_some_and(|time| humantime::parse_rfc3339(time).is_ok_and(|time| time > now)))
+    })?;
+    last.context("no point")
+}
+
+fn cluster() -> Result<(Playground, Vec<String>, String)> {
+    let arguments = ["--leaders", "1", "--storage", "1"];
+    let playground = Playground::start(&arguments, &[("DHT_REPLICATION", "1"), ("DHT_PARTITIONS", "4")])?;
+    let (leaders, target) = (playground.leaders()?, playground.directory().join("archive").display().to_string());
+    Ok((playground, leaders, target))
+}
+
+fn change(leaders: &[String], lines: &[&str]) -> Result<()> {
+    lines.iter().try_for_each(|line| run(leaders, line, 0).map(drop))
+}
+
+/// All keys with this prefix, as `KEY=VALUE`.
+fn contents(leaders: &[String], prefix: &str) -> Result<String> {
+    let exported = String::from_utf8(run(leaders, &format!("export --prefix {prefix}"), 0)?.stdout)?;
+    let mut pairs = Vec::new();
+    for line in exported.lines().map(serde_json::from_str::<serde_json::Value>) {
+        let line = line?;
+        pairs.extend(line["key"].as_str().zip(line["value"].as_str()).map(|(key, value)| format!("{key}={value}")));
+    }
+    pairs.sort();
+    Ok(pairs.join(" "))
+}
+
+fn objects(target: &str) -> Result<Vec<PathBuf>> {
+    let mut paths: Vec<_> = std::fs::read_dir(target)?.map(|file| Ok(file?.path())).collect::<Result<_>>()?;
+    paths.retain(|path| !path.to_string_lossy().contains('#'));
+    paths.sort();
+    Ok(paths)
+}
+
+#[test]
+fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
+    let (playground, leaders, target) = cluster()?;
+    change(&leaders, &["setr u/same 1", "setr u/changed 1", "setr u/deleted 1 --ttl 1h", "setr other 1"])?;
+    let _follower = Follower::start(&leaders, &target)?;
+    let (then, single) = (point(&leaders, &target)?, playground.directory().join("single").display().to_string());
+    change(
+        &leaders,
+        &[&format!("backup {single}"), "setr u/changed 2", "delr u/deleted", "setr u/new 2", "setr other 2"],
+    )?;
+    point(&leaders, &target)?;
+    let versions = || {
+        Ok::<_, anyhow::Error>(
+            ["u/same", "other", "u/changed"]
+                .map(|key| json(&leaders, &format!("getr {key}")).ok()?["version"].as_u64()),
+        )
+    };
+    let (before, line) = (versions()?, format!("restore {target} --at {then} --prefix u/"));
+
+    let plan = String::from_utf8(run(&leaders, &line, USAGE)?.stderr)?;
+    for words in ["the point is", "bring back 1 key: u/deleted", "change 1 key: u/changed", "keep 1 key", "add --yes"] {
+        ensure!(plan.contains(words), "{words:?} is missing in: {plan}");
+    }
+    ensure!(versions()? == before, "it has not waited for the answer");
+
+    change(&leaders, &[&format!("{line} --yes")])?;
+    ensure!(contents(&leaders, "u/")? == "u/changed=1 u/deleted=1 u/new=2 u/same=1");
+    let after = versions()?;
+    ensure!(after[..2] == before[..2] && after[2] > before[2], "{before:?} {after:?}");
+    ensure!(String::from_utf8(run(&leaders, "export --prefix u/deleted", 0)?.stdout)?.contains("ttl"));
+    ensure!(json(&leaders, &format!("restore {single} --prefix u/ --delete --yes"))?["deleted"] == 1);
+    ensure!(contents(&leaders, "u/")? == "u/changed=1 u/deleted=1 u/same=1" && contents(&leaders, "o")? == "other=2");
+    Ok(())
+}
+
+#[test]
+fn a_new_cluster_gets_any_point_although_followers_were_killed() -> Result<()> {
+    let (playground, leaders, directory) = cluster()?;
+    let key = playground.directory().join("key");
+    std::fs::write(&key, "0123456789abcdef".repeat(4) + "\n")?;
+    let target = format!("{directory} --key-file {}", key.display());
+    let mut followers = vec![Follower::start(&leaders, &target)?, Follower::start(&leaders, &target)?];
+    change(&leaders, &["setr k/a top-secret", "setr k/b 1"])?;
+    let first = point(&leaders, &target)?;
+    followers.clear();
+    change(&leaders, &["delr k/a", "setr k/b 2"])?;
+    followers.push(Follower::start(&leaders, &target)?);
+    point(&leaders, &target)?;
+    let version = json(&leaders, "getr k/b")?["version"].as_u64();
+    followers.clear();
+    ensure!(json(&[], &format!("restore --check {target}"))?["points"].as_u64() >= Some(2));
+    for path in objects(&directory)? {
+        ensure!(!String::from_utf8_lossy(&std::fs::read(path)?).contains("top-secret"));
+    }
+
+    for (at, expected) in [(format!("--at {first}"), "k/a=top-secret k/b=1"), (String::new(), "k/b=2")] {
+        let (_new, new_leaders, _) = cluster()?;
+        change(&new_leaders, &[&format!("restore {target} {at}")])?;
+        ensure!(contents(&new_leaders, "k/")? == expected);
+        ensure!(json(&new_leaders, "getr k/b")?["version"].as_u64() > version);
+    }
+    Ok(())
+}
+
+#[test]
+fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
+    let ((playground, leaders, target), (_other, other_leaders, encrypted)) = (cluster()?, cluster()?);
+    let follower = Follower::start(&leaders, &target)?;
+    let early = run(&leaders, "setr k/a 1", 0).and_then(|_| point(&leaders, &target))?;
+    let late = run(&leaders, "setr k/a 2", 0).and_then(|_| point(&leaders, &target))?;
+    drop(follower);
+    let [key, wrong, short] = [("key", 32), ("wrong", 33), ("short", 8)].map(|(name, bytes)| {
+        let path = playground.directory().join(name);
+        std::fs::write(&path, "k".repeat(bytes)).map(|()| path.display().to_string()).unwrap_or_default()
+    });
+    change(&leaders, &["setr k/a 3", &format!("backup {encrypted} --key-file {key}")])?;
+    let (before, home) = (objects(&target)?, playground.directory().display());
+    for (line, code, words) in [
+        (format!("restore {target} --prefix k/ --yes --at 2020-01-01T00:00:00Z"), USAGE, "its first is"),
+        (format!("restore {target} --prefix k/ --yes --at 2120-01-01T00:00:00Z"), USAGE, "its last is"),
+        (format!("restore {target} --prefix k/ --yes --key-file {key}"), USAGE, "not encrypted"),
+        (format!("restore {encrypted} --prefix k/ --yes"), USAGE, "--key-file"),
+        (format!("restore {encrypted} --prefix k/ --yes --key-file {wrong}"), USAGE, "another key"),
+        (format!("restore {encrypted} --prefix k/ --yes --key-file {short}"), USAGE, "cannot use the key"),
+        (format!("backup --follow {encrypted} --key-file {wrong}"), USAGE, "another key"),
+        (format!("backup --follow {home}"), USAGE, "not empty"),
+        ("backup --follow ftp://host/path".to_owned(), USAGE, "s3://BUCKET/PREFIX"),
+    ] {
+        run_refused(&leaders, &line, code, &[words])?;
+    }
+    run_refused(&other_leaders, &format!("backup --follow {target}"), USAGE, &["another cluster"])?;
+    run(&leaders, &format!("restore {target}"), DENIED)?;
+    ensure!(objects(&target)? == before && contents(&leaders, "k/")? == "k/a=3");
+
+    // The object with the later point is cut off.
+    let has_late =
+        || json(&[], &format!("restore --list {target}")).map(|it| it["points"].to_string().contains(&late[17..23]));
+    let mut name = String::new();
+    for path in before.iter().rev() {
+        if has_late()? {
+            let bytes = std::fs::read(path)?;
+            std::fs::write(path, &bytes[..bytes.len() / 2])?;
+            name = path.file_name().context("no name")?.to_string_lossy().into_owned();
+        }
+    }
+    run_refused(&[], &format!("restore --check {target}"), UNAVAILABLE, &[&name, "damaged", "can be restored"])?;
+    change(&leaders, &[&format!("restore {target} --at {early} --prefix k/ --yes")])?;
+    ensure!(contents(&leaders, "k/")? == "k/a=1");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "waits a minute, and needs a browser"]
+async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
+    let (playground, leaders, target) = cluster()?;
+    let follower = Follower::start(&leaders, &target)?;
+    await_status(&leaders, "the backup is current", |it| {
+        it["backups"][0]["age_ms"].as_u64().is_some_and(|ms| ms < 5_000)
+    })?;
+    let idle = objects(&target)?.len();
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    ensure!(objects(&target)?.len() <= idle + 1, "an idle cluster writes");
+    ensure!(status(&leaders)?["backups"][0]["age_ms"].as_u64().is_some_and(|ms| ms < 7_000));
+
+    drop(follower);
+    tokio::time::sleep(Duration::from_secs(55)).await;
+    let complains = |it: &serde_json::Value| it["verdict"].to_string().contains("was last current 1 min ago");
+    await_status(&leaders, "status complains", complains)?;
+    let http = &playground.of(Role::Viewleader)?[0].http;
+    let page = String::from_utf8(ask(http, "GET", "/metrics", &[], "").await?.body.to_vec())?;
+    let age = page
+        .lines()
+        .find(|line| line.starts_with("viewleader_backup_age_seconds{"))
+        .and_then(|it| it.rsplit(' ').next());
+    ensure!(age.context("no metric")?.parse::<f64>()? > 50.0);
+    let browser = Browser::start()?;
+    browser.open(&format!("http://{http}/"))?;
+    browser.await_text("#backup-rows", |text| text.contains(&target) && text.contains("was last current"))?;
+
+    run_refused(&leaders, "backup --forget /elsewhere", NOT_FOUND, &["knows no backup"])?;
+    change(&leaders, &[&format!("backup --forget {target}")])?;
+    await_verdict(&leaders, ALL_RIGHT).map(drop)
+}
+
+/// Guards against points that mix two histories, whose positions have the same numbers.
+#[test]
+fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
+    let (playground, leaders, target) = cluster()?;
+    let _follower = Follower::start(&leaders, &target)?;
+    run(&leaders, "setr k/kept 1", 0).and_then(|_| point(&leaders, &target))?;
+    let node = playground.kill_all(Role::Storaged)?.remove(0);
+    let old = Process { data_dir: playground.directory().join("old"), ..node.clone() };
+    ensure!(Command::new("cp").arg("-a").args([&node.data_dir, &old.data_dir]).status()?.success());
+    let restarted = Server::start(&node, &leaders, &[])?;
+    let put = |line| await_condition("it is written", || Ok(command(&leaders, line).output()?.status.success()));
+    let before = put("setr k/lost 1").and_then(|()| point(&leaders, &target))?;
+    drop(restarted);
+
+    let new =
+        Process { data_dir: playground.directory().join("new"), ..playground.kill_all(Role::Viewleader)?.remove(0) };
+    let (directory, from) = (new.data_dir.display(), old.data_dir.display());
+    change(&leaders, &[&format!("recover --new-viewleader {directory} --advertise {} --from {from} --yes", new.grpc)])?;
+    let _servers = [Server::start(&new, &[], &[])?, Server::start(&old, &leaders, &[])?];
+    let after = put("setr k/new 1").and_then(|()| point(&leaders, &target))?;
+    for (at, expected) in [(before, "k/kept=1 k/lost=1"), (after, "k/kept=1 k/new=1")] {
+        change(&leaders, &[&format!("restore {target} --at {at} --prefix k/ --delete --yes")])?;
+        ensure!(contents(&leaders, "k/")? == expected);
+    }
+    Ok(())
+}
