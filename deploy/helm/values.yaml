@@ -51,3 +51,20 @@ fronts:
   resources:
     requests: { cpu: 500m, memory: 2304Mi }
     limits: { memory: 2304Mi }
+
+# The continuous backup: see ../../docs/backups.md.
+backup:
+  # s3://BUCKET/PREFIX, or a directory on the volume of `claim`. Empty: there is no backup.
+  target: ""
+  # The name of your PersistentVolumeClaim.
+  claim: ""
+  keep: 7d
+  # A second one takes over when the first one fails.
+  replicas: 1
+  # The name of your secret with the variables AWS_…, and with DHT_TOKEN unless identity.user is given.
+  envSecret: ""
+  # The name of your secret whose entry `key` encrypts the backup.
+  keySecret: ""
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+    limits: { memory: 1Gi }

@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "The namespace {{ $labels.name }} is nearly full, or a front doesn't serve it; dhtctl status says which"
           runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
+      - alert: RingleaderBackupBehind
+        expr: max by (cluster, namespace, name) (viewleader_task_trouble{kind="backup", severity="warning"}) > 0
+        for: 4m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup {{ $labels.name }} is five minutes behind; dhtctl status says why"
+          runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
       - alert: RingleaderTenantAtItsLimit
         expr: sum by (cluster, namespace, etcd_namespace) (rate(front_limited_calls_total[5m])) > 1
         for: 10m

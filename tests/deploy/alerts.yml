@@ -84,3 +84,15 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="RingleaderNoLeader"}', value: 1 }
+
+  - name: one backup stays behind, and another catches up
+    interval: 1m
+    input_series:
+      - { series: 'viewleader_task_trouble{cluster="c",kind="backup",name="stays",severity="warning"}', values: 1+0x20 }
+      - { series: 'viewleader_task_trouble{cluster="c",kind="backup",name="returns",severity="warning"}', values: 0+0x7 1 1 1 }
+      - { series: 'viewleader_task_trouble{cluster="c",kind="backup",name="new",severity="notice"}', values: 1+0x20 }
+    promql_expr_test:
+      - expr: count by (name) (ALERTS{alertname="RingleaderBackupBehind",alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{name="stays"}', value: 1 }

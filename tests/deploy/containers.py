@@ -215,7 +215,7 @@ class Kubernetes:
             variables[variable["name"]] = value
         variables.setdefault("DHT_DATA_DIR", "/data/server")
         mounts = {}
-        secrets = {volume["name"]: volume["secret"]["secretName"] for volume in spec.get("volumes", [])}
+        secrets = {volume["name"]: volume["secret"]["secretName"] for volume in spec.get("volumes", []) if "secret" in volume}
         for mount in container["volumeMounts"]:
             if mount["name"] in secrets:
                 path = self.machine.work / "secrets" / pod / mount["name"]
@@ -301,6 +301,7 @@ def chart(machine: Machine) -> None:
     cluster, front = Kubernetes(machine), "ringleader-etcd.store.svc"
     cluster.add_hosts(["viewleaders.yaml", "storage.yaml"])
     machine.add_host(front)
+    machine.add_host("ringleader-backup")
     machine.add_host("operator")
     home = machine.volume("home", fs_group=False)
 
@@ -334,13 +335,17 @@ def chart(machine: Machine) -> None:
             machine.fail("no front serves")
     flags = dhtctl("namespace", "credentials", "shop", "/home/shop", "--output", "raw")[1]
     etcdctl(flags, "put", "a", "1")
-    install("--set", "founding=false")
+    install("--set", "founding=false,backup.target=prod,backup.claim=backups")
+    cluster.start("ringleader-backup")
     for pod in pods:
         machine.stop(pod)
         cluster.start(pod)
         machine.wait_ready(dhtctl, 3, 3)
     if dhtctl("user", "add", "ann", "--allow", "read")[0] != 0 or etcdctl(flags, "get", "a", "--print-value-only") != "1":
         machine.fail("the tenant has lost its key")
+    while not any(backup["age_ms"] is not None for backup in json.loads(dhtctl("status", "--output", "json")[1])["backups"]):
+        if machine.running["ringleader-backup"].poll() is not None or time.monotonic() > end + 5 * READY_MAX_S:
+            machine.fail("the backup is not current")
     print("the chart works")
 
 

@@ -87,16 +87,17 @@ def install_chart(cluster: ControlPlane) -> None:
     cluster.kubectl("create namespace chart")
     cluster.kubectl("label namespace chart pod-security.kubernetes.io/warn=restricted")
     helm = ["helm", "--kubeconfig", str(cluster.work / "config"), "--namespace", "chart"]
+    backup = "backup.target=s3://bucket/prod,backup.envSecret=bucket,backup.keySecret=key"
     steps = [
         ("install", ["--set", "identity.authority=a,identity.host=h,identity.user=u"], True),
-        ("upgrade", ["--reuse-values", "--set", "founding=false,identity.authority=,image=ringleader:2"], False),
+        ("upgrade", ["--reuse-values", "--set", "founding=false,identity.authority=,image=ringleader:2", "--set", backup], False),
     ]
     for verb, flags, has_authority in steps:
         done = subprocess.run([*helm, verb, "store", str(MANIFESTS.with_name("helm")), *flags], text=True, capture_output=True, check=False)
         assert done.returncode == 0, done.stderr
         assert "PodSecurity" not in done.stderr, done.stderr
         assert ("ringleader-authority" in cluster.kubectl("get secrets --namespace chart")) == has_authority
-    assert cluster.kubectl("get statefulsets,deployments --namespace chart --output wide").count("ringleader:2") == 3
+    assert cluster.kubectl("get statefulsets,deployments --namespace chart --output wide").count("ringleader:2") == 4
     print("the chart is installed and upgraded")
 
 

@@ -137,7 +137,7 @@ def main():
     subprocess.run(["promtool", "check", "rules", MONITORING / "alerts.yml"], check=True, stdout=subprocess.DEVNULL)
     with tempfile.TemporaryDirectory() as work:
         work = Path(work)
-        command = [program, "playground", "--etcd", "--data-dir", work / "data", "--port-base", str(PORT + 1)]
+        command = [program, "playground", "--etcd", "--data-dir", work / "data", "--backup", "--port-base", str(PORT + 1)]
         playground = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             wait_for("cluster.json", (work / "data/cluster.json").exists)
