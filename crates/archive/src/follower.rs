@@ -48,7 +48,7 @@ impl Follower {
         let origin = Origin { archive, cluster: lineage.cluster, partitions };
         let label = Label { origin, span_ms: (lineage.time_ms, lineage.time_ms), horizon_ms: 0, follows: Vec::new() };
         self.target.prepare()?;
-        self.target.write(&pack::new_name(lineage.time_ms), self.target.encode(label, Vec::new()).await).await?;
+        self.target.write(&pack::new_name(lineage.time_ms), &self.target.encode(&label, Vec::new())).await?;
         reader.refresh().await?;
         Ok(reader.catalog().await.origin().unwrap_or(origin))
     }

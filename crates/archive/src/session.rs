@@ -376,10 +376,9 @@ impl<'a> Session<'a> {
             let time_ms = now_ms.max(last.as_ref().map_or(0, |(time_ms, _)| time_ms + 1));
             let name = pack::new_name(time_ms);
             let follows = Vec::from_iter(last.replace((time_ms, name.clone())));
-            let pack = target
-                .encode(Label { origin: self.origin, span_ms: (time_ms, time_ms), horizon_ms, follows }, blocks)
-                .await;
-            while let Err(error) = target.write(&name, pack.clone()).await {
+            let pack =
+                target.encode(&Label { origin: self.origin, span_ms: (time_ms, time_ms), horizon_ms, follows }, blocks);
+            while let Err(error) = target.write(&name, &pack).await {
                 self.endure(error)?;
                 sleep(RETRY_PAUSE).await;
             }

@@ -1,14 +1,19 @@
 //! Where an archive is: a directory, or a prefix in a bucket of S3 or one of its look-alikes.
+//!
+//! The caller's thread allocates and frees all large buffers. If another thread frees one, the allocator keeps it until its own thread
+//! has allocated a hundred more. With a pool of threads, that adds up to gigabytes.
 
 use crate::block::Block;
 use crate::error::Error;
 use crate::pack::{self, Key, Label, Pack, Seal, TRAILER_BYTES};
+use bytes::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use std::collections::BTreeMap;
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -59,6 +64,17 @@ fn bucket(name: &str) -> Result<impl ObjectStore, String> {
         .fold(options.with_timeout(REQUEST_MAX).with_read_timeout(SILENCE_MAX), ClientOptions::with_root_certificate);
     let retry = RetryConfig { max_retries: 5, retry_timeout: SILENCE_MAX, ..RetryConfig::default() };
     builder.with_client_options(options).with_retry(retry).build().map_err(|error| one_line(&error))
+}
+
+async fn read_file(path: PathBuf, range: Range<u64>) -> std::io::Result<Vec<u8>> {
+    let length = range.end - range.start;
+    let mut bytes = Vec::with_capacity(length as usize);
+    let read = move || {
+        let mut file = File::open(path)?;
+        file.seek(SeekFrom::Start(range.start))?;
+        file.take(length).read_to_end(&mut bytes).map(|_| bytes)
+    };
+    tokio::task::spawn_blocking(read).await?
 }
 
 impl Target {
@@ -147,6 +163,11 @@ impl Target {
     pub(crate) async fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         if range.is_empty() {
             return Ok(Vec::new());
+        } else if let Some(directory) = &self.directory {
+            return read_file(directory.join(name), range).await.map_err(|error| match error.kind() {
+                ErrorKind::NotFound => Error::Missing(name.to_owned()),
+                _ => Error::Target(format!("can't read {name}: {error}")),
+            });
         }
         let bytes = self.store.get_range(&self.path(name), range).await;
         bytes.map(Vec::from).map_err(|error| Target::failure("read", name, &error))
@@ -159,20 +180,14 @@ impl Target {
         Pack::of_index(seal, index, self.read(name, index.range()).await?)
     }
 
-    pub(crate) async fn encode(&self, label: Label, blocks: Vec<Block>) -> bytes::Bytes {
-        let key = self.key.clone();
-        match tokio::task::spawn_blocking(move || pack::encode(&label, blocks, key.as_ref())).await {
-            Ok(pack) => pack.into(),
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The process is ending.
-            Err(_) => std::future::pending().await,
-        }
+    pub(crate) fn encode(&self, label: &Label, blocks: Vec<Block>) -> Bytes {
+        pack::encode(label, blocks, self.key.as_ref()).into()
     }
 
     /// The object appears whole or not at all, and is durable then.
-    pub(crate) async fn write(&self, name: &str, bytes: bytes::Bytes) -> Result<(), Error> {
+    pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
         self.store
-            .put(&self.path(name), bytes.into())
+            .put(&self.path(name), bytes.clone().into())
             .await
             .map(drop)
             .map_err(|error| Target::failure("write", name, &error))

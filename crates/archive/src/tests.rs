@@ -173,7 +173,7 @@ impl World {
         let (name, target) = (pack::new_name(time_ms), self.reader.target());
         let follows = Vec::from_iter(self.last_pack.replace((time_ms, name.clone())));
         let label = Label { origin, span_ms: (time_ms, time_ms), horizon_ms: self.horizon_ms, follows };
-        target.write(&name, target.encode(label, self.recording.take()).await).await.unwrap();
+        target.write(&name, &target.encode(&label, self.recording.take())).await.unwrap();
         self.written_ms = self.points.keys().next_back().copied().unwrap_or_default();
     }
 
@@ -255,7 +255,7 @@ async fn a_damaged_or_missing_object_is_named_and_costs_only_its_points() {
     let flipped = (0..whole.len()).step_by(7).map(|at| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat());
     for damaged in flipped.chain([whole[..whole.len() / 2].to_vec(), Vec::new()]).map(Some).chain([None]) {
         match damaged {
-            Some(bytes) => target.write(&name, bytes.into()).await.unwrap(),
+            Some(bytes) => target.write(&name, &bytes.into()).await.unwrap(),
             None => target.delete(&name).await.unwrap(),
         }
         let findings = Reader::open(target.clone()).await.unwrap().check().await.unwrap();

@@ -93,7 +93,7 @@ async fn replace(
         |time_ms: u64| packs.iter().any(|pack| (pack.label.span_ms.0..=pack.label.span_ms.1).contains(&time_ms));
     label.follows.retain(|(time_ms, _)| !is_merged(*time_ms) && (*time_ms < first_ms || *time_ms >= horizon_ms));
     let (target, name) = (reader.target(), pack::name_after(packs[packs.len() - 1].name()));
-    target.write(&name, target.encode(label, joined(blocks)).await).await?;
+    target.write(&name, &target.encode(&label, joined(blocks))).await?;
     for pack in packs {
         target.delete(pack.name()).await?;
     }

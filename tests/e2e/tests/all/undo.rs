@@ -1,9 +1,10 @@
 //! P41 (continuous backup), and restoring to a time. `etcd::undo` has the namespaces, and `tests/bucket` a real bucket.
 
+use crate::etcd::memory_mib;
 use anyhow::{Context, Result, ensure};
 use e2e::browser::Browser;
 use e2e::dhtctl_commands::exit_code::{DENIED, NOT_FOUND, UNAVAILABLE, USAGE};
-use e2e::dhtctl_commands::{command, json, run, run_refused};
+use e2e::dhtctl_commands::{command, feed, json, run, run_refused};
 use e2e::http_client::ask;
 use e2e::playground::await_condition;
 use e2e::status::{ALL_RIGHT, await_status, await_verdict, status};
@@ -209,7 +210,8 @@ async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
     ensure!(age.context("no metric")?.parse::<f64>()? > 50.0);
     let browser = Browser::start()?;
     browser.open(&format!("http://{http}/"))?;
-    browser.await_text("#backup-rows", |text| text.contains(&target) && text.contains("was last current"))?;
+    browser.await_text("#backup-rows", |text| text.contains(&target) && text.contains("1 min"))?;
+    browser.await_text("body", |text| text.contains("was last current"))?;
 
     run_refused(&leaders, "backup --forget /elsewhere", NOT_FOUND, &["knows no backup"])?;
     change(&leaders, &[&format!("backup --forget {target}")])?;
@@ -240,5 +242,20 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
         change(&leaders, &[&format!("restore {target} --at {at} --prefix k/ --delete --yes")])?;
         ensure!(contents(&leaders, "k/")? == expected);
     }
+    Ok(())
+}
+
+/// Guards against buffers that stay with the allocator, because another thread has freed them.
+#[test]
+#[ignore = "writes 400 MB"]
+fn a_followers_memory_does_not_grow_with_the_data() -> Result<()> {
+    let (_playground, leaders, target) = cluster()?;
+    let value = "x".repeat(500_000);
+    let lines: Vec<_> = (0..800).map(|key| format!(r#"{{"key":"k{key}","value":"{value}"}}"#)).collect();
+    feed(&leaders, "import", lines.join("\n"), 0)?;
+    let follower = Follower::start(&leaders, &target)?;
+    point(&leaders, &target)?;
+    let peak_mib = memory_mib(follower.0.id(), "VmHWM:")?;
+    ensure!(peak_mib < 250, "{peak_mib} MiB");
     Ok(())
 }

@@ -16,4 +16,4 @@ mod two_fronts;
 mod undo;
 mod users_and_roles;
 
-pub(crate) use support::await_loaded;
+pub(crate) use support::{await_loaded, memory_mib};

@@ -78,7 +78,7 @@ pub(super) fn port_of(address: &str) -> &str {
     address.rsplit(':').next().unwrap_or_default()
 }
 
-pub(super) fn memory_mib(pid: u32, field: &str) -> Result<u64> {
+pub(crate) fn memory_mib(pid: u32, field: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = status.lines().find_map(|line| line.strip_prefix(field)).context("no such field")?;
     Ok(kib.trim_matches(|c: char| !c.is_ascii_digit()).parse::<u64>()? >> 10)
