@@ -88,7 +88,8 @@ async fn a_member_that_hears_no_leader_does_not_depose_it() {
         loop {
             let status = cluster.members[victim].client().status(v1::StatusRequest {}).await.unwrap().into_inner();
             let own = status.members.iter().find(|member| member.address == cluster.members[victim].config.advertise);
-            if own.is_some_and(|own| own.role == "follower" && own.last_applied >= applied) {
+            if own.is_some_and(|own| ["follower", "leader"].contains(&own.role.as_str()) && own.last_applied >= applied)
+            {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -63,6 +63,7 @@ targets! {
     etcd_heads,
     etcd_json,
     etcd_logs,
+    etcd_snapshots,
     hidden_records,
     http_requests,
     local_files,
