@@ -206,9 +206,15 @@ def upgrade(reader, machines):
     reader.type(reader.quote("dhtctl verify"))
 
 
-def restore_from_backup(reader, machines):
+def some_keys_deleted(reader, machines):
     reader.replacements["/backups/"] = "~/backups/"
-    reader.type("dhtctl setr app/lost 1; dhtctl backup /backups/monday; OLD_TOKEN=$DHT_TOKEN")
+    reader.type("dhtctl setr app/lost 1; dhtctl backup /backups/monday; dhtctl delr --prefix app/")
+    reader.follow("--prefix app/", "bring back")
+    reader.type("dhtctl getr app/lost")
+
+
+def restore_from_backup(reader, machines):
+    reader.type("OLD_TOKEN=$DHT_TOKEN")
     token = "dhtctl lock test -- printenv DHT_LOCK_TOKEN"
     before = int(reader.type(token))
     machines.create_cluster()
@@ -216,15 +222,6 @@ def restore_from_backup(reader, machines):
     reader.type("export DHT_TOKEN=$OLD_TOKEN")
     use_new_fingerprint(reader, machines, printed)
     assert int(reader.type(token)) > before
-
-
-def some_keys_deleted(reader, machines):
-    reader.type("dhtctl delr --prefix app/")
-    # The playground is in another terminal.
-    reader.type("env -u DHT_TOKEN -u DHT_LEADERS -u DHT_IDENTITY_DIR dhtctl playground > playground.log 2>&1 & scratch=$!")
-    reader.until("cat playground.log", "export DHT_LEADERS=127.0.0.1:39000")
-    reader.follow("lost.jsonl", "1 new, 0 overwritten")
-    reader.type("kill $scratch; dhtctl getr app/lost")
 
 
 def off_for_fifty_days(reader, machines):
@@ -267,8 +264,8 @@ FAILURES = [
     all_fronts_lost,
     put_back_from_a_snapshot,
     upgrade,
-    restore_from_backup,
     some_keys_deleted,
+    restore_from_backup,
     off_for_fifty_days,
     all_certificates_expired,
 ]

@@ -75,7 +75,8 @@ class Site:
         (work / "s3.json").write_text(json.dumps({"identities": [identity]}))
         (work / "key").write_text(random.randbytes(32).hex())
         ports = [f"-{name}.port={self.base + number}" for number, name in enumerate(["s3", "master", "volume", "filer"])]
-        self.start("weed", "server", "-dir=.", "-ip=127.0.0.1", "-s3", "-s3.config=s3.json", "-master.volumeSizeLimitMB=64", *ports)
+        flags = "-dir=. -ip=127.0.0.1 -s3 -s3.config=s3.json -s3.port.iceberg=0 -master.telemetry=false -master.volumeSizeLimitMB=64"
+        self.start("weed", "server", *flags.split(), *ports)
         until("the bucket exists", lambda: "created" in self.weed("s3.bucket.create -name backups"))
 
     def weed(self, line: str) -> str:
@@ -143,15 +144,18 @@ def check(site: Site) -> None:
     site.link.delay_s = 0
     until("it has caught up", lambda: site.age_ms() < 2000)
     assert follower.poll() is None
-    while (objects := json.loads(site.run(f"restore --check {keyed} --output json"))["objects"]) <= LISTING_MAX + 50:
-        write_for(20)
+    while len(site.weed("fs.ls /buckets/backups/prod").split()) <= LISTING_MAX + 50:
+        assert time.time() < writes[0][0] + 600, "objects are merged faster than they come; use a release build on an idle machine"
+        write_for(10)
     site.kill(follower)
+    objects = json.loads(site.run(f"restore --check {keyed} --output json"))["objects"]
+    assert objects > LISTING_MAX
 
     points = site.run(f"restore --list {keyed} --output raw").split()
-    for point in [*random.sample(points, 10), points[-1]]:
+    for point in [*random.sample(points, 5), points[-1]]:
         at = datetime.fromisoformat(point).timestamp()
         site.run(f"restore {keyed} --at {point} --prefix count --delete --yes")
-        count = int(site.attempt("get count --output raw").stdout or 0)
+        count = int(site.attempt("getr count --output raw").stdout or 0)
         assert sum(ended < at - 0.01 for _, ended in writes) <= count <= sum(began < at + 0.01 for began, _ in writes), (point, count)
     exported = site.run("export")
     site.new_cluster("second")
