@@ -214,7 +214,7 @@ def some_keys_deleted(reader, machines):
 
 
 def restore_from_backup(reader, machines):
-    reader.type("OLD_TOKEN=$DHT_TOKEN")
+    reader.type("rm -r /backups/monday; dhtctl backup /backups/monday; OLD_TOKEN=$DHT_TOKEN")
     token = "dhtctl lock test -- printenv DHT_LOCK_TOKEN"
     before = int(reader.type(token))
     machines.create_cluster()

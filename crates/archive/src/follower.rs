@@ -98,7 +98,10 @@ impl Follower {
         let work = async {
             let (reader, coordination) =
                 (Reader::open(self.target.clone()).await?, Coordination::through(self.leaders.clone(), CALL_TIMEOUT)?);
-            self.claim(&reader).await?;
+            match self.claim(&reader).await {
+                Ok(_) | Err(Error::Cluster(_)) => {}
+                Err(error) => return Err(error),
+            }
             let turns = async {
                 loop {
                     let (Ok(error) | Err(error)) = self.take_turn(&reader, &coordination).await;

@@ -235,9 +235,14 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let new =
         Process { data_dir: playground.directory().join("new"), ..playground.kill_all(Role::Viewleader)?.remove(0) };
     let (directory, from) = (new.data_dir.display(), old.data_dir.display());
+    // It starts while no viewleader runs.
+    let other = format!("{target}-2");
+    let _early = Follower::start(&leaders, &format!("{other} --timeout 500ms"))?;
+    std::thread::sleep(Duration::from_secs(1));
     change(&leaders, &[&format!("recover --new-viewleader {directory} --advertise {} --from {from} --yes", new.grpc)])?;
     let _servers = [Server::start(&new, &[], &[])?, Server::start(&old, &leaders, &[])?];
     let after = put("setr k/new 1").and_then(|()| point(&leaders, &target))?;
+    point(&leaders, &other)?;
     for (at, expected) in [(before, "k/kept=1 k/lost=1"), (after, "k/kept=1 k/new=1")] {
         change(&leaders, &[&format!("restore {target} --at {at} --prefix k/ --delete --yes")])?;
         ensure!(contents(&leaders, "k/")? == expected);

@@ -30,6 +30,7 @@ const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 const EVERY: Duration = Duration::from_secs(5);
 /// `dhtctl status` complains about a backup that is a minute behind.
 const EVERY_MAX: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Args)]
@@ -116,7 +117,15 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     }
     let target = targets::open(&flags.target, flags.key_file.as_deref())?;
     let (name, leaders) = (target.name().to_owned(), globals.leaders(&flags.cluster)?);
-    let follower = follower(leaders, globals.timeout, target.clone()).await?;
+    let follower = loop {
+        match follower(leaders.clone(), globals.timeout, target.clone()).await {
+            Err(Failure { exit: Exit::Unavailable, message }) if flags.follow => {
+                output::note(&format!("waiting for the cluster: {message}"));
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            connected => break connected?,
+        }
+    };
     let failed = |error| targets::failure(&name, error);
     if !flags.follow {
         let time = moments::text(follower.once().await.map_err(failed)?);
