@@ -222,7 +222,8 @@ async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
 #[test]
 fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
-    let _follower = Follower::start(&leaders, &target)?;
+    let resumed = format!("{target}-resumed");
+    let (_running, stopped) = (Follower::start(&leaders, &target)?, Follower::start(&leaders, &resumed)?);
     run(&leaders, "setr k/kept 1", 0).and_then(|_| point(&leaders, &target))?;
     let node = playground.kill_all(Role::Storaged)?.remove(0);
     let old = Process { data_dir: playground.directory().join("old"), ..node.clone() };
@@ -230,7 +231,8 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let restarted = Server::start(&node, &leaders, &[])?;
     let put = |line| await_condition("it is written", || Ok(command(&leaders, line).output()?.status.success()));
     let before = put("setr k/lost 1").and_then(|()| point(&leaders, &target))?;
-    drop(restarted);
+    point(&leaders, &resumed)?;
+    drop((stopped, restarted));
 
     let new =
         Process { data_dir: playground.directory().join("new"), ..playground.kill_all(Role::Viewleader)?.remove(0) };
@@ -243,7 +245,13 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let _servers = [Server::start(&new, &[], &[])?, Server::start(&old, &leaders, &[])?];
     let after = put("setr k/new 1").and_then(|()| point(&leaders, &target))?;
     point(&leaders, &other)?;
-    for (at, expected) in [(before, "k/kept=1 k/lost=1"), (after, "k/kept=1 k/new=1")] {
+    // By then, all partitions are past their old positions.
+    run(&leaders, "range_insert 2000", 0)?;
+    let _resumed = Follower::start(&leaders, &resumed)?;
+    let (old, new) = ("k/kept=1 k/lost=1", "k/kept=1 k/new=1");
+    for (target, at, expected) in
+        [(&resumed, point(&leaders, &resumed)?, new), (&target, before, old), (&target, after, new)]
+    {
         change(&leaders, &[&format!("restore {target} --at {at} --prefix k/ --delete --yes")])?;
         ensure!(contents(&leaders, "k/")? == expected);
     }

@@ -221,6 +221,8 @@ async fn a_token_opens_one_namespace_and_a_flood_of_logins_holds_up_no_other() -
     };
     ensure!(status(&own, &ann).await? == 200 && status(&other, &root).await? == 401);
     ensure!(status(&own, &ann.replace("YW5u", "cm9vdA")).await? == 401, "the name can be changed");
+    let forged = format!("{}.AAAA", ann.rsplit_once('.').context("no seal")?.0);
+    ensure!(status(&own, &forged).await? == 401, "the seal is not checked");
     ensure!(status(&own, &front_token.trim().to_owned()).await? == 200, "the cluster's users are locked out");
     post(&own, Some(&root), "auth/user/changepw", r#"{"name": "ann", "password": "pw"}"#).await?;
     ensure!(status(&own, &ann).await? == 401, "it outlives its password");
