@@ -8,6 +8,7 @@ use crate::random::Random;
 use crate::workload::{SharedLoad, Workload, WorkloadClient};
 use client::{Client, Coordination, Options, ScanOptions};
 use futures::stream::{self, TryStreamExt};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -21,9 +22,10 @@ pub(super) struct LoadClients {
 }
 
 impl LoadClients {
-    /// Starts `count` clients for each workload.
+    /// Starts `count` clients for each workload. They keep their files in `directory`.
     pub(super) async fn start(
         access: &ClusterAccess,
+        directory: &Path,
         workloads: &[(usize, Arc<dyn Workload>)],
         count: u8,
         seed: u64,
@@ -44,6 +46,7 @@ impl LoadClients {
                     client: client.clone(),
                     connector: connector.clone(),
                     viewleaders: access.viewleaders.clone(),
+                    directory: directory.to_owned(),
                     coordination: coordination.clone(),
                     workload: index,
                     number,

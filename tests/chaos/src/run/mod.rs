@@ -181,7 +181,9 @@ impl RunPlan<'_> {
             self.workloads.iter().map(|which| (*which, WORKLOADS[*which].2(self.prefix))).collect();
         let patient = Client::connect_through(access.leaders()?, Options { timeout: PATIENT_TIMEOUT }).await?;
         let status = patient.status().await?;
-        let clients = LoadClients::start(&access, &workloads, self.flags.clients, self.seed, self.display).await?;
+        let directory = cluster.as_ref().map_or_else(std::env::temp_dir, |cluster| cluster.root.path().to_owned());
+        let clients =
+            LoadClients::start(&access, &directory, &workloads, self.flags.clients, self.seed, self.display).await?;
         let probe = RecoveryProbe::start(patient.clone(), self.prefix);
         let mut injected = self.inject(cluster.as_mut(), &clients, &probe).await;
         // After this point clients only finish open operations, so throughput no longer counts.

@@ -102,7 +102,10 @@ impl Workload for BackupWorkload {
                 let worker = WorkloadClient { random, ..worker.clone() };
                 std::thread::spawn(move || this.follow_and_die(worker));
             }
-            (TempDir::with_prefix("dht-chaos-backup-").expect("a directory can be made"), worker.random.next())
+            (
+                TempDir::with_prefix_in("backup-", &worker.directory).expect("a directory can be made"),
+                worker.random.next(),
+            )
         });
         Box::pin(async move {
             let mut step = PAIR_LIFE_STEPS;

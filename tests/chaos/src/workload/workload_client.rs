@@ -5,6 +5,7 @@ use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
 use crate::random::Random;
 use check::ttls::AllClocksWrong;
 use client::{Client, Connector, Coordination};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,6 +17,8 @@ pub(crate) struct WorkloadClient {
     /// Opens connections with the credentials of `client`, which keeps them valid.
     pub(crate) connector: Connector,
     pub(crate) viewleaders: Vec<String>,
+    /// For files. It is removed with the cluster, also after Ctrl-C.
+    pub(crate) directory: PathBuf,
     pub(crate) coordination: Coordination,
     /// The index of the workload in the list of this run.
     pub(crate) workload: usize,
