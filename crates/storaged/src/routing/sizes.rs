@@ -91,7 +91,11 @@ async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
         let page = list(node, partition, prefix, Bytes::new()).await?;
         Some(page.items.is_empty() && page.resume.is_none())
     };
-    if has_none(Database::RESERVED_PREFIX).await? && has_none(namespaces::ROOT).await? {
+    // No list shows that key, but the engine counts it.
+    let authority = ClientOperation::Get(namespaces::AUTHORITY.into());
+    let is_its_home = authority.partition(node.view.borrow().partition_count) == partition;
+    let has_authority = is_its_home && !matches!(request(node, partition, authority).await?, Answer::NotFound);
+    if !has_authority && has_none(Database::RESERVED_PREFIX).await? && has_none(namespaces::ROOT).await? {
         return Some(Vec::new());
     }
     let (mut counts, mut resume) = (vec![0; Database::COUNT], Some(Bytes::new()));
@@ -104,7 +108,6 @@ async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     Some(counts)
 }
 
-/// Needs no permission, because the names stay in the node.
 async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str, after: Bytes) -> Option<Page> {
     let query = PageQuery {
         kind: RecordKind::User,
@@ -115,12 +118,20 @@ async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str,
         names_only: true,
         with_lifetimes: false,
     };
-    let operation = ClientOperation::Scan(partition, query);
+    if let Answer::Page(page) = request(node, partition, ClientOperation::Scan(partition, query)).await? {
+        Some(page)
+    } else {
+        None
+    }
+}
+
+/// Needs no permission, because the answer stays in the node.
+async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientOperation) -> Option<Answer> {
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
     let request = ClientRequest { partition, operation, deadline, vouched_term: None, token_question: None };
     let (slot, response) = ResponseSlot::new(false);
     node.shards.of(partition).send(ShardInput::ClientRequest(slot, request)).await;
-    if let Ok(Answer::Page(page)) = response.await.0.result { Some(page) } else { None }
+    response.await.0.result.ok()
 }
 
 /// The keys of these partitions, as their primaries count them. Where a primary does not, this node's own replica counts.

@@ -131,7 +131,7 @@ async fn a_damaged_namespace_harms_only_itself() -> Result<()> {
     for (change, words) in [
         (format!("setr {slot} x"), "checksum"),
         (format!("delr {slot}"), "missing"),
-        (format!(r#"setr {HEAD} {{"format":2}}"#), "upgrade"),
+        (format!(r#"setr {HEAD} {{"format":3}}"#), "upgrade"),
         (format!("setr {HEAD} x"), "its head can't be read"),
         (format!("setr {HEAD} {huge}"), "impossible numbers"),
     ] {
