@@ -7,12 +7,14 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
+[ $# -gt 0 ] || suites=(slow sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
 for suite in "${suites[@]}"; do
     case $suite in
+        slow) # all slow tests, also those that the gate has no time for
+            run cargo test --workspace --tests -- --ignored ;;
         sim) # the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
