@@ -7,7 +7,7 @@
 //!
 //! Programs outside of the cluster may remember the newest fencing token that they have seen, and refuse older ones. So the new
 //! cluster must not issue a token that the old one has issued, and the old one may have issued more of them since the backup.
-//! Nobody knows how many. Therefore the new cluster continues far behind the backup's newest token, and also behind a number
+//! Their number is unknown. Therefore the new cluster continues far behind the backup's newest token, and also behind a number
 //! that grows with time. That keeps tokens growing if the same backup is restored a second time.
 //!
 //! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
