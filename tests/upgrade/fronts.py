@@ -103,7 +103,8 @@ def main(old: pathlib.Path, new: pathlib.Path) -> None:
             process.wait()
             front(port)
             assert all_keys(port) == keys, "a front misreads what the other version has stored"
-        assert operate(old, "namespace list") == operate(new, "namespace list"), "a setting was lost"
+        known, present = (json.loads(operate(program, "namespace list --output json"))["namespaces"] for program in (old, new))
+        assert all(then.items() <= now.items() for then, now in zip(known, present, strict=True)), "a setting was lost"
 
         last = put(OLD, "last")
         operate(new, "namespace remove default --yes")
