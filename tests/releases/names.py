@@ -12,7 +12,8 @@ SESSION = """setr k v; getr k; getr absent; setr k w --if-absent; setr t v --ttl
     status; nodes; leaders; partitions; view; query_servers; cluster show; cluster set replace-after 1h; rebalance status
     rebalance pause; rebalance resume; lease grant 1h; lease list; lease ttl 1; lease revoke 1; lock_get l me; locks
     lock_release l me; set a b; get a; query_all_keys; range_insert 3; range_search 3; node drain n1 --dry-run; user list
-    count; ttl t; namespace create n; namespace set n --quota 1MiB; namespace list; namespace remove n --yes"""
+    count; ttl t; namespace create n; namespace set n --quota 1MiB; namespace list; namespace credentials n --list
+    namespace remove n --yes"""
 REQUESTS = [
     ("PUT", "/kvs/keys/h", {"value": "v"}),
     ("GET", "/kvs/keys/h", None),

@@ -36,7 +36,7 @@ def main(version, source, dhtctl):
     program = [line for line in program if not (is_first and any(name in line for name in LOST_IN_0_2))]
     write_new(directory / "program.rs", program, HEAD)
     write_new(directory / "names.txt", sorted(names(dhtctl, source)))
-    stored.write(dhtctl, ["sled"] if is_first else stored.KINDS, not is_first, version not in ("0.1", "0.2"), directory / "stored.tar.xz")
+    stored.write(dhtctl, tuple(map(int, version.split("."))), directory / "stored.tar.xz")
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import namespace
+import tenant
 from cluster import Cluster
 
 # The first keys are in the stores when the servers crash, and the last ones only in their logs.
@@ -25,7 +26,8 @@ def playground(dhtctl, directory, kind, **variables):
     return Cluster(dhtctl, directory / kind, *flags, **settings, **variables)
 
 
-def write(dhtctl, kinds, has_backups, has_namespaces, archive):
+def write(dhtctl, release, archive):
+    kinds = KINDS if release >= (0, 2) else ["sled"]
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         for kind in kinds:
@@ -39,14 +41,21 @@ def write(dhtctl, kinds, has_backups, has_namespaces, archive):
                     cluster.run("setr", *pair)
                 cluster.run("delr", "key-2")
                 cluster.run("txn", "-", stdin="set left 1\nset right 2\n")
-                if has_namespaces:
+                if release >= (0, 4) and kind == "sled":
+                    # Before the namespace, whose large values can't be compressed once they are encrypted.
+                    (directory / "key").write_text("0123456789abcdef" * 4)
+                    cluster.run("backup", directory / "sealed", "--key-file", directory / "key")
+                if release >= (0, 3):
                     cluster.run("namespace", "create", namespace.NAME, "--quota", "50MiB", "--keep-revisions", "1000")
                     with namespace.front(dhtctl, cluster.variables):
                         seen = namespace.write(lambda cluster=cluster: "/checkpoint/" in cluster.run(*NAMESPACE_KEYS))
                     (directory / f"{kind}.namespace.json").write_text(json.dumps(seen))
                 if kind == "encrypted":
                     cluster.run("user", "add", "ann", "--allow", "read:app/")
-                if has_backups and kind == "sled":
+                if release >= (0, 4) and kind == "sled":
+                    tenant.write(cluster, directory / "tenant")
+                    tenant.write_archive(cluster, directory)
+                if release >= (0, 2) and kind == "sled":
                     cluster.run("backup", directory / "backup")
                     cluster.run("export", directory / "export.jsonl")
                 cluster.crash()
@@ -69,7 +78,8 @@ def ensure_whole(exported, what):
 
 def ensure_namespace(cluster, record, has_history):
     if record.exists():
-        [listed] = json.loads(cluster.run("namespace", "list", "--output", "json"))["namespaces"]
+        namespaces = json.loads(cluster.run("namespace", "list", "--output", "json"))["namespaces"]
+        [listed] = [it for it in namespaces if it["name"] == namespace.NAME]
         assert (listed["quota_bytes"], listed["keep_revisions"]) == (50 << 20, 1000), f"its settings have changed: {listed}"
         with namespace.front(cluster.dhtctl, cluster.variables):
             namespace.ensure_whole(json.loads(record.read_text()), has_history=has_history)
@@ -103,9 +113,24 @@ def check(dhtctl, archive):
                 if kind == "encrypted":
                     cluster.run("user", "add", "anyone", "--allow", "read,write:_etcd/")
                 ensure_namespace(cluster, directory / f"{kind}.namespace.json", has_history=True)
-        for command, path in (("restore", directory / "backup"), ("import", directory / "export.jsonl")):
+                if kind == "sled" and (directory / "archive").exists():
+                    tenant.ensure_whole(cluster, directory / "tenant")
+                    shutil.copytree(directory / "archive", directory / "continued/archive")
+                    shutil.copy(directory / "archive.time", directory / "continued")
+                    tenant.ensure_continued(cluster, directory / "continued")
+        copies = [
+            ("restore", directory / "backup"),
+            ("restore", directory / "archive"),
+            ("restore", directory / "sealed", "--key-file", directory / "key"),
+            ("import", directory / "export.jsonl", "--namespaces"),
+        ]
+        for command, path, *flags in copies:
             if path.exists():
-                with Cluster(dhtctl, directory / command) as cluster:
-                    cluster.run(command, path, *(["--namespaces"] if command == "import" else []))
+                with Cluster(dhtctl, directory / f"from-{path.name}") as cluster:
+                    cluster.run(command, path, *flags)
                     ensure_whole(cluster.run("export"), f"{release}, {path.name}")
+                    if path.name == "sealed":
+                        continue
                     ensure_namespace(cluster, directory / "sled.namespace.json", has_history=False)
+                    if command == "restore" and (directory / "tenant").exists():
+                        tenant.ensure_whole(cluster, directory / "tenant")

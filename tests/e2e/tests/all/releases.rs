@@ -13,3 +13,7 @@ mod second {
 mod third {
     include!("../../../releases/0.3/program.rs");
 }
+
+mod fourth {
+    include!("../../../releases/0.4/program.rs");
+}
