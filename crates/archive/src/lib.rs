@@ -30,6 +30,7 @@ mod session;
 mod target;
 #[cfg(test)]
 mod tests;
+mod time;
 mod upkeep;
 
 pub use block::{Expiry, Point, Record};
@@ -38,4 +39,5 @@ pub use follower::{Follower, Setup};
 pub use pack::Key;
 pub use reader::{Findings, Reader};
 pub use session::Progress;
-pub use target::Target;
+pub use target::{Objects, Target};
+pub use time::time_text;

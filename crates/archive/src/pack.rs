@@ -13,6 +13,8 @@ use std::sync::Arc;
 use types::{ClusterId, PartitionCount};
 
 pub(crate) const SUFFIX: &str = ".pack";
+/// The object that keeps room free for the [upkeep](crate::upkeep).
+pub(crate) const RESERVE: &str = ".reserve";
 const FORMAT: u32 = 1;
 /// The index's length and checksum, the salt, what tells the key, the format, and the checksum of all that.
 pub(crate) const TRAILER_BYTES: u64 = 40;
@@ -80,6 +82,12 @@ impl Place {
     pub(crate) fn range(self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.bytes.into())
     }
+
+    /// Its bytes, if they are among those that were read from the offset `start` on.
+    pub(crate) fn within(self, read: &[u8], start: u64) -> Option<&[u8]> {
+        let skipped = usize::try_from(self.offset.checked_sub(start)?).ok()?;
+        read.get(skipped..)?.get(..self.bytes as usize)
+    }
 }
 
 fn nonce(offset: u64) -> Nonce {
@@ -87,16 +95,16 @@ fn nonce(offset: u64) -> Nonce {
 }
 
 /// Names sort by time.
-pub(crate) fn new_name(time_ms: u64) -> String {
+pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(253_402_300_799_999));
     let time = humantime::format_rfc3339_millis(time).to_string().replace([':', '-'], "");
-    format!("{time}-{:08x}{SUFFIX}", u32::from_le_bytes(random()))
+    format!("{time}-{:08x}{SUFFIX}", random as u32)
 }
 
 /// A pack that replaces others begins with the name of the last.
-pub(crate) fn name_after(last: &str) -> String {
+pub(crate) fn name_after(last: &str, random: u64) -> String {
     let stem = last.trim_end_matches(SUFFIX).split('+').next().unwrap_or_default();
-    format!("{stem}+{:08x}{SUFFIX}", u32::from_le_bytes(random()))
+    format!("{stem}+{:08x}{SUFFIX}", random as u32)
 }
 
 pub(crate) fn encode(label: &Label, blocks: Vec<Block>, key: Option<&Key>) -> Vec<u8> {

@@ -73,6 +73,11 @@ impl Reader {
         Ok(())
     }
 
+    /// Of its target.
+    pub fn name(&self) -> &str {
+        self.target.name()
+    }
+
     pub(crate) fn target(&self) -> &Target {
         &self.target
     }

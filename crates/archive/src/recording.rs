@@ -5,8 +5,6 @@ use crate::history::History;
 use client::Cursor;
 use types::{PartitionId, Seq};
 
-/// Fewer changes are not worth a new base.
-const REBASE_BYTES_MIN: u64 = 1 << 20;
 /// What a block or a position takes besides its records.
 const BLOCK_OVERHEAD_BYTES: usize = 128;
 const POSITION_BYTES: usize = size_of::<Position>();
@@ -29,6 +27,7 @@ struct Track {
 
 pub(crate) struct Recording {
     pub(crate) chain: Chain,
+    block_bytes: usize,
     tracks: Vec<Track>,
     /// They wait for a pack.
     blocks: Vec<Block>,
@@ -52,7 +51,16 @@ pub(crate) enum Reach {
 impl Recording {
     pub(crate) fn new(chain: Chain, partitions: usize, last_ms: u64) -> Recording {
         let tracks = vec![Track::default(); partitions];
-        Recording { chain, tracks, blocks: Vec::new(), points: Vec::new(), waiting_bytes: 0, last_ms, has_news: true }
+        Recording {
+            chain,
+            block_bytes: BLOCK_BYTES,
+            tracks,
+            blocks: Vec::new(),
+            points: Vec::new(),
+            waiting_bytes: 0,
+            last_ms,
+            has_news: true,
+        }
     }
 
     /// Continues after a point, in the partitions that the archive has all blocks for.
@@ -65,6 +73,10 @@ impl Recording {
             track.bytes_since_base = lane.bytes_after(&base);
         }
         recording
+    }
+
+    pub(crate) fn with_blocks_of(self, block_bytes: usize) -> Recording {
+        Recording { block_bytes, ..self }
     }
 
     /// Where the watch continues.
@@ -95,7 +107,7 @@ impl Recording {
         (track.bytes_since_base, self.waiting_bytes) =
             (track.bytes_since_base + bytes as u64, self.waiting_bytes + bytes);
         self.has_news |= bytes > 0;
-        if track.unwritten.len() >= BLOCK_BYTES {
+        if track.unwritten.len() >= self.block_bytes {
             self.cut(partition, false);
         }
     }
@@ -112,7 +124,7 @@ impl Recording {
     pub(crate) fn lacking_bases(&self, stale_ms: u64) -> Vec<PartitionId> {
         let is_worn = |track: &Track, base: &Base| match base.since_ms < stale_ms {
             true => track.bytes_since_base > 0,
-            false => track.bytes_since_base > base.bytes.max(REBASE_BYTES_MIN),
+            false => track.bytes_since_base > base.bytes.max(self.block_bytes as u64),
         };
         let lacks = |track: &Track| track.heard.is_some() && track.newest_base.is_none_or(|base| is_worn(track, &base));
         (0..).map(PartitionId).zip(&self.tracks).filter(|(_, track)| lacks(track)).map(|(id, _)| id).collect()

@@ -3,19 +3,20 @@
 //! While the target is slow, the recording fills up, and the follower stops reading. The cluster never waits for it. If the nodes
 //! forget changes meanwhile, their partitions get new bases, and the points in between are missing.
 
-use crate::block::{self, BLOCK_BYTES, Base, Expiry, Point, Record};
-use crate::error::{Error, random};
+use crate::block::{self, Base, Expiry, Point, Record};
+use crate::error::Error;
 use crate::pack::{self, Label, Origin};
 use crate::reader::Reader;
 use crate::recording::{Reach, Recording};
-use crate::upkeep::{self, PACK_BYTES};
+use crate::upkeep;
 use bytes::Bytes;
-use client::{Client, Coordination, Leaders, Lineage, WatchEvent};
+use client::{Lineage, WatchEvent};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+use store::Store;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 use types::{FencingToken, Lifetime, PartitionId};
@@ -43,11 +44,9 @@ pub struct Progress {
 
 /// What a session works with.
 pub(crate) struct Means<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) leaders: &'a Leaders,
-    pub(crate) coordination: &'a Coordination,
+    pub(crate) store: &'a Store,
     pub(crate) reader: &'a Reader,
-    pub(crate) setup: &'a dyn Fn() -> LocalBoxFuture<'static, Result<String, Error>>,
+    pub(crate) setup: fn(Store) -> LocalBoxFuture<'static, Result<String, Error>>,
     pub(crate) progress: &'a watch::Sender<Progress>,
     pub(crate) keep: Duration,
     pub(crate) every: Duration,
@@ -69,10 +68,6 @@ struct State {
     /// The newest point of this session, and its setup.
     point: Option<((u64, Instant), String)>,
     horizon_ms: u64,
-}
-
-fn local_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// P30 (agreed time). But a time far in the future would expire all points, so it counts only if this machine's is impossible.
@@ -130,8 +125,8 @@ pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Linea
     }
 }
 
-async fn positions(client: &Client) -> Result<Vec<u64>, Error> {
-    let partitions: Vec<PartitionId> = client.view().partition_count.ids().collect();
+async fn positions(client: &Store) -> Result<Vec<u64>, Error> {
+    let partitions: Vec<PartitionId> = client.partitions().ids().collect();
     let positions = stream::iter(partitions).map(|partition| client.position_of(partition)).buffered(POSITIONS_AT_ONCE);
     Ok(positions.map_ok(|position| position.0).try_collect().await?)
 }
@@ -140,10 +135,13 @@ impl<'a> Session<'a> {
     /// Continues after the archive's last point if the cluster still has that history. Otherwise it begins a new chain.
     pub(crate) async fn begin(means: Means<'a>, origin: Origin) -> Result<Session<'a>, Error> {
         means.reader.refresh().await?;
-        let (last, lineage) = (last_point(means.reader).await?, means.leaders.lineage().await?);
+        let (last, lineage) = (last_point(means.reader).await?, means.store.lineage().await?);
         check_origin(origin, last.as_ref(), &lineage)?;
-        let clock = (choose_time(lineage.time_ms, local_ms(), last.as_ref().map(|it| it.time_ms)), Instant::now());
-        let now = positions(means.client).await?;
+        let clock = (
+            choose_time(lineage.time_ms, means.store.calendar_ms(), last.as_ref().map(|it| it.time_ms)),
+            Instant::now(),
+        );
+        let now = positions(means.store).await?;
         let is_continued = |last: &&Point| {
             let is_within = last.positions.iter().zip(&now).all(|(archived, now)| archived.reached <= *now);
             is_within && last.recovered_at == lineage.recovered_at.0 && last.epoch <= lineage.epoch.0
@@ -153,9 +151,10 @@ impl<'a> Session<'a> {
             None => {
                 tracing::info!("copying all keys");
                 let last_ms = last.map_or(0, |last| last.time_ms).max(clock.0.saturating_sub(1));
-                Recording::new(u32::from_le_bytes(random()), now.len(), last_ms)
+                Recording::new(means.store.random() as u32, now.len(), last_ms)
             }
         };
+        let recording = recording.with_blocks_of(means.reader.target().block_bytes());
         let state =
             Mutex::new(State { recording, clock, point: None, horizon_ms: means.reader.catalog().await.horizon_ms() });
         Ok(Session { means, origin, recovered_at: lineage.recovered_at.0, state, changed: Notify::new() })
@@ -182,7 +181,7 @@ impl<'a> Session<'a> {
     }
 
     async fn until_there_is_room(&self) {
-        self.until(|recording| (recording.waiting_bytes() as u64) < PACK_BYTES).await;
+        self.until(|recording| (recording.waiting_bytes() as u64) < self.means.reader.target().pack_bytes()).await;
     }
 
     /// Notes an error after which it is worth going on.
@@ -222,10 +221,10 @@ impl<'a> Session<'a> {
 
     async fn copy_changes(&self) -> Result<Infallible, Error> {
         let cursor = self.state().recording.cursor();
-        let mut watch = self.means.client.watch_for_backup(cursor)?;
+        let mut watch = self.means.store.watch_for_backup(cursor);
         loop {
             self.until_there_is_room().await;
-            let (partition, events, through) = watch.next_batch().await?;
+            let (partition, events, through) = watch.try_next().await?.expect("a watch ends with an error");
             self.change(|state| match through {
                 Some(through) => {
                     let records: Vec<Record> = events.into_iter().filter_map(|event| state.record(event)).collect();
@@ -254,7 +253,7 @@ impl<'a> Session<'a> {
     }
 
     async fn copy_base(&self, partition: PartitionId, is_paced: bool) -> Result<(), Error> {
-        let (client, id) = (self.means.client, u64::from_le_bytes(random()));
+        let (client, id) = (self.means.store, self.means.store.random());
         let after = client.position_of(partition).await?.0;
         let mut base = Base { after, through: after, since_ms: 0, id, parts: 0, bytes: 0 };
         let (mut next, mut bytes) = (Some(Bytes::new()), Vec::new());
@@ -268,7 +267,7 @@ impl<'a> Session<'a> {
                     .into_iter()
                     .filter_map(|event| state.record(event))
                     .for_each(|it| block::append(&it, &mut bytes));
-                if bytes.len() >= BLOCK_BYTES || (next.is_none() && !bytes.is_empty()) {
+                if bytes.len() >= self.means.reader.target().block_bytes() || (next.is_none() && !bytes.is_empty()) {
                     state.recording.add_values(partition, &mut base, std::mem::take(&mut bytes));
                 }
                 state.recording.has_all_bases()
@@ -301,13 +300,13 @@ impl<'a> Session<'a> {
             self.lineage().await?;
         }
         self.until_there_is_room().await;
-        let (setup, began) = ((self.means.setup)().await?, Instant::now());
+        let (setup, began) = ((self.means.setup)(self.means.store.clone()).await?, Instant::now());
         let is_quiet = |state: &State| {
             let is_recent = |((_, at), same): &(_, String)| *same == setup && Instant::elapsed(at) < IDLE_POINT_EVERY;
             !state.recording.has_news && state.point.as_ref().is_some_and(is_recent)
         };
         if is_quiet(&self.state()) {
-            let positions = positions(self.means.client).await?;
+            let positions = positions(self.means.store).await?;
             self.reach(&positions).await?;
             let (state, written) = (self.state(), self.means.progress.borrow().point);
             if is_quiet(&state) && state.recording.reach(&positions) == Reach::Reached {
@@ -318,9 +317,9 @@ impl<'a> Session<'a> {
                 return Ok(());
             }
         }
-        let (instant, at) = self.means.client.one_instant_now().await?;
+        let (instant, at) = self.means.store.one_instant_now().await?;
         let positions: Vec<u64> = instant.positions.values().map(|position| position.0).collect();
-        let tokens_issued = self.means.coordination.retire_tokens(FencingToken(0)).await?.0;
+        let tokens_issued = self.means.store.retire_tokens(FencingToken(0)).await?.0;
         let Lineage { epoch, viewleaders, .. } = self.reach(&positions).await?;
         self.change(|state| {
             if state.recording.reach(&positions) == Reach::Reached {
@@ -349,13 +348,16 @@ impl<'a> Session<'a> {
     }
 
     async fn lineage(&self) -> Result<Lineage, Error> {
-        let lineage = self.means.leaders.lineage().await?;
+        let lineage = self.means.store.lineage().await?;
         check_origin(self.origin, None, &lineage)?;
         if lineage.recovered_at.0 != self.recovered_at {
             return Err(Error::Interrupted("the cluster was recovered, so its history begins anew".to_owned()));
         }
         let state = &mut *self.state();
-        state.clock = (choose_time(lineage.time_ms, local_ms(), Some(state.recording.last_ms)), Instant::now());
+        state.clock = (
+            choose_time(lineage.time_ms, self.means.store.calendar_ms(), Some(state.recording.last_ms)),
+            Instant::now(),
+        );
         Ok(lineage)
     }
 
@@ -363,7 +365,10 @@ impl<'a> Session<'a> {
         let (target, catalog) = (self.means.reader.target(), self.means.reader.catalog().await);
         let mut last = catalog.packs.values().next_back().map(|pack| (pack.label.span_ms.1, pack.name().to_owned()));
         loop {
-            self.until(|it| it.has_points() || it.waiting_bytes() as u64 >= PACK_BYTES / 2).await;
+            self.until(|it| {
+                it.has_points() || it.waiting_bytes() as u64 >= self.means.reader.target().pack_bytes() / 2
+            })
+            .await;
             let (point, now_ms, horizon_ms, blocks) = self.change(|state| {
                 let point = state.point.as_ref().map(|(point, _)| *point).filter(|_| state.recording.has_points());
                 (
@@ -374,7 +379,7 @@ impl<'a> Session<'a> {
                 )
             });
             let time_ms = now_ms.max(last.as_ref().map_or(0, |(time_ms, _)| time_ms + 1));
-            let name = pack::new_name(time_ms);
+            let name = pack::new_name(time_ms, self.means.store.random());
             let follows = Vec::from_iter(last.replace((time_ms, name.clone())));
             let pack =
                 target.encode(&Label { origin: self.origin, span_ms: (time_ms, time_ms), horizon_ms, follows }, blocks);
@@ -409,7 +414,7 @@ impl<'a> Session<'a> {
                 ));
             }
         }
-        upkeep::tidy(reader, keep_ms).await?;
+        upkeep::tidy(reader, keep_ms, self.means.store.random()).await?;
         reader.target().delete_unfinished();
         let horizon_ms = upkeep::horizon_ms(&reader.times_ms().await, keep_ms);
         self.change(|state| {

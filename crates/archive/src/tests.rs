@@ -104,7 +104,7 @@ impl World {
             Step::Pack => self.write_pack().await,
             Step::Tidy => {
                 self.reader.refresh().await.unwrap();
-                upkeep::tidy(&self.reader, KEEP_MS).await.unwrap();
+                upkeep::tidy(&self.reader, KEEP_MS, getrandom::u64().unwrap()).await.unwrap();
                 self.horizon_ms = upkeep::horizon_ms(&self.reader.times_ms().await, KEEP_MS).max(self.horizon_ms);
             }
             Step::Crash => {
@@ -170,7 +170,7 @@ impl World {
             cluster: ClusterId(1),
             partitions: PartitionCount::try_from(PARTITIONS as u32).unwrap(),
         };
-        let (name, target) = (pack::new_name(time_ms), self.reader.target());
+        let (name, target) = (pack::new_name(time_ms, 7), self.reader.target());
         let follows = Vec::from_iter(self.last_pack.replace((time_ms, name.clone())));
         let label = Label { origin, span_ms: (time_ms, time_ms), horizon_ms: self.horizon_ms, follows };
         target.write(&name, &target.encode(&label, self.recording.take())).await.unwrap();

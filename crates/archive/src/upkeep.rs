@@ -9,8 +9,6 @@ use crate::reader::Reader;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A follower holds a few packs of this size in its memory.
-pub(crate) const PACK_BYTES: u64 = 16 << 20;
 /// Packs are merged into those of five minutes, and later into those of an hour.
 const SHORT_SPAN_MS: u64 = 300_000;
 const LONG_SPAN_FACTOR: u64 = 12;
@@ -33,7 +31,7 @@ fn span_of(time_ms: u64, now_ms: u64, horizon_ms: u64, keep_ms: u64) -> Option<S
 }
 
 /// Call it after [`Reader::refresh`]. It relies only on a horizon that the archive states already.
-pub(crate) async fn tidy(reader: &Reader, keep_ms: u64) -> Result<(), Error> {
+pub(crate) async fn tidy(reader: &Reader, keep_ms: u64, random: u64) -> Result<(), Error> {
     let (catalog, history, damaged) = (reader.catalog().await, reader.history().await, reader.findings().await.damaged);
     let (horizon_ms, now_ms) = (catalog.horizon_ms(), history.points.keys().next_back().copied().unwrap_or_default());
     let mut oldest: BTreeMap<Chain, Point> = BTreeMap::new();
@@ -55,7 +53,9 @@ pub(crate) async fn tidy(reader: &Reader, keep_ms: u64) -> Result<(), Error> {
         let span =
             span_of(pack.label.span_ms.1, now_ms, horizon_ms, keep_ms).filter(|_| !damaged.contains(pack.name()));
         match groups.last_mut() {
-            Some((same, sum, packs)) if span.is_some() && *same == span && *sum + bytes <= PACK_BYTES => {
+            Some((same, sum, packs))
+                if span.is_some() && *same == span && *sum + bytes <= reader.target().pack_bytes() =>
+            {
                 *sum += bytes;
                 packs.push(pack);
             }
@@ -64,10 +64,11 @@ pub(crate) async fn tidy(reader: &Reader, keep_ms: u64) -> Result<(), Error> {
     }
     for (span, needed_bytes, packs) in groups {
         let stored_bytes: u64 = packs[0].entries.iter().map(|entry| u64::from(entry.place.bytes) + 32).sum();
-        let has_large_one = packs.iter().any(|pack| pack.bytes > needed_bytes / 8 * 7 && pack.bytes > PACK_BYTES / 8);
+        let has_large_one =
+            packs.iter().any(|pack| pack.bytes > needed_bytes / 8 * 7 && pack.bytes > reader.target().pack_bytes() / 8);
         // Adding little to a large pack again and again would cost more than it saves.
         if span.is_some() && ((packs.len() > 1 && !has_large_one) || 2 * needed_bytes < stored_bytes) {
-            replace(reader, &packs, &needs).await?;
+            replace(reader, &packs, &needs, random).await?;
         }
     }
     Ok(())
@@ -77,6 +78,7 @@ async fn replace(
     reader: &Reader,
     packs: &[Arc<Pack>],
     needs: &impl Fn(&Pack, Chain, &Fact) -> bool,
+    random: u64,
 ) -> Result<(), Error> {
     let (mut blocks, mut label) = (Vec::new(), Label { follows: Vec::new(), ..packs[0].label.clone() });
     for pack in packs {
@@ -92,7 +94,7 @@ async fn replace(
     let is_merged =
         |time_ms: u64| packs.iter().any(|pack| (pack.label.span_ms.0..=pack.label.span_ms.1).contains(&time_ms));
     label.follows.retain(|(time_ms, _)| !is_merged(*time_ms) && (*time_ms < first_ms || *time_ms >= horizon_ms));
-    let (target, name) = (reader.target(), pack::name_after(packs[packs.len() - 1].name()));
+    let (target, name) = (reader.target(), pack::name_after(packs[packs.len() - 1].name(), random));
     target.write(&name, &target.encode(&label, joined(blocks))).await?;
     for pack in packs {
         target.delete(pack.name()).await?;

@@ -3,20 +3,27 @@
 use crate::error::Error;
 use crate::transport::hedged_call::CallFailure;
 use crate::transport::leaders::{Leaders, check_error};
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::transport::Channel;
 use types::Epoch;
 use types::access::Users;
 use wire::v1;
+use wire::v1::leaders_client::LeadersClient;
 use wire::v1::operate_request::Operation;
 
+const PROCESS_ANSWER_MAX: Duration = Duration::from_secs(1);
+
 /// What tells a cluster's history from that of a copy, or from its own before a loss.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Lineage {
     /// The cluster's ID.
     pub cluster: types::ClusterId,
     /// The newest epoch.
     pub epoch: Epoch,
-    /// It changes with each `dhtctl recover`, after which partitions may use positions again.
+    /// It changes with each kind of `dhtctl recover`, after which partitions may use positions again.
     pub recovered_at: Epoch,
     /// The addresses of the viewleaders.
     pub viewleaders: Vec<String>,
@@ -44,6 +51,20 @@ impl Leaders {
             })
         })
         .await
+    }
+
+    /// The random number that each viewleader has drawn at its start. Viewleaders that don't answer within a second are left out,
+    /// and those of version 0.4 count as 0.
+    pub async fn viewleader_processes(&self) -> BTreeSet<u64> {
+        let ask = |mut client: LeadersClient<Channel>| async move {
+            let request = self.request(v1::GetViewRequest { have_epoch: u64::MAX, linearizable: false });
+            let reply =
+                tokio::time::timeout(PROCESS_ANSWER_MAX, client.get_view(request)).await.ok()?.ok()?.into_inner();
+            reply.error.is_none().then_some(reply.process)
+        };
+        let servers = self.servers();
+        let answers = join_all(servers.viewleaders().iter().map(|server| ask(server.client.clone()))).await;
+        answers.into_iter().flatten().collect()
     }
 
     /// The cluster's users with the hashes of their tokens. `None` if the viewleaders are of an earlier version and have users.

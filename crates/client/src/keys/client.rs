@@ -325,7 +325,8 @@ impl Client {
         &self.inner.views
     }
 
-    pub(crate) fn leaders(&self) -> &Leaders {
+    /// The viewleaders of this client's cluster.
+    pub fn leaders(&self) -> &Leaders {
         &self.inner.leaders
     }
 
@@ -335,7 +336,8 @@ impl Client {
         (RequestId { client: self.inner.id, counter }, self.inner.clock.stamp())
     }
 
-    pub(crate) fn timeout(&self) -> Duration {
+    /// As in its [`Options`].
+    pub fn timeout(&self) -> Duration {
         self.inner.options.timeout
     }
 

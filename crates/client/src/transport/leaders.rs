@@ -123,7 +123,7 @@ impl Leaders {
         self.servers().viewleaders().iter().map(|server| server.address.clone()).collect()
     }
 
-    fn servers(&self) -> Arc<ServerList> {
+    pub(crate) fn servers(&self) -> Arc<ServerList> {
         self.inner.servers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

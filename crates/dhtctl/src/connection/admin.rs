@@ -25,10 +25,6 @@ impl Admin {
         Ok(Admin { leaders: globals.leaders(flags)?, timeout: globals.timeout })
     }
 
-    pub(crate) fn of(leaders: Leaders, timeout: Duration) -> Admin {
-        Admin { leaders, timeout }
-    }
-
     /// The fingerprint by which others recognise an encrypted cluster.
     pub(crate) fn authority(&self) -> Option<[u8; 32]> {
         self.leaders.connector().credentials.authority()
@@ -48,14 +44,6 @@ impl Admin {
 
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Epoch, Failure> {
         self.order_in_time(self.leaders.operate(operation)).await
-    }
-
-    pub(crate) async fn restore_users(&self, users: &Users) -> Result<Epoch, Failure> {
-        self.order_in_time(self.leaders.restore_users(users)).await
-    }
-
-    pub(crate) async fn users_for_backup(&self) -> Result<Option<Users>, Failure> {
-        self.in_time(self.leaders.users_for_backup()).await
     }
 
     async fn order_in_time(&self, order: impl Future<Output = Result<Epoch, client::Error>>) -> Result<Epoch, Failure> {

@@ -52,6 +52,11 @@ impl Namespace {
         self.shared.log.name()
     }
 
+    /// For a lease.
+    pub(crate) fn new_id(&self) -> u64 {
+        self.shared.log.new_id()
+    }
+
     /// The store has reported this version of the head.
     pub(crate) fn note_head(&self, version: u64) {
         self.shared.note_version(version);

@@ -6,7 +6,7 @@ use super::upkeep::Upkeep;
 use crate::blocking;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
-use crate::storage::{Error, Gap, Head, Precedence, Swap, revisions};
+use crate::storage::{Error, Gap, Head, Precedence, Swap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -280,7 +280,7 @@ impl Replica {
     /// Returns `false` if another writer was first.
     async fn jump(&mut self, head: &Head, state: State) -> Result<bool, Error> {
         let published = self.last.map_or(0, |(_, revision)| revision);
-        let revision = revisions::unused_after(state.revision.max(head.revision).max(published));
+        let revision = self.shared.log.unused_revision_after(state.revision.max(head.revision).max(published));
         let mut draft = Draft::new(state, head.settings.quota_bytes, 0);
         draft.jump_to(revision);
         let jumped = self.commit(head, &draft, Precedence::First).await?;

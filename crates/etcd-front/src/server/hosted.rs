@@ -10,11 +10,13 @@ use crate::namespace::Rest;
 use crate::refusal::Refusal;
 use crate::storage::{Credential, Error, Head, Name, Namespaces, Part};
 use bytes::Bytes;
-use client::{Found, Watch, WatchEvent};
+use client::{Found, WatchEvent};
+use futures::TryStreamExt;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use store::Items;
 use tls::Holder;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -158,7 +160,7 @@ impl Hosted {
     /// Follows the heads of all tenants and of these namespaces.
     pub(super) async fn follow(&self, with_ports: &[Name]) {
         if self.unload_after.is_some() || with_ports.len() > 1 {
-            let why = self.follow_watch(|| Ok(self.namespaces.client().watch_namespace_heads()?)).await;
+            let why = self.follow_watch(|| self.namespaces.store().watch_namespace_heads()).await;
             tracing::warn!(why, "can't watch all namespaces, so only those with a port are followed");
         }
         let follow_one = async |name| {
@@ -171,20 +173,20 @@ impl Hosted {
     }
 
     /// Returns why the cluster refuses the watch.
-    async fn follow_watch(&self, begin: impl Fn() -> Result<Watch, Error>) -> String {
+    async fn follow_watch(&self, begin: impl Fn() -> Items<WatchEvent>) -> String {
         loop {
             match self.hear(begin()).await {
                 Err(Error::Store(client::Error::NotDone { code: ErrorCode::Refused, message })) => return message,
                 Err(error) => tracing::debug!(%error, "watching the heads again"),
+                Ok(()) => {}
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn hear(&self, watch: Result<Watch, Error>) -> Result<std::convert::Infallible, Error> {
-        let mut watch = watch?;
-        loop {
-            let (key, value, version) = match watch.next().await? {
+    async fn hear(&self, mut watch: Items<WatchEvent>) -> Result<(), Error> {
+        while let Some(event) = watch.try_next().await? {
+            let (key, value, version) = match event {
                 WatchEvent::Present { key, value, version, .. } => (key, Some(value), version),
                 WatchEvent::Changed { key, value, version, .. } => (key, value, version),
                 WatchEvent::Watching | WatchEvent::Restarted { .. } => continue,
@@ -198,6 +200,7 @@ impl Hosted {
                 self.observe(&name, Head::decode(&name, Found { value, version }));
             }
         }
+        Ok(())
     }
 
     /// Loads and drops the namespaces of tenants.

@@ -16,7 +16,7 @@ use crate::machine::checks::{self, Shape};
 use crate::machine::{Claim, Draft, Identity, Rights, password_mark};
 use crate::namespace::{CALL_TIMEOUT, Memory, Namespace, Renewed, Rest};
 use crate::refusal::Refusal;
-use crate::storage::{Log, random};
+use crate::storage::Log;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,9 +71,9 @@ impl Service {
         Service {
             limits: Limits::new(log.name(), common.memory.traffic_bytes(), &common.pool),
             prefix: log.name().prefix(),
+            throttle: Throttle::new(common.company.clone(), log.new_id()),
             namespace: Namespace::start(log, common.memory.claim(), rest),
             counters: Arc::default(),
-            throttle: Throttle::new(common.company.clone()),
             access: common.access.clone(),
             logins: common.logins.clone(),
             passwords: tokio::sync::Mutex::default(),
@@ -255,7 +255,7 @@ impl Service {
             }
             Method::LeaseGrant => {
                 let LeaseGrantRequest { id, ttl } = request.decode()?;
-                let id = if id == 0 { random().cast_signed() } else { id };
+                let id = if id == 0 { self.namespace.new_id().cast_signed() } else { id };
                 self.write(call, false, move |draft, _| draft.grant(id, ttl)).await
             }
             Method::LeaseRevoke => {

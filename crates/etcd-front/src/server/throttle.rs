@@ -1,7 +1,7 @@
 //! Slows a namespace down: to the rates that the operator has set, and to its fair share of the front.
 
 use crate::refusal::Refusal;
-use crate::storage::{Settings, random};
+use crate::storage::Settings;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -77,9 +77,9 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn new(company: Arc<Company>) -> Throttle {
+    pub(super) fn new(company: Arc<Company>, id: u64) -> Throttle {
         let accounts = Mutex::new([Account { per_second: 0, paid_at: Instant::now() }; 2]);
-        Throttle { accounts, company, id: random(), under_way: [(); 2].map(|()| Semaphore::new(SHARED_CALLS_MAX)) }
+        Throttle { accounts, company, id, under_way: [(); 2].map(|()| Semaphore::new(SHARED_CALLS_MAX)) }
     }
 
     /// Charges requests and bytes, and returns how long they must wait. What `may_fail` is refused rather than delayed for long.
@@ -120,7 +120,7 @@ mod tests {
     /// Guards against a flood that gets more than its rate, and against refused calls that count.
     #[tokio::test(start_paused = true)]
     async fn calls_beyond_the_rate_wait_and_are_then_refused() {
-        let throttle = Throttle::new(Arc::new(Company::new()));
+        let throttle = Throttle::new(Arc::new(Company::new()), 1);
         let settings = Settings { requests_per_second: 10, ..Settings::default() };
         let flood =
             |settings| (0..1000).filter_map(|_| throttle.charge(settings, [1, 9], true).ok()).collect::<Vec<_>>();
@@ -136,7 +136,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_busy_namespace_waits_only_beside_others() {
         let company = Arc::new(Company::new());
-        let [busy, quiet] = [(); 2].map(|()| Throttle::new(company.clone()));
+        let [busy, quiet] = [1, 2].map(|id| Throttle::new(company.clone(), id));
         let flood = async || {
             let (began, mut permits) = (Instant::now(), Vec::new());
             for _ in 0..=SHARED_CALLS_MAX {

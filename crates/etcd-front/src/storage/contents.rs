@@ -7,7 +7,6 @@ use super::head::{Head, Position, Settings};
 use super::log::{Precedence, Swap};
 use super::name::{HEAD, Name};
 use super::namespaces::{Namespaces, Summary};
-use super::revisions;
 use crate::blocking;
 use crate::machine::{Replay, State, read_snapshot};
 use bytes::Bytes;
@@ -113,7 +112,7 @@ impl Namespaces {
         let head = self.log(name).head().await?;
         if head.revision > 1 {
             // P36 (etcd namespaces): no revision is used twice.
-            let after = revisions::unused_after(head.revision.max(state.revision));
+            let after = self.log(name).unused_revision_after(head.revision.max(state.revision));
             state = blocking::run(move || state.rewritten_after(after)).await;
         }
         let is_unchanged = |now: &Head| now.used_bytes == 0 && now.end == head.end;
@@ -128,7 +127,7 @@ impl Namespaces {
     pub async fn rewind(&self, name: &Name, contents: &Contents) -> Result<Summary, Error> {
         loop {
             let (head, state) = (self.log(name).head().await?, contents.0.clone());
-            let after = revisions::unused_after(head.revision.max(state.revision));
+            let after = self.log(name).unused_revision_after(head.revision.max(state.revision));
             let state = blocking::run(move || state.rewritten_after(after)).await;
             if let Some(summary) = self.install(name, &head, state, None, |now| now.revision < after).await? {
                 return Ok(summary);

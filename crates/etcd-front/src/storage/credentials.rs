@@ -32,8 +32,8 @@ impl Namespaces {
             if let Some(stored) = self.stored_authority().await? {
                 return decode(&stored);
             }
-            let new = TenantAuthority::create(tls::now_s()).map_err(unusable)?;
-            self.client().put(AUTHORITY, new.to_pem(), Condition::Absent).await?;
+            let new = TenantAuthority::create(self.store().calendar_ms() / 1000).map_err(unusable)?;
+            self.store().put(AUTHORITY.into(), new.to_pem().into(), Condition::Absent).await?;
         }
     }
 
@@ -42,7 +42,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Store`].
     pub async fn stored_authority(&self) -> Result<Option<Bytes>, Error> {
-        Ok(self.client().get(AUTHORITY).await?.map(|found| found.value))
+        Ok(self.store().get(AUTHORITY.into()).await?.map(|found| found.value))
     }
 
     /// Makes a backup's authority this cluster's, unless tenants depend on the present one. Those of namespaces that
@@ -66,7 +66,7 @@ impl Namespaces {
         {
             return Ok(false);
         }
-        self.client().put(AUTHORITY, stored, Condition::None).await?;
+        self.store().put(AUTHORITY.into(), stored, Condition::None).await?;
         Ok(true)
     }
 
@@ -75,7 +75,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Credentials`], [`Error::Missing`], [`Error::Store`].
     pub async fn admit(&self, name: &Name, credential: &Credential) -> Result<Summary, Error> {
-        let now_s = tls::now_s();
+        let now_s = self.store().calendar_ms() / 1000;
         self.try_change(name, |head| {
             if head.credentials.is_none() && head.settings.keep_revisions == 0 {
                 head.settings.keep_for_s.get_or_insert(TENANTS_KEEP_FOR_S);

@@ -30,8 +30,3 @@ pub enum Error {
     #[error("can't copy from {url}: {why}")]
     Source { url: String, why: String },
 }
-
-/// A number from 1 to 2^63 - 1, which fits every kind of ID.
-pub(crate) fn random() -> u64 {
-    (getrandom::u64().expect("the client library has used random numbers before") >> 1).max(1)
-}

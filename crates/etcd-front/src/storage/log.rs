@@ -1,17 +1,19 @@
 //! Reads and writes the keys of one namespace. P36 (etcd namespaces) explains why several fronts can do that at once.
 
-use super::error::{Error, random};
+use super::error::Error;
 use super::head::{Checkpoint, Head, Position};
 use super::name::{CONTENDED, HEAD, Name, TURNS};
+use super::revisions;
 use super::turns::Turn;
 use crate::machine::{Change, Replay, State};
 use bytes::Bytes;
-use client::{Client, Found, ScanOptions, TransactionBuilder, Watch, WatchFrom, WatchTarget};
-use futures::{StreamExt, stream};
+use client::{Found, ScanOptions, WatchEvent};
+use futures::{StreamExt, TryStreamExt, stream};
 use std::pin::pin;
+use store::{Items, Store};
 use tokio::sync::mpsc;
 use types::limits::VALUE_BYTES_MAX;
-use types::{Condition, OperationResult};
+use types::{Condition, OperationResult, Transaction, TransactionOperation};
 
 /// How many slots are read at once, and about how many bytes.
 const READS_MAX: u64 = 32;
@@ -21,7 +23,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
-    client: Client,
+    store: Store,
     name: Name,
 }
 
@@ -53,9 +55,13 @@ pub(crate) enum Gap {
     Mismatch,
 }
 
+fn put(key: String, value: Bytes) -> TransactionOperation {
+    TransactionOperation::Put { key: key.into(), value }
+}
+
 impl Log {
-    pub(crate) fn new(client: Client, name: Name) -> Log {
-        Log { client, name }
+    pub(crate) fn new(store: Store, name: Name) -> Log {
+        Log { store, name }
     }
 
     pub(crate) fn name(&self) -> &Name {
@@ -63,7 +69,17 @@ impl Log {
     }
 
     pub(crate) fn cluster(&self) -> String {
-        self.client.view().cluster.to_string()
+        self.store.cluster().to_string()
+    }
+
+    /// A number from 1 to 2^63 - 1, which fits every kind of ID.
+    pub(crate) fn new_id(&self) -> u64 {
+        (self.store.random() >> 1).max(1)
+    }
+
+    /// A revision that no client has seen, if the last known one is `revision`.
+    pub(crate) fn unused_revision_after(&self, revision: i64) -> i64 {
+        revisions::unused_at(revision, self.store.calendar_ms())
     }
 
     fn key(&self, path: &str) -> String {
@@ -79,7 +95,7 @@ impl Log {
     }
 
     pub(super) async fn stored_head(&self) -> Result<Option<Found>, Error> {
-        Ok(self.client.get(self.key(HEAD)).await?)
+        Ok(self.store.get(self.key(HEAD).into()).await?)
     }
 
     /// Also that of a removed namespace.
@@ -92,43 +108,47 @@ impl Log {
         self.any_head().await?.filter(|head| !head.is_removed).ok_or_else(|| Error::Missing(self.name.clone()))
     }
 
-    pub(crate) fn watch_head(&self) -> Result<Watch, Error> {
-        Ok(self.client.watch(WatchTarget::Key(self.key(HEAD).into()), WatchFrom::Current)?)
+    pub(crate) fn watch_head(&self) -> Items<WatchEvent> {
+        self.store.watch_key(self.key(HEAD).into())
     }
 
     pub(crate) fn wait_in_line(&self) -> Turn {
-        Turn::join(self.client.clone(), self.key(TURNS))
+        Turn::join(self.store.clone(), self.key(TURNS).into())
     }
 
     /// A transaction that counts only while the head is as it was read.
-    fn if_head(&self, stored: Option<&Found>) -> TransactionBuilder<'_> {
+    fn if_head(&self, stored: Option<&Found>) -> Transaction {
         // P36 (etcd namespaces): the condition is on the head. Slots can't tell, because old ones are deleted.
-        match stored {
-            Some(stored) => self.client.transaction().if_value(self.key(HEAD), stored.value.clone()),
-            None => self.client.transaction().if_absent(self.key(HEAD)),
-        }
+        let condition = match stored {
+            Some(stored) => Condition::Value(stored.value.clone()),
+            None => Condition::Absent,
+        };
+        Transaction { conditions: vec![(self.key(HEAD).into(), condition)], ..Transaction::default() }
     }
 
     /// Stores a head that this version can't read. Returns `false` if the present one is not `stored` any more.
     pub(super) async fn put_head(&self, stored: Option<&Found>, value: Bytes) -> Result<bool, Error> {
-        Ok(self.if_head(stored).put(self.key(HEAD), value).commit().await?.succeeded)
+        let swap = Transaction { then: vec![put(self.key(HEAD), value)], ..self.if_head(stored) };
+        Ok(self.store.transact(swap).await?.succeeded)
     }
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
     pub(crate) async fn swap(&self, mut head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
         let (mut swap, mut slots) = (self.if_head(head.stored.as_ref()), Vec::new());
         if precedence == Precedence::Ordinary {
-            swap = swap.if_absent(self.key(TURNS));
+            swap.conditions.push((self.key(TURNS).into(), Condition::Absent));
         }
         for piece in changes.chunks(VALUE_BYTES_MAX) {
             head.end = head.end.after(piece);
-            slots.push((self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
+            slots.push(put(self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
         }
-        head.complete(tls::now_s());
+        head.complete(self.store.calendar_ms() / 1000);
         let value = head.encode();
-        swap = swap.put(self.key(HEAD), value.clone()).delete(self.key(CONTENDED));
-        swap = slots.into_iter().fold(swap, |swap, (key, piece)| swap.put(key, piece));
-        let outcome = swap.otherwise().put(self.key(CONTENDED), "").commit().await?;
+        swap.then.push(put(self.key(HEAD), value.clone()));
+        swap.then.push(TransactionOperation::Delete { key: self.key(CONTENDED).into() });
+        swap.then.extend(slots);
+        swap.otherwise.push(put(self.key(CONTENDED), Bytes::new()));
+        let outcome = self.store.transact(swap).await?;
         match outcome.results[..] {
             _ if !outcome.succeeded => Ok(Swap::Lost),
             [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
@@ -181,7 +201,7 @@ impl Log {
         key_of: impl Fn(u64) -> String,
         now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
-        let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.client.get(key_of(slot)));
+        let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.store.get(key_of(slot).into()));
         let slot_bytes = end.bytes_after(position) / end.slot.saturating_sub(position.slot).max(1);
         let at_once = (READ_BYTES / slot_bytes.max(1)).clamp(1, READS_MAX) as usize;
         let mut batches = pin!(reads.buffered(at_once).ready_chunks(at_once));
@@ -211,17 +231,17 @@ impl Log {
                 }
             }
         });
-        let mut checkpoint = Checkpoint { at, nonce: random(), end: Position::default() };
+        let mut checkpoint = Checkpoint { at, nonce: self.new_id(), end: Position::default() };
         let prefix = self.checkpoint_prefix(id, &checkpoint);
         while let Some(bytes) = encoded.recv().await.map(Bytes::from) {
             for chunk in bytes.chunks(VALUE_BYTES_MAX) {
                 checkpoint.end = checkpoint.end.after(chunk);
                 let key = format!("{prefix}{:08x}", checkpoint.end.slot);
-                self.client.put(key, bytes.slice_ref(chunk), Condition::None).await?;
+                self.store.put(key.into(), bytes.slice_ref(chunk), Condition::None).await?;
             }
             // A removal may have passed these chunks already.
             if self.any_head().await?.is_none_or(|head| head.is_removed || head.id != id) {
-                self.delete_all(self.client.transaction(), &prefix, |_| Some(true)).await?;
+                self.delete_all(Transaction::default(), &prefix, |_| Some(true)).await?;
                 return Err(Error::Missing(self.name.clone()));
             }
         }
@@ -236,10 +256,10 @@ impl Log {
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
         let is_replaced = |key: &Bytes| (key < later.as_bytes()).then(|| !key.starts_with(current.as_bytes()));
-        self.delete_all(self.client.transaction(), &self.key(&checkpoints), is_replaced).await?;
+        self.delete_all(Transaction::default(), &self.key(&checkpoints), is_replaced).await?;
         let needed = self.slot_key(head.id, at.slot + 1);
         let is_covered = |key: &Bytes| (key < needed.as_bytes()).then_some(true);
-        self.delete_all(self.client.transaction(), &self.key(&log), is_covered).await.map(drop)
+        self.delete_all(Transaction::default(), &self.key(&log), is_covered).await.map(drop)
     }
 
     /// Deletes all keys but the head, for as long as that is `stored`. Returns how many there were.
@@ -251,21 +271,21 @@ impl Log {
     /// Deletes the keys with a prefix that are `chosen`, until that gives `None` or the conditions of `guarded` fail.
     async fn delete_all(
         &self,
-        guarded: TransactionBuilder<'_>,
+        guarded: Transaction,
         prefix: &str,
         chosen: impl Fn(&Bytes) -> Option<bool>,
     ) -> Result<usize, Error> {
         let options = ScanOptions { prefix: prefix.to_owned().into(), keys_only: true, ..ScanOptions::default() };
-        let (mut scan, mut keys, mut count, mut has_ended) = (self.client.scan(options), Vec::new(), 0, false);
+        let (mut scan, mut keys, mut count, mut has_ended) = (self.store.scan(options), Vec::new(), 0, false);
         while !has_ended {
-            match scan.next().await?.and_then(|item| Some((chosen(&item.key)?, item.key))) {
+            match scan.try_next().await?.and_then(|item| Some((chosen(&item.key)?, item.key))) {
                 Some((is_chosen, key)) => keys.extend(is_chosen.then_some(key)),
                 None => has_ended = true,
             }
             if keys.len() == DELETES_MAX || (has_ended && !keys.is_empty()) {
                 count += keys.len();
-                let deletion = keys.drain(..).fold(guarded.clone(), TransactionBuilder::delete);
-                has_ended |= !deletion.commit().await?.succeeded;
+                let then = keys.drain(..).map(|key| TransactionOperation::Delete { key }).collect();
+                has_ended |= !self.store.transact(Transaction { then, ..guarded.clone() }).await?.succeeded;
             }
         }
         Ok(count)

@@ -16,12 +16,11 @@ mod head;
 mod log;
 mod name;
 mod namespaces;
-pub(crate) mod revisions;
+mod revisions;
 mod turns;
 
 pub use contents::Contents;
 pub use error::Error;
-pub(crate) use error::random;
 pub(crate) use head::{Checkpoint, Head, Position};
 pub use head::{Credential, Settings};
 pub(crate) use log::{Gap, Log, Precedence, Swap};

@@ -1,21 +1,22 @@
 //! Creates, lists, changes, removes and brings back namespaces. No front has to run for that.
 
-use super::error::{Error, random};
+use super::error::Error;
 use super::head::{Credential, Head, Settings};
 use super::log::{Log, Precedence, Swap};
 use super::name::{Name, Part};
-use super::revisions;
 use crate::machine::{Change, Kind};
 use bytes::Bytes;
-use client::{Client, Found, ScanOptions};
+use client::{Found, ScanOptions};
+use futures::TryStreamExt;
 use std::collections::BTreeMap;
+use store::Store;
 use types::namespaces::ROOT;
 use types::{PartitionId, Seq};
 
 /// The namespaces of a cluster.
 #[derive(Clone, Debug)]
 pub struct Namespaces {
-    client: Client,
+    store: Store,
 }
 
 /// A namespace, as operators see it.
@@ -37,12 +38,12 @@ impl Summary {
 }
 
 impl Namespaces {
-    pub fn new(client: Client) -> Namespaces {
-        Namespaces { client }
+    pub fn new(store: impl Into<Store>) -> Namespaces {
+        Namespaces { store: store.into() }
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
     }
 
     /// # Errors
@@ -52,18 +53,18 @@ impl Namespaces {
     }
 
     pub(crate) fn log(&self, name: &Name) -> Log {
-        Log::new(self.client.clone(), name.clone())
+        Log::new(self.store.clone(), name.clone())
     }
 
     /// # Errors
     /// [`Error::Exists`], [`Error::Store`].
     pub async fn create(&self, name: &Name, settings: Settings) -> Result<Summary, Error> {
         let log = self.log(name);
-        let (mut head, mut changes) = (Head::new(random(), log.cluster(), settings), Vec::new());
+        let (mut head, mut changes) = (Head::new(log.new_id(), log.cluster(), settings), Vec::new());
         if let Some(removed) = self.vacancy(name).await? {
             log.erase(removed.stored.as_ref()).await?;
             // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
-            (head.revision, head.stored) = (revisions::unused_after(removed.revision), removed.stored);
+            (head.revision, head.stored) = (log.unused_revision_after(removed.revision), removed.stored);
             Change::new(head.revision, Kind::Begin(head.revision)).append_to(&mut changes);
         }
         match log.swap(head, changes.into(), Precedence::First).await? {
@@ -134,7 +135,7 @@ impl Namespaces {
         loop {
             let stored = log.stored_head().await?.ok_or_else(|| Error::Missing(name.clone()))?;
             let mut head = match Head::decode(name, stored.clone()) {
-                Err(Error::Damaged(..)) => Head::new(random(), log.cluster(), Settings::default()),
+                Err(Error::Damaged(..)) => Head::new(log.new_id(), log.cluster(), Settings::default()),
                 head => head?,
             };
             if head.is_removed {
@@ -197,7 +198,7 @@ impl Namespaces {
     /// [`Error::Store`].
     pub async fn skip_revisions(&self, partitions: &[PartitionId]) -> Result<(), Error> {
         for Summary { name, .. } in self.list().await?.into_iter().flatten() {
-            if partitions.contains(&self.client.view().partition_of(name.prefix().as_bytes())) {
+            if partitions.contains(&self.store.partitions().partition_of(name.prefix().as_bytes())) {
                 self.change(&name, |head| head.cluster.clear()).await?;
             }
         }
@@ -209,8 +210,8 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Store`].
     pub async fn any_key(&self) -> Result<Option<Bytes>, Error> {
-        let mut keys = self.client.scan(ScanOptions { prefix: ROOT.into(), keys_only: true, ..Default::default() });
-        while let Some(item) = keys.next().await? {
+        let mut keys = self.store.scan(ScanOptions { prefix: ROOT.into(), keys_only: true, ..Default::default() });
+        while let Some(item) = keys.try_next().await? {
             match Name::of_key(&item.key) {
                 Some((_, Part::Hint)) => {}
                 Some((name, Part::Head)) if !self.exists(&name).await? => {}
@@ -226,7 +227,7 @@ impl Namespaces {
     /// [`Error::Store`].
     pub async fn list(&self) -> Result<Vec<Result<Summary, Error>>, Error> {
         let mut all = BTreeMap::new();
-        for (key, stored) in self.client.namespace_heads().await? {
+        for (key, stored) in self.store.namespace_heads().await? {
             let Some((name, _)) = Name::of_key(&key) else { continue };
             match Head::decode(&name, stored) {
                 Ok(head) if head.is_removed => {}

@@ -3,7 +3,6 @@
 //! Their number is unknown. So the next one follows from the calendar, and grows faster than any namespace is written.
 
 use crate::machine::NUMBER_MAX;
-use std::time::SystemTime;
 use types::limits::numbers_unused_at;
 
 /// APISIX writes numbers with 14 digits.
@@ -17,11 +16,7 @@ const PER_MILLISECOND: i64 = 65;
 const JUMP_MIN: i64 = 1 << 32;
 
 /// A revision that no client has seen, if the last known one is `revision`.
-pub(crate) fn unused_after(revision: i64) -> i64 {
-    unused_at(revision, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
-}
-
-fn unused_at(revision: i64, now_ms: u64) -> i64 {
+pub(crate) fn unused_at(revision: i64, now_ms: u64) -> i64 {
     let age_ms = now_ms.saturating_sub(FIRST_MS).min((CALENDAR_MAX / PER_MILLISECOND).cast_unsigned()).cast_signed();
     match age_ms * PER_MILLISECOND {
         by_calendar if by_calendar > revision => by_calendar,

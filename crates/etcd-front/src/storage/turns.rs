@@ -4,10 +4,11 @@
 //! is alive by counting up, and the others drop it from the list when it stops. The line is only about progress: a writer that has
 //! lost its place, or a front of version 0.3 that knows no line, still can't commit on an old head.
 
-use super::error::random;
-use client::{Client, DeleteOutcome, Error, PutOutcome};
+use bytes::Bytes;
+use client::{DeleteOutcome, Error, PutOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use store::Store;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -37,9 +38,10 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    pub(super) fn join(client: Client, key: String) -> Turn {
+    pub(super) fn join(store: Store, key: Bytes) -> Turn {
         let ((announce, is_first), (stays, leaves)) = (watch::channel(false), oneshot::channel());
-        let waiter = Waiter { client, key, id: random(), beaten_at: Instant::now(), others: Others::default() };
+        let waiter =
+            Waiter { id: store.random() >> 1, store, key, beaten_at: Instant::now(), others: Others::default() };
         Turn { is_first, stays, task: tokio::spawn(waiter.run(announce, leaves)) }
     }
 
@@ -56,8 +58,8 @@ impl Turn {
 }
 
 struct Waiter {
-    client: Client,
-    key: String,
+    store: Store,
+    key: Bytes,
     id: u64,
     beaten_at: Instant,
     others: Others,
@@ -84,23 +86,23 @@ impl Waiter {
     /// Returns the line, or `None` if another writer has changed it meanwhile.
     async fn update(&mut self, stays: bool) -> Result<Option<Line>, Error> {
         let began = Instant::now();
-        let found = self.client.get(self.key.clone()).await?;
+        let found = self.store.get(self.key.clone()).await?;
         let before = found.as_ref().map(|found| decode(&found.value)).unwrap_or_default();
         let mut line = self.others.alive(&before, Instant::now());
         match line.iter_mut().find(|(id, _)| *id == self.id) {
             _ if !stays => line.retain(|(id, _)| *id != self.id),
             Some((_, count)) => *count = count.wrapping_add(u64::from(self.beaten_at.elapsed() >= BEAT_EVERY)),
-            None => line.push((self.id, random())),
+            None => line.push((self.id, self.store.random() >> 1)),
         }
         if line == before {
             return Ok(Some(line));
         }
         let (key, condition) = (self.key.clone(), found.map_or(Condition::Absent, |it| Condition::Version(it.version)));
         let is_written = if line.is_empty() {
-            self.client.delete(key, condition).await.map(|outcome| matches!(outcome, DeleteOutcome::Done(_)))
+            self.store.delete(key, condition).await.map(|outcome| matches!(outcome, DeleteOutcome::Done(_)))
         } else {
             let value = serde_json::to_vec(&line).expect("a line has only numbers");
-            self.client.put(key, value, condition).await.map(|outcome| matches!(outcome, PutOutcome::Done(_)))
+            self.store.put(key, value.into(), condition).await.map(|outcome| matches!(outcome, PutOutcome::Done(_)))
         };
         self.others.slowest_update = self.others.slowest_update.max(began.elapsed());
         let is_written = is_written?;

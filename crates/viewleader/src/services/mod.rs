@@ -79,6 +79,8 @@ pub(crate) struct LeadersService {
     channels: MemberChannels,
     activations: ActivationBatcher,
     recent_views: RecentViews,
+    /// P41 (continuous backup): random, so that no other start has the same number, not even one from a copy of the directory.
+    process: u64,
     tickets: Arc<Mutex<OrderTickets>>,
     /// Held while an operator's order is carried out.
     one_order: Arc<tokio::sync::Mutex<()>>,
@@ -108,6 +110,7 @@ impl LeadersService {
         stopping: CancellationToken,
     ) -> Result<LeadersService, Error> {
         Ok(LeadersService {
+            process: group.network().random()?.max(1),
             tickets: Arc::new(Mutex::new(OrderTickets::new(group.network().random()?))),
             one_order: Arc::default(),
             activations: ActivationBatcher::start(group.clone()),

@@ -41,6 +41,7 @@ impl LeadersService {
         let state = self.group.state().borrow().clone();
         let mut reply = v1::GetViewReply {
             server_time_ms: self.environment.calendar().now_ms(),
+            process: self.process,
             recovered_at: state.recovered_at().0,
             member_addresses: self.group.addresses().into_values().collect(),
             ..Default::default()

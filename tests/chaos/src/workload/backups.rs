@@ -215,11 +215,11 @@ impl BackupWorkload {
     async fn follow(&self, worker: &WorkloadClient) -> Result<(), archive::Error> {
         let leaders = Leaders::through(worker.connector.clone(), &worker.viewleaders)?;
         let follower = Follower {
-            client: Client::connect_through(leaders.clone(), Options::default()).await?,
-            leaders,
+            store: Client::connect_through(leaders, Options::default()).await?.into(),
             target: self.target(),
-            setup: Box::new(|| async { Ok(String::new()) }.boxed_local()),
-            keep: KEEP,
+            setup: |_| async { Ok(String::new()) }.boxed_local(),
+            keep: None,
+            keep_by_default: KEEP,
             every: EVERY,
             progress: Default::default(),
         };

@@ -44,5 +44,5 @@ fn check(input: &[u8]) {
     head.end = head.end.after(input);
     head.complete(1 << 30);
     std::hint::black_box((head.excess(), head.is_full(), head.compactions(&Default::default()).count()));
-    assert!((head.revision..=NUMBER_MAX).contains(&revisions::unused_after(head.revision)));
+    assert!((head.revision..=NUMBER_MAX).contains(&revisions::unused_at(head.revision, 1_800_000_000_000)));
 }

@@ -95,7 +95,7 @@ pub(super) async fn run(
     }
     let [ca, certificate, key] = paths.map(|path| path.display().to_string());
     let shown = if endpoints.is_empty() { "https://HOST:PORT".to_owned() } else { endpoints.join(",") };
-    let [quoted_ca, quoted_certificate, quoted_key] = [&ca, &certificate, &key].map(|path| quoted(path));
+    let [quoted_ca, quoted_certificate, quoted_key] = [&ca, &certificate, &key].map(|path| output::shell_word(path));
     let etcdctl = format!("--endpoints {shown} --cacert {quoted_ca} --cert {quoted_certificate} --key {quoted_key}");
     let mut fields = as_json(&credential);
     for (name, value) in
@@ -108,12 +108,6 @@ pub(super) async fn run(
         credential.id, flags.name
     );
     print(globals.output, || text, || fields, || vec![etcdctl])
-}
-
-/// For a shell.
-fn quoted(path: &str) -> String {
-    let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
-    if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Empty if the viewleaders don't answer.

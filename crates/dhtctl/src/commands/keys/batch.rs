@@ -3,7 +3,6 @@
 //! The lines are spread over lanes by their keys, and each lane works through its lines in order. So a `get` sees the `put`
 //! before it. The results are printed in the order of the lines.
 
-use crate::commands::transfer::key_lines::LINE_BYTES_MAX;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers;
@@ -14,6 +13,7 @@ use clap::Args;
 use client::{Client, DeleteOutcome, Error, Found};
 use daemon::input::{self, TextLines};
 use daemon::{Exit, Failure};
+use restore::key_lines::LINE_BYTES_MAX;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};

@@ -1,6 +1,6 @@
 //! The times of a backup's points, as people write and read them. All numbers are milliseconds since 1970.
 
-use chrono::{DateTime, Days, Local, LocalResult, NaiveDate, NaiveTime, SecondsFormat, TimeZone};
+use chrono::{DateTime, Days, Local, LocalResult, NaiveDate, NaiveTime, TimeZone};
 
 const ADVICE: &str = "write it as 2026-03-01T14:02:00Z, '2026-03-01 14:02', 'yesterday 14:02', 14:02 or '10m ago'";
 
@@ -41,12 +41,6 @@ fn local<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Result<i64, String
         _ => Err("the clocks were changed at that time; write it with its offset, as in 2026-10-25T02:30:00+02:00"
             .to_owned()),
     }
-}
-
-/// In local time. `--at` takes it, and chooses the same point.
-pub(super) fn text(time_ms: u64) -> String {
-    let time = DateTime::from_timestamp_millis(time_ms.try_into().unwrap_or(i64::MAX)).unwrap_or_default();
-    time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 pub(super) fn now_ms() -> u64 {

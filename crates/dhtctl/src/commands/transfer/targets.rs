@@ -1,6 +1,6 @@
 //! Where a backup goes or comes from, for `backup` and `restore`.
 
-use crate::connection::client_errors::to_failure;
+use crate::connection::client_errors::{namespace_failure, to_failure};
 use archive::{Error, Key, Target};
 use daemon::{Exit, Failure, input};
 use std::io::Read;
@@ -26,7 +26,8 @@ pub(super) fn open(target: &Path, key_file: Option<&Path>) -> Result<Target, Fai
     let key = key_file.map(|path| {
         read_key(path).map_err(|why| Failure::usage(format!("cannot use the key in {}: {why}", path.display())))
     });
-    Target::new(target, key.transpose()?).map_err(|error| failure(&target.display().to_string(), error))
+    Target::new(target, key.transpose()?)
+        .map_err(|error| failure(&target.to_string_lossy().escape_debug().to_string(), error))
 }
 
 pub(super) fn failure(target: &str, error: Error) -> Failure {
@@ -43,4 +44,18 @@ pub(super) fn failure(target: &str, error: Error) -> Failure {
         }
     };
     Failure::new(exit, format!("{target}: {error}"))
+}
+
+pub(super) fn restore_failure(error: restore::Error) -> Failure {
+    match error {
+        restore::Error::Store(error) => to_failure(error),
+        restore::Error::Namespace(error) => namespace_failure(error),
+        restore::Error::Archive { target, error } => failure(&target, error),
+        restore::Error::Other(failure) => failure,
+        restore::Error::Unfinished { cause, what, .. } => {
+            let Failure { exit, message } = restore_failure(*cause);
+            Failure::new(exit, format!("{message}; {what} may be partly restored"))
+        }
+        restore::Error::OtherPointUnfinished { .. } => Failure::new(Exit::Denied, error.to_string()),
+    }
 }

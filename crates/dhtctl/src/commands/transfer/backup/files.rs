@@ -12,12 +12,9 @@
 //! partition's values are read again from the start. If that happens after step 2, the new values are too new, and the
 //! backup asks for another instant.
 
-use super::manifest::Manifest;
 use super::partition_files::PartitionFiles;
-use super::setup::Setup;
-use crate::commands::transfer::key_lines::KeyLine;
 use crate::commands::transfer::moments;
-use crate::connection::admin::Admin;
+use crate::commands::transfer::terminal_operator::TerminalOperator;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output;
@@ -25,6 +22,9 @@ use crate::terminal::progress::Progress;
 use bytesize::ByteSize;
 use client::{Client, Cursor, Watch, WatchEvent, WatchFrom, WatchTarget};
 use daemon::{Exit, Failure};
+use restore::Setup;
+use restore::key_lines::KeyLine;
+use restore::manifest::Manifest;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -50,7 +50,7 @@ pub(super) async fn run(globals: &GlobalFlags, directory: PathBuf, cluster: Clus
     let (positions, time_ms) = copy.until_one_instant(&client).await?;
     let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
     let mut setup =
-        Setup::of_cluster(&Admin::new(globals, &cluster)?, &etcd_front::Namespaces::new(client.clone())).await?;
+        Setup::of_cluster(&client.clone().into(), &TerminalOperator::default()).await.map_err(to_failure)?;
     setup.time_ms = Some(time_ms);
     copy.progress.say("checking");
     let partitions = copy.files.finish(&positions)?;

@@ -3,11 +3,10 @@
 //! A single backup into a directory is made of [`files`] of JSON. All others are an [`archive`].
 
 mod files;
-pub(super) mod manifest;
 mod partition_files;
-pub(super) mod setup;
 
-use super::{moments, targets};
+use super::targets;
+use super::terminal_operator::TerminalOperator;
 use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -16,14 +15,12 @@ use archive::{Follower, Reader, Target};
 use clap::Args;
 use client::{Client, Leaders, Options, Reporter};
 use daemon::{Exit, Failure};
-use etcd_front::Namespaces;
 use futures::FutureExt;
+use restore::Setup;
 use serde_json::json;
-use setup::Setup;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::Duration;
-use types::ErrorCode;
+use store::Store;
 use types::health::Task;
 
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -48,7 +45,7 @@ pub(crate) struct BackupFlags {
     /// Keep the backup current until the command is stopped.
     #[arg(long)]
     follow: bool,
-    /// How far back points are kept. [default: 7d]
+    /// How far back points are kept. The archive remembers it. [default: what it remembers, or 7d]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = keep)]
     keep: Option<Duration>,
     /// The time between two points. [default: 5s]
@@ -79,43 +76,31 @@ fn every(text: &str) -> Result<Duration, String> {
 }
 
 async fn follower(leaders: Leaders, timeout: Duration, target: Target) -> Result<Follower, Failure> {
-    let client = Client::connect_through(leaders.clone(), Options { timeout }).await.map_err(to_failure)?;
-    let means = Rc::new((Admin::of(leaders.clone(), timeout), Namespaces::new(client.clone())));
-    let setup = move || {
-        let means = means.clone();
-        async move {
-            let setup = Setup::of_cluster(&means.0, &means.1).await.map_err(|Failure { exit, message }| {
-                let code = if exit == Exit::Denied { ErrorCode::Refused } else { ErrorCode::Unavailable };
-                client::Error::NotDone { code, message }
-            })?;
-            Ok(serde_json::to_string(&setup).expect("it has only numbers and text"))
-        }
-        .boxed_local()
+    let store = Store::from(Client::connect_through(leaders, Options { timeout }).await.map_err(to_failure)?);
+    let setup = |store: Store| {
+        async move { Ok(Setup::of_cluster(&store, &TerminalOperator::default()).await?.text()) }.boxed_local()
     };
-    Ok(Follower {
-        client,
-        leaders,
-        target,
-        setup: Box::new(setup),
-        keep: KEEP,
-        every: EVERY,
-        progress: Default::default(),
-    })
+    Ok(Follower { store, target, setup, keep: None, keep_by_default: KEEP, every: EVERY, progress: Default::default() })
 }
 
-/// For the playground. It runs until it fails.
-pub(crate) async fn follow_into(leaders: Leaders, directory: &Path) -> Result<(), Failure> {
+/// For the playground.
+pub(crate) async fn follow_into(
+    leaders: Leaders,
+    directory: &Path,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Failure> {
     let follower = follower(leaders, TIMEOUT, targets::open(directory, None)?).await?;
-    follower.follow(std::future::pending()).await.map_err(|error| targets::failure(follower.target.name(), error))
+    follower.follow(stop).await.map_err(|error| targets::failure(follower.target.name(), error))
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exit, Failure> {
     if flags.forget {
         return forget(globals, &flags).await;
-    } else if !flags.follow && flags.key_file.is_none() && !Target::is_url(&flags.target) {
-        return files::run(globals, flags.target, flags.cluster).await;
     }
     let target = targets::open(&flags.target, flags.key_file.as_deref())?;
+    if !flags.follow && !target.is_encrypted() && target.directory().is_some() {
+        return files::run(globals, flags.target, flags.cluster).await;
+    }
     let (name, leaders) = (target.name().to_owned(), globals.leaders(&flags.cluster)?);
     let follower = loop {
         match follower(leaders.clone(), globals.timeout, target.clone()).await {
@@ -128,9 +113,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     };
     let failed = |error| targets::failure(&name, error);
     if !flags.follow {
-        let time = moments::text(follower.once().await.map_err(failed)?);
+        let time = archive::time_text(follower.once().await.map_err(failed)?);
         let (partitions, (_, bytes)) =
-            (follower.client.view().partition_count.get(), Reader::open(target).await.map_err(failed)?.size().await);
+            (follower.store.partitions().get(), Reader::open(target).await.map_err(failed)?.size().await);
         return output::print(
             globals.output,
             || format!("backed up {partitions} partitions to {name}, {}, as of {time}", output::bytes(bytes)),
@@ -142,7 +127,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     if std::env::var_os("RUST_LOG").is_none() {
         daemon::logging::init(Some("warn,archive=info"), daemon::logging::LogFormat::Text)?;
     }
-    let follower = Follower { keep: flags.keep.unwrap_or(KEEP), every: flags.every.unwrap_or(EVERY), ..follower };
+    let follower = Follower { keep: flags.keep, every: flags.every.unwrap_or(EVERY), ..follower };
     let mut signal = Ok(());
     follower.follow(async { signal = daemon::shutdown::requested(false).await.map(drop) }).await.map_err(failed)?;
     signal.map(|()| Exit::Done).map_err(|error| {

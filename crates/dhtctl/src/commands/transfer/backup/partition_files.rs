@@ -3,10 +3,10 @@
 //! There may be thousands of partitions, so no file stays open. Lines are collected in memory, and all of them are appended to
 //! their files together.
 
-use super::manifest::{Partition, file_of};
-use crate::commands::transfer::key_lines::KeyLine;
 use client::Cursor;
 use daemon::Failure;
+use restore::key_lines::KeyLine;
+use restore::manifest::{Partition, file_of};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

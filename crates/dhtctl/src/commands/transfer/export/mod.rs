@@ -3,7 +3,6 @@
 mod partial_file;
 mod stopped;
 
-use crate::commands::transfer::key_lines::KeyLine;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Lines, counted};
@@ -13,6 +12,7 @@ use clap::Args;
 use client::{Client, Scan, ScanItem, ScanOptions};
 use daemon::{Exit, Failure};
 use partial_file::PartialFile;
+use restore::key_lines::KeyLine;
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::IsTerminal;

@@ -3,9 +3,9 @@
 //! It is called `NAME.partial`, and gets its name when it is complete. So the last complete export stays until there is a
 //! newer one. `NAME.partial.source` names the cluster and the prefix: continuing with other ones would leave out keys.
 
-use crate::commands::transfer::key_lines::{KeyLine, LINE_BYTES_MAX};
 use bytes::Bytes;
 use daemon::{Exit, Failure};
+use restore::key_lines::{KeyLine, LINE_BYTES_MAX};
 use std::fs::{File, TryLockError};
 use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -1,9 +1,9 @@
 //! `export --from-dir`: the keys in the data directories of stopped storage nodes.
 
-use crate::commands::transfer::key_lines::KeyLine;
 use crate::terminal::output::{self, counted};
 use bytes::Bytes;
 use daemon::{Exit, Failure};
+use restore::key_lines::KeyLine;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 use storaged::{StoppedNode, StoredKey, StoredKeys};

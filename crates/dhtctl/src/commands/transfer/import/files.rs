@@ -73,9 +73,9 @@ fn unpack<'a>(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> io
 mod tests {
     use super::super::sink::Found;
     use super::*;
-    use crate::commands::transfer::key_lines::KeyLine;
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use restore::key_lines::KeyLine;
     use std::io::Write;
 
     /// The keys, and all remarks.

@@ -1,9 +1,9 @@
 //! The formats in JSON: ours, etcd's and Consul's. Only one entry is in memory at a time.
 
 use super::sink::{Found, NOT_UTF8, Sink};
-use crate::commands::transfer::key_lines::{KeyLine, LINE_BYTES_MAX};
 use client::json::{encoded_bytes, from_base64, to_bytes};
 use daemon::input::TextLines;
+use restore::key_lines::{KeyLine, LINE_BYTES_MAX};
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;

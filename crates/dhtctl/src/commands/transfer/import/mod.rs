@@ -12,8 +12,7 @@ mod source;
 mod table;
 mod tally;
 
-use crate::commands::transfer::key_lines::KeyLine;
-use crate::commands::transfer::key_writer::{Existing, KeyWriter};
+use super::targets::restore_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format, counted};
 use clap::Args;
@@ -21,6 +20,8 @@ use client::Client;
 use daemon::{Exit, Failure};
 use etcd_front::Namespaces;
 use namespaces::{NamespaceImport, Verdict};
+use restore::key_lines::KeyLine;
+use restore::{Existing, KeyWriter};
 use serde_json::json;
 use sink::Found;
 use source::{Reading, Source, SourceFlags};
@@ -71,7 +72,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: ImportFlags) -> Result<Exi
         checked.map_err(|Failure { exit, message }| Failure::new(exit, message + "; nothing was imported"))?;
         tally = Tally::without_remarks();
     }
-    let writer = KeyWriter::new(client, Existing::Overwrite);
+    let writer = KeyWriter::new(client.into(), Existing::Overwrite);
     let mut pass = Pass::new(for_namespaces, Target::Cluster(writer), tally);
     pass.run(source.read()?).await.map_err(|Failure { exit, message }| {
         let advice = match pass.target.writer().filter(|writer| writer.written() > 0) {
@@ -128,7 +129,7 @@ impl Pass {
     async fn take_all(&mut self, Reading { mut found, progress }: Reading) -> Result<(), Failure> {
         loop {
             let next = match self.target.writer() {
-                Some(writer) => writer.continue_until(found.recv()).await?,
+                Some(writer) => writer.continue_until(found.recv()).await.map_err(restore_failure)?,
                 None => found.recv().await,
             };
             match next.ok_or_else(|| Failure::bug("the reader of an import has ended early"))? {
@@ -141,7 +142,7 @@ impl Pass {
                 Found::Remark(remark) => self.tally.remark(remark),
                 Found::End(outcome) => {
                     if let Some(writer) = self.target.writer() {
-                        writer.finish().await?;
+                        writer.finish().await.map_err(restore_failure)?;
                     }
                     return outcome;
                 }
@@ -161,7 +162,9 @@ impl Pass {
         }
         self.tally.add(&line.key, unit.map(|unit| (unit, number)));
         match &mut self.target {
-            Target::Cluster(writer) if matches!(verdict, Verdict::Write) => writer.write(number, line).await?,
+            Target::Cluster(writer) if matches!(verdict, Verdict::Write) => {
+                writer.write(number, line).await.map_err(restore_failure)?
+            }
             Target::Preview(Format::Raw, _) => output::write(line.to_line().as_bytes())?,
             Target::Preview(_, shown) if shown.len() < SHOWN_MAX => {
                 shown.push(format!("\n  {:.200}", line.to_line().trim_end()));

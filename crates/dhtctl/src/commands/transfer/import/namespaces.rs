@@ -1,10 +1,11 @@
 //! What an import does with the keys of etcd namespaces. Written over those of a namespace, they would undo its writes.
 
-use crate::commands::transfer::key_lines::KeyLine;
-use crate::commands::transfer::key_writer::KeyWriter;
+use crate::commands::transfer::targets::restore_failure;
 use crate::connection::client_errors::namespace_failure;
 use daemon::Failure;
 use etcd_front::{Name, Namespaces, Part};
+use restore::KeyWriter;
+use restore::key_lines::KeyLine;
 use std::collections::BTreeMap;
 
 /// Brings in the namespaces that don't exist.
@@ -66,7 +67,7 @@ impl NamespaceImport {
             (State::WithoutHead, Part::Head) => {
                 let mut state = State::Imported;
                 if let Some(writer) = writer {
-                    writer.finish().await?;
+                    writer.finish().await.map_err(restore_failure)?;
                     let imported = self.namespaces.import(&name, line.value.clone().unwrap_or_default()).await;
                     state = if imported.map_err(namespace_failure)? { State::Imported } else { State::Removed };
                 }

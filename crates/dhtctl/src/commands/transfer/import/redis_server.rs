@@ -1,11 +1,11 @@
 //! Reads the strings and hashes of a running Redis. It changes nothing there.
 
 use super::sink::{Found, Sink};
-use crate::commands::transfer::key_lines::KeyLine;
 use bytes::Bytes;
 use daemon::{Exit, Failure};
 use door::Database;
 use redis::{Connection, IntoConnectionInfo, RedisResult, Value, cmd, from_owned_redis_value, from_redis_value, pipe};
+use restore::key_lines::KeyLine;
 use std::time::Duration;
 use types::hash;
 use types::limits::{HASH_FIELDS_MAX, VALUE_BYTES_MAX};

@@ -1,7 +1,7 @@
 //! Where the readers of all formats put what they find.
 
-use crate::commands::transfer::key_lines::KeyLine;
 use daemon::Failure;
+use restore::key_lines::KeyLine;
 use tokio::sync::mpsc;
 
 /// No program can tell which of the many older encodings a file has.

@@ -1,8 +1,10 @@
 //! `restore --list` and `restore --check`. Neither needs a cluster.
 
-use super::files::check_files;
-use super::source::{Backup, GAP_MS};
-use crate::commands::transfer::{moments, targets};
+use crate::commands::transfer::targets;
+use crate::commands::transfer::terminal_operator::TerminalOperator;
+use archive::time_text;
+use restore::{Backup, check_files};
+const GAP_MS: u64 = 120_000;
 use crate::terminal::output::{self, Format, counted};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
@@ -19,7 +21,7 @@ fn ranges(points: &BTreeMap<u64, bool>) -> Vec<(u64, u64, usize)> {
 
 fn table(points: &BTreeMap<u64, bool>) -> String {
     let row = |(first_ms, last_ms, count): (u64, u64, usize)| {
-        vec![moments::text(first_ms), moments::text(last_ms), count.to_string()]
+        vec![time_text(first_ms), time_text(last_ms), count.to_string()]
     };
     match ranges(points) {
         ranges if ranges.is_empty() => "no point can be restored".to_owned(),
@@ -29,18 +31,19 @@ fn table(points: &BTreeMap<u64, bool>) -> String {
 
 pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failure> {
     let points = match backup {
-        Backup::Files(..) => backup.times_ms().await.into_iter().map(|time_ms| (time_ms, true)).collect(),
-        Backup::Archive(name, reader) => {
+        Backup::Files(_, manifest) => manifest.time_ms().into_iter().map(|time_ms| (time_ms, true)).collect(),
+        Backup::Archive(reader) => {
+            let name = reader.name();
             let points = reader.restorable().await.map_err(|error| targets::failure(name, error))?;
             reader.findings().await.text().iter().for_each(|findings| output::note(&format!("warning: {findings}")));
             points
         }
     };
     let is_timeless = points.is_empty() && matches!(backup, Backup::Files(..));
-    let times = || {
-        points.iter().filter(|(_, is_whole)| **is_whole).map(|(time_ms, _)| moments::text(*time_ms)).collect::<Vec<_>>()
-    };
-    let range = |(first_ms, last_ms, count)| json!({ "from": moments::text(first_ms), "to": moments::text(last_ms), "points": count });
+    let times =
+        || points.iter().filter(|(_, is_whole)| **is_whole).map(|(time_ms, _)| time_text(*time_ms)).collect::<Vec<_>>();
+    let range =
+        |(first_ms, last_ms, count)| json!({ "from": time_text(first_ms), "to": time_text(last_ms), "points": count });
     output::print(
         format,
         || if is_timeless { "it has one point, and doesn't tell its time".to_owned() } else { table(&points) },
@@ -52,11 +55,12 @@ pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failur
 pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failure> {
     let (text, mut fields, bytes) = match backup {
         Backup::Files(directory, manifest) => {
-            check_files(directory, manifest).await?;
+            check_files(directory, manifest, &TerminalOperator::default()).await?;
             let partitions = manifest.partitions.len();
             (format!("{partitions} partitions"), json!({ "partitions": partitions }), manifest.bytes())
         }
-        Backup::Archive(name, reader) => {
+        Backup::Archive(reader) => {
+            let name = reader.name();
             let failed = |error| targets::failure(name, error);
             let (findings, points) =
                 (reader.check().await.map_err(failed)?, reader.restorable().await.map_err(failed)?);
@@ -66,7 +70,7 @@ pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failu
                 findings.text().or(lack).or(points.is_empty().then(|| "its first copy is unfinished".to_owned()))
             {
                 let left =
-                    ranges(&points).last().map(|(_, last_ms, _)| format!(", the last at {}", moments::text(*last_ms)));
+                    ranges(&points).last().map(|(_, last_ms, _)| format!(", the last at {}", time_text(*last_ms)));
                 return Err(Failure::unavailable(format!(
                     "{name}: {why}; {} can be restored{}",
                     counted(whole, "point"),

@@ -1,38 +1,39 @@
-//! `restore`: brings back a [`whole`] backup into a new cluster, or a [`part`] of it into a running one.
+//! `restore`: brings back a whole backup into a new cluster, or a part of it into a running one. The crate [`restore`] has the rules.
 
-mod files;
 mod inspection;
-mod journal;
-mod part;
-mod source;
-mod whole;
+mod way_on;
 
-use super::moments;
+use super::terminal_operator::{TerminalOperator, describe};
+use super::{moments, targets};
+use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
-use crate::terminal::output;
+use crate::terminal::output::{self, Format, counted};
+use archive::time_text;
 use clap::{ArgGroup, Args};
+use client::Reporter;
 use daemon::{Exit, Failure};
 use etcd_front::Name;
-use part::Part;
-use serde_json::json;
-use source::Backup;
+use restore::{Backup, Changes, Error, Restore, RestoredCluster, RestoredNamespace};
+use serde_json::{Value, json};
 use std::path::PathBuf;
+use types::health::Task;
 
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("mode"))]
 #[command(
     after_help = "With --prefix or --namespace, the cluster may be in use. The command shows what would change, and asks.\n\n\
     Otherwise the cluster must have no keys, so that nothing is overwritten. It may have another number of nodes and partitions than \
-    the old one. Don't let clients in before the command has ended. If it is interrupted, run it again with the same backup and time. \
-    The users come last. From then on, commands need a token of the old cluster, or your certificate.\n\n\
+    the old one. Don't let clients in before the command has ended. The users come last. From then on, commands need a token of the old cluster, or your certificate.\n\n\
     A key with a TTL gets the time that it had left. Keys that depended on a lease are left out, because it has ended. \
-    Versions, revisions and fencing tokens never go back."
+    Versions, revisions and fencing tokens never go back.\n\n\
+    The command first reads all that it needs, and keeps most of it in TMPDIR. If it fails later, its error has the command that \
+    finishes the work."
 )]
 pub(crate) struct RestoreFlags {
     /// Where dhtctl backup has put it: a directory, or s3://BUCKET/PREFIX.
     #[arg(required_unless_present = "give_up")]
     backup: Option<PathBuf>,
-    /// Restore the last point up to this time: 2026-03-01T14:02:00Z, a local time such as 14:02, or '10m ago'. [default: the last]
+    /// Restore the last point up to this time: 2026-03-01T14:02:00Z, 14:02, '14:02 UTC', '10m ago', or Unix time. [default: the last]
     #[arg(long, value_name = "TIME", value_parser = moments::parse, conflicts_with_all = ["list", "check"])]
     at: Option<u64>,
     /// Restore only the keys with this prefix.
@@ -70,29 +71,102 @@ pub(crate) struct RestoreFlags {
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Exit, Failure> {
-    let Some(path) = &flags.backup else {
-        journal::give_up(globals.leaders(&flags.cluster)?).await?;
-        return output::print(globals.output, || "no restore is unfinished now".to_owned(), || json!({}), Vec::new);
-    };
+    let Some(path) = &flags.backup else { return give_up(globals, &flags.cluster).await };
     if flags.new_name.is_some() && flags.new_name == flags.namespace {
         return Err(Failure::usage("--as needs another name; to rewind the namespace in place, leave it out"));
     }
-    let backup = Backup::open(path, flags.key_file.as_deref()).await?;
+    let backup = Backup::open(targets::open(path, flags.key_file.as_deref())?).await.map_err(failure)?;
     if flags.list {
         return inspection::list(globals.output, &backup).await;
     } else if flags.check {
         return inspection::check(globals.output, &backup).await;
     }
+    let operator = TerminalOperator { is_confirmed: flags.yes };
+    let source = backup.at(flags.at, &operator).await.map_err(failure)?;
     // A single backup in files has nothing to choose from.
-    let has_choice = flags.at.is_some() || matches!(backup, Backup::Archive(..));
-    let source = backup.at(flags.at).await?;
-    if let Some(time_ms) = source.time_ms.filter(|_| has_choice) {
-        output::note(&format!("the point is {}", moments::text(time_ms)));
+    if let Some(time_ms) = source.time_ms().filter(|_| flags.at.is_some() || source.point_ms().is_some()) {
+        output::note(&format!("the point is {}", time_text(time_ms)));
     }
-    let part = Part { globals, cluster: &flags.cluster, source: &source, is_confirmed: flags.yes };
+    let restore =
+        Restore { store: globals.connect(&flags.cluster).await?.into(), source: &source, operator: &operator };
+    let point = source.time_ms().map(time_text);
     match (&flags.prefix, &flags.namespace) {
-        (Some(prefix), _) => Box::pin(part.prefix(prefix, flags.delete)).await,
-        (_, Some(name)) => Box::pin(part.namespace(name, flags.new_name.as_ref())).await,
-        (None, None) => Box::pin(whole::run(globals, flags.cluster.clone(), &source, flags.keys_only)).await,
+        (Some(prefix), _) => {
+            let changes = Box::pin(restore.prefix(prefix, flags.delete)).await.map_err(failure)?;
+            print_prefix(globals.output, prefix, &changes, point.as_deref())
+        }
+        (None, Some(name)) => {
+            let target = flags.new_name.as_ref().unwrap_or(name);
+            let restored = Box::pin(restore.namespace(name, target)).await.map_err(failure)?;
+            print_namespace(globals.output, target, &restored, point.as_deref())
+        }
+        (None, None) => {
+            let restored = Box::pin(restore.whole(flags.keys_only)).await.map_err(failure)?;
+            print_cluster(globals.output, &restored, point.as_deref())
+        }
     }
+}
+
+fn failure(error: Error) -> Failure {
+    let point_ms = match error {
+        Error::Unfinished { point_ms, .. } => point_ms,
+        Error::OtherPointUnfinished { point_ms } => Some(point_ms),
+        error => return targets::restore_failure(error),
+    };
+    let Failure { exit, message } = targets::restore_failure(error);
+    Failure::new(exit, format!("{message}; to finish it, run: {}", way_on::command(point_ms)))
+}
+
+/// Lets the cluster forget an unfinished restore.
+async fn give_up(globals: &GlobalFlags, cluster: &ClusterFlags) -> Result<Exit, Failure> {
+    let reporter = Reporter::new(globals.leaders(cluster)?, Task::RESTORE, "");
+    reporter.leave(vec![Task::new(Task::RESTORE, "").done()]).await.map_err(to_failure)?;
+    output::print(globals.output, || "no restore is unfinished now".to_owned(), || json!({}), Vec::new)
+}
+
+fn changes_json(changes: &Changes, point: Option<&str>) -> Value {
+    json!({
+        "point": point, "restored": changes.restored(), "deleted": changes.deleted.count, "kept": changes.kept.count,
+        "left_out": changes.of_leases.count, "unchanged": changes.unchanged,
+    })
+}
+
+fn print_prefix(format: Format, prefix: &str, changes: &Changes, point: Option<&str>) -> Result<Exit, Failure> {
+    if changes.is_empty() {
+        output::note(&format!("nothing would change in the prefix {prefix:?}:\n{}", describe(changes)));
+    }
+    output::print(
+        format,
+        || format!("restored {}, and deleted {}", counted(changes.restored(), "key"), changes.deleted.count),
+        || changes_json(changes, point),
+        || vec![changes.restored().to_string()],
+    )
+}
+
+fn print_namespace(
+    format: Format,
+    name: &Name,
+    restored: &RestoredNamespace,
+    point: Option<&str>,
+) -> Result<Exit, Failure> {
+    let RestoredNamespace { changes, keys, revision } = restored;
+    let mut fields = changes_json(changes, point);
+    fields["namespace"] = name.to_string().into();
+    fields["revision"] = (*revision).into();
+    let text = format!("{name} has {} now, and continues at revision {revision}", counted(*keys, "key"));
+    output::print(format, || text, || fields, || vec![keys.to_string()])
+}
+
+fn print_cluster(format: Format, restored: &RestoredCluster, point: Option<&str>) -> Result<Exit, Failure> {
+    let RestoredCluster { keys, of_leases, users, about_tokens } = restored;
+    if *of_leases > 0 {
+        output::note(&format!("left out {} that depended on leases", counted(*of_leases as usize, "key")));
+    }
+    let and_users = if *users == 0 { String::new() } else { format!(" and {}{about_tokens}", counted(*users, "user")) };
+    output::print(
+        format,
+        || format!("restored {}{and_users}", counted(*keys as usize, "key")),
+        || json!({ "restored": keys, "left_out": of_leases, "users": users, "point": point }),
+        || vec![keys.to_string()],
+    )
 }

@@ -109,8 +109,12 @@ async fn serve(
     let leaders = client::Leaders::through(connector.clone(), &cluster.leaders());
     let mut follow = Box::pin(async {
         if let (Some(backup), Ok(leaders)) = (&backup, leaders)
-            && let Err(failure) =
-                crate::commands::transfer::backup::follow_into(leaders.on_behalf_of(sender), backup).await
+            && let Err(failure) = crate::commands::transfer::backup::follow_into(
+                leaders.on_behalf_of(sender),
+                backup,
+                std::future::pending(),
+            )
+            .await
         {
             output::note(&format!("the backup has ended: {}", failure.message));
         }

@@ -6,8 +6,8 @@
 mod rows;
 
 use super::sink::{Found, NOT_UTF8, Sink};
-use crate::commands::transfer::key_lines::{KeyLine, milliseconds};
 use bytes::Bytes;
+use restore::key_lines::{KeyLine, milliseconds};
 use rows::{Row, Rows};
 use std::io::Read;
 

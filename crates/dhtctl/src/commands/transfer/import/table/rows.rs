@@ -1,8 +1,8 @@
 //! Splits a table into rows and cells, and knows the line of each row.
 
-use crate::commands::transfer::key_lines::LINE_BYTES_MAX;
 use bytes::BytesMut;
 use csv::{ByteRecord, ReaderBuilder};
+use restore::key_lines::LINE_BYTES_MAX;
 use std::io::{self, Read};
 
 pub(super) struct Row {

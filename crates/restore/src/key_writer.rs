@@ -2,14 +2,15 @@
 //!
 //! Lines are written in *rounds*: one is under way while the next one fills.
 
-use crate::commands::transfer::key_lines::KeyLine;
-use crate::connection::client_errors::to_failure;
+use crate::error::Error;
+use crate::key_lines::KeyLine;
 use bytes::Bytes;
-use client::{Client, Error, PutOutcome};
+use client::PutOutcome;
 use daemon::{Exit, Failure};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, HashSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+use store::Store;
 use tokio::task::JoinSet;
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TTL_MAX};
 use types::{
@@ -24,7 +25,7 @@ const BATCHES_AT_ONCE: usize = 32;
 
 /// What happens to a key that exists already.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Existing {
+pub enum Existing {
     Overwrite,
     Keep,
     /// The writer fails.
@@ -38,12 +39,12 @@ impl Existing {
 }
 
 /// Writes keys in any order, but the lines of one key in theirs.
-pub(crate) struct KeyWriter {
-    client: Client,
+pub struct KeyWriter {
+    store: Store,
     existing: Existing,
     filling: Round,
     /// At most one.
-    running: JoinSet<Result<Done, Failure>>,
+    running: JoinSet<Result<Done, Error>>,
     done: Done,
 }
 
@@ -64,22 +65,22 @@ struct Round {
 }
 
 impl KeyWriter {
-    pub(crate) fn new(client: Client, existing: Existing) -> KeyWriter {
-        KeyWriter { client, existing, filling: Round::default(), running: JoinSet::new(), done: Done::default() }
+    pub fn new(store: Store, existing: Existing) -> KeyWriter {
+        KeyWriter { store, existing, filling: Round::default(), running: JoinSet::new(), done: Done::default() }
     }
 
     /// How many lines are written, at least.
-    pub(crate) fn written(&self) -> u64 {
+    pub fn written(&self) -> u64 {
         self.done.lines
     }
 
     /// How many of them have replaced a value. A write that is repeated after an unknown outcome may count its own.
-    pub(crate) fn replaced(&self) -> u64 {
+    pub fn replaced(&self) -> u64 {
         self.done.replaced
     }
 
     /// The number of the last line that is written together with all before it.
-    pub(crate) fn through(&self) -> u64 {
+    pub fn through(&self) -> u64 {
         self.done.last
     }
 
@@ -87,10 +88,10 @@ impl KeyWriter {
     ///
     /// # Errors
     /// Why a line was not written. The writer can't be used any more then.
-    pub(crate) async fn write(&mut self, number: u64, line: KeyLine) -> Result<(), Failure> {
+    pub async fn write(&mut self, number: u64, line: KeyLine) -> Result<(), Error> {
         let round = &mut self.filling;
         (round.lines, round.bytes, round.last) = (round.lines + 1, round.bytes + bytes_of(&line), number);
-        round.partitions.entry(self.client.view().partition_of(&line.key)).or_default().push(line);
+        round.partitions.entry(self.store.partitions().partition_of(&line.key)).or_default().push(line);
         if self.running.is_empty() || round.lines >= ROUND_LINES_MAX || round.bytes >= ROUND_BYTES_MAX {
             self.next_round().await?;
         }
@@ -101,7 +102,7 @@ impl KeyWriter {
     ///
     /// # Errors
     /// As [`KeyWriter::write`].
-    pub(crate) async fn continue_until<T>(&mut self, event: impl Future<Output = T>) -> Result<T, Failure> {
+    pub async fn continue_until<T>(&mut self, event: impl Future<Output = T>) -> Result<T, Error> {
         let mut event = std::pin::pin!(event);
         loop {
             tokio::select! {
@@ -116,7 +117,7 @@ impl KeyWriter {
     ///
     /// # Errors
     /// As [`KeyWriter::write`].
-    pub(crate) async fn finish(&mut self) -> Result<(), Failure> {
+    pub async fn finish(&mut self) -> Result<(), Error> {
         while !self.running.is_empty() {
             self.next_round().await?;
         }
@@ -124,21 +125,21 @@ impl KeyWriter {
     }
 
     /// Waits for the running round, and begins the next one. Safe to cancel.
-    async fn next_round(&mut self) -> Result<(), Failure> {
+    async fn next_round(&mut self) -> Result<(), Error> {
         if let Some(ended) = self.running.join_next().await {
             let Done { lines, replaced, last } = ended.map_err(|error| Failure::bug(error.to_string()))??;
             self.done = Done { lines: self.done.lines + lines, replaced: self.done.replaced + replaced, last };
         }
         if self.filling.lines > 0 {
-            self.running.spawn(std::mem::take(&mut self.filling).write(self.client.clone(), self.existing));
+            self.running.spawn(std::mem::take(&mut self.filling).write(self.store.clone(), self.existing));
         }
         Ok(())
     }
 }
 
 impl Round {
-    async fn write(self, client: Client, existing: Existing) -> Result<Done, Failure> {
-        let writes = self.partitions.into_values().map(|lines| write_in_order(&client, lines, existing));
+    async fn write(self, store: Store, existing: Existing) -> Result<Done, Error> {
+        let writes = self.partitions.into_values().map(|lines| write_in_order(&store, lines, existing));
         let replaced: Vec<u64> = stream::iter(writes).buffer_unordered(BATCHES_AT_ONCE).try_collect().await?;
         Ok(Done { lines: self.lines, replaced: replaced.iter().sum(), last: self.last })
     }
@@ -149,20 +150,20 @@ fn bytes_of(line: &KeyLine) -> usize {
 }
 
 /// The lines belong to one partition. Returns how many have replaced a value.
-async fn write_in_order(client: &Client, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Failure> {
+async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Error> {
     let (mut rest, mut replaced) = (&lines[..], 0);
     while !rest.is_empty() {
         let steps = next_batch(rest);
         let batch;
         (batch, rest) = rest.split_at(steps.len().max(1));
         if !steps.is_empty()
-            && let Some(count) = write_batch(client, steps, existing).await?
+            && let Some(count) = write_batch(store, steps, existing).await?
         {
             replaced += count;
             continue;
         }
         for line in batch {
-            replaced += u64::from(write(client, line.clone(), existing).await?);
+            replaced += u64::from(write(store, line.clone(), existing).await?);
         }
     }
     Ok(replaced)
@@ -190,10 +191,10 @@ fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
 /// Returns how many values it has replaced, or `None` if the batch is refused. Single writes then succeed, or tell which key is to
 /// blame.
 async fn write_batch(
-    client: &Client,
+    store: &Store,
     writes: Vec<TransactionOperation>,
     existing: Existing,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, Error> {
     let guarded = writes.iter().filter(|_| existing != Existing::Overwrite);
     let conditions = guarded.map(|step| (step.key().clone(), existing.condition())).collect();
     // Unlike a put, an edit doesn't tell whether its key existed.
@@ -207,77 +208,82 @@ async fn write_batch(
     };
     let mut may_be_written = false;
     loop {
-        match client.transact(transaction.clone()).await {
+        match store.transact(transaction.clone()).await {
             Ok(outcome) if outcome.succeeded => return Ok(Some(outcome.results.iter().filter(existed).count() as u64)),
             Ok(_) if !may_be_written => return Ok(None),
             // Either the earlier attempt has written all keys, or somebody else has written some.
             Ok(_) => {
-                let keys: Vec<_> = transaction.then.iter().map(|step| step.key().clone()).collect();
-                let found = client.read_together(&keys).await.map_err(to_failure)?;
-                return Ok(found.iter().all(Option::is_some).then_some(0));
+                let read = |step: &TransactionOperation| TransactionOperation::Get { key: step.key().clone() };
+                let then = transaction.then.iter().map(read).collect();
+                let found = store.transact(Transaction { then, ..Transaction::default() }).await?.results;
+                return Ok(found.iter().all(|result| matches!(result, OperationResult::Found(_))).then_some(0));
             }
-            Err(Error::Unknown { .. }) => may_be_written = true,
-            Err(Error::Invalid(_) | Error::NotDone { code: ErrorCode::Refused | ErrorCode::Invalid, .. }) => {
+            Err(client::Error::Unknown { .. }) => may_be_written = true,
+            Err(
+                client::Error::Invalid(_)
+                | client::Error::NotDone { code: ErrorCode::Refused | ErrorCode::Invalid, .. },
+            ) => {
                 return Ok(None);
             }
-            Err(error) => return Err(to_failure(error)),
+            Err(error) => return Err(error.into()),
         }
     }
 }
 
 /// Returns whether it has replaced a value.
-async fn write(client: &Client, line: KeyLine, existing: Existing) -> Result<bool, Failure> {
+async fn write(store: &Store, line: KeyLine, existing: Existing) -> Result<bool, Error> {
     let KeyLine { key, value, lifetime, .. } = line;
     let value = value.ok_or_else(|| Failure::bug("a line without a value can't be written"))?;
     let ttl = match lifetime {
         Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
         _ => None,
     };
-    let Some((version, replaced)) = put(client, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await? else {
+    let Some((version, replaced)) = put(store, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await? else {
         return Ok(false);
     };
     if let Some(ttl) = ttl.filter(|ttl| *ttl > TTL_MAX) {
-        prolong(client, key, version, ttl).await?;
+        prolong(store, key, version, ttl).await?;
     }
     Ok(replaced)
 }
 
 /// Redis clients can set a longer TTL than a put can carry. A transaction can carry it, but not the largest values.
-async fn prolong(client: &Client, key: Bytes, version: Seq, ttl: Duration) -> Result<(), Failure> {
-    let end = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + ttl;
+async fn prolong(store: &Store, key: Bytes, version: Seq, ttl: Duration) -> Result<(), Error> {
+    let end = Duration::from_millis(store.calendar_ms()) + ttl;
     let lifetime = Lifetime::until(i64::try_from(end.as_millis()).unwrap_or(i64::MAX).unsigned_abs());
     let edit = Edit::Expire { lifetime, only: OnlyIf::Always };
     let step = TransactionOperation::Edit { key, condition: Condition::Version(version), edit };
     loop {
-        match client.transact(Transaction { then: vec![step.clone()], ..Transaction::default() }).await {
-            Err(Error::Unknown { .. }) => {}
-            outcome => return outcome.map(drop).map_err(to_failure),
+        match store.transact(Transaction { then: vec![step.clone()], ..Transaction::default() }).await {
+            Err(client::Error::Unknown { .. }) => {}
+            outcome => return outcome.map(drop).map_err(Error::from),
         }
     }
 }
 
 /// Returns the key's version and whether it had a value, unless an existing key was kept.
 async fn put(
-    client: &Client,
+    store: &Store,
     key: &Bytes,
     value: Bytes,
     ttl: Option<Duration>,
     existing: Existing,
-) -> Result<Option<(Seq, bool)>, Failure> {
+) -> Result<Option<(Seq, bool)>, Error> {
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
         let (key, condition) = (key.clone(), existing.condition());
         let outcome = match ttl {
-            Some(ttl) => client.put_with_ttl(key, value.clone(), ttl, condition, None).await,
-            None => client.put(key, value.clone(), condition).await,
+            Some(ttl) => store.put_with_ttl(key, value.clone(), ttl, condition).await,
+            None => store.put(key, value.clone(), condition).await,
         };
         match outcome {
-            Err(Error::Unknown { .. }) => may_be_written = true,
-            Err(error) => return Err(to_failure(error)),
+            Err(client::Error::Unknown { .. }) => may_be_written = true,
+            Err(error) => return Err(error.into()),
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written && existing == Existing::Keep => return Ok(None),
             Ok(PutOutcome::ConditionFailed(_)) if !may_be_written => {
-                return Err(Failure::new(Exit::Denied, "the key exists already; somebody else writes to this cluster"));
+                let why = "the key exists already; somebody else writes to this cluster";
+                return Err(Failure::new(Exit::Denied, why).into());
             }
             Ok(PutOutcome::ConditionFailed(version)) => return Ok(version.map(|version| (version, false))),
             Ok(PutOutcome::Done(written)) => return Ok(Some((written.version, written.replaced))),

@@ -21,17 +21,17 @@ use wire::lifetimes::{lifetime_from_wire, lifetime_to_wire};
 use wire::requests::{check_key, check_value};
 
 /// The longest line that is read: a key and a value of the greatest length, with each byte escaped.
-pub(crate) const LINE_BYTES_MAX: usize = 8 << 20;
+pub const LINE_BYTES_MAX: usize = 8 << 20;
 
 /// A key as it was when the line was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct KeyLine {
-    pub(crate) key: Bytes,
+pub struct KeyLine {
+    pub key: Bytes,
     /// `None` if the key was deleted.
-    pub(crate) value: Option<Bytes>,
-    pub(crate) lifetime: Option<Lifetime>,
+    pub value: Option<Bytes>,
+    pub lifetime: Option<Lifetime>,
     /// Only in backups.
-    pub(crate) version: Option<Seq>,
+    pub version: Option<Seq>,
 }
 
 #[derive(Serialize)]
@@ -70,7 +70,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// Reads a `ttl_ms`. Programs for data frames write `60000.0` if some cells are empty. But `60.000` may have a thousands separator.
-pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
+pub fn milliseconds(text: &str) -> Result<u64, String> {
     let digits = text.strip_suffix(".0").or_else(|| text.strip_suffix(".00")).unwrap_or(text);
     digits.parse().map_err(|_| format!("write the ttl_ms `{text:.40}` with digits only"))
 }
@@ -87,7 +87,7 @@ impl<'a> Text<'a> {
 impl KeyLine {
     /// # Errors
     /// One line if the store can't take it.
-    pub(crate) fn new(key: Bytes, value: Option<Bytes>, ttl_ms: Option<u64>, lease: u64) -> Result<KeyLine, String> {
+    pub fn new(key: Bytes, value: Option<Bytes>, ttl_ms: Option<u64>, lease: u64) -> Result<KeyLine, String> {
         check_key(&key).and_then(|()| check_value(value.as_deref().unwrap_or_default())).map_err(|e| e.to_string())?;
         match (ttl_ms, lease) {
             (Some(0), _) => Err("the TTL must be at least one millisecond; leave it out to keep the key".to_owned()),
@@ -97,7 +97,7 @@ impl KeyLine {
     }
 
     /// The line, with its end.
-    pub(crate) fn to_line(&self) -> String {
+    pub fn to_line(&self) -> String {
         let (ttl_ms, lease) = lifetime_to_wire(self.lifetime);
         let version = self.version.map_or(0, |version| version.0);
         let value = self.value.as_deref().map(Text::new);
@@ -110,7 +110,7 @@ impl KeyLine {
     ///
     /// # Errors
     /// One line that says what is wrong.
-    pub(crate) fn parse(line: &[u8]) -> Result<KeyLine, String> {
+    pub fn parse(line: &[u8]) -> Result<KeyLine, String> {
         // serde_json would take a list for the fields in their order.
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err("it is not a JSON object like {\"key\":\"k\",\"value\":\"v\"}".to_owned());
@@ -128,7 +128,7 @@ impl KeyLine {
     }
 
     /// Leases end with their cluster, so a value that depends on one can't be stored elsewhere.
-    pub(crate) fn lease(&self) -> Option<LeaseId> {
+    pub fn lease(&self) -> Option<LeaseId> {
         match self.lifetime {
             Some(Lifetime::Lease(lease)) => Some(lease),
             _ => None,

@@ -1,6 +1,6 @@
 //! `backup.json`: what belongs to a backup. It is written last, so a directory without it is no complete backup.
 
-use super::setup::Setup;
+use crate::setup::Setup;
 use daemon::Failure;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -9,24 +9,24 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::{ClusterId, FencingToken, PartitionId};
 
-pub(crate) const FILE: &str = "backup.json";
+pub const FILE: &str = "backup.json";
 /// Increased when older programs would misunderstand a backup.
 const FORMAT: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     format: u32,
     /// The ID of the cluster.
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// The newest fencing token.
-    pub(crate) tokens_issued: u64,
-    pub(crate) partitions: Vec<Partition>,
+    pub tokens_issued: u64,
+    pub partitions: Vec<Partition>,
     /// Of all fields before this one.
     crc32c: u32,
     /// Backups of version 0.2 have none.
     #[serde(default)]
-    pub(crate) setup: Option<Setup>,
+    pub setup: Option<Setup>,
 }
 
 #[derive(Deserialize)]
@@ -36,32 +36,27 @@ struct Format {
 
 /// The file of a partition. It has its keys in the order of their changes, so the last line about a key counts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Partition {
-    pub(crate) partition: u32,
+pub struct Partition {
+    pub partition: u32,
     /// Lines with a later version don't count.
-    pub(crate) through: u64,
-    pub(crate) bytes: u64,
-    pub(crate) crc32c: u32,
+    pub through: u64,
+    pub bytes: u64,
+    pub crc32c: u32,
 }
 
 /// The name of a partition's file.
-pub(crate) fn file_of(partition: PartitionId) -> String {
+pub fn file_of(partition: PartitionId) -> String {
     format!("{partition}.jsonl")
 }
 
 impl Partition {
-    pub(crate) fn path(&self, directory: &Path) -> PathBuf {
+    pub fn path(&self, directory: &Path) -> PathBuf {
         directory.join(file_of(PartitionId(self.partition)))
     }
 }
 
 impl Manifest {
-    pub(crate) fn new(
-        cluster: ClusterId,
-        tokens_issued: FencingToken,
-        partitions: Vec<Partition>,
-        setup: Setup,
-    ) -> Manifest {
+    pub fn new(cluster: ClusterId, tokens_issued: FencingToken, partitions: Vec<Partition>, setup: Setup) -> Manifest {
         let (cluster, setup) = (cluster.to_string(), Some(setup));
         let manifest =
             Manifest { format: FORMAT, cluster, tokens_issued: tokens_issued.0, partitions, crc32c: 0, setup };
@@ -78,12 +73,17 @@ impl Manifest {
         format!("{}-{:08x}", self.cluster, self.crc32c)
     }
 
+    /// Backups of early versions don't tell.
+    pub fn time_ms(&self) -> Option<u64> {
+        self.setup.as_ref()?.time_ms
+    }
+
     /// The size of all files.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.bytes).sum()
     }
 
-    pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
+    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
         let (path, new) = (directory.join(FILE), directory.join("backup.json.new"));
         let write = || {
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -97,7 +97,7 @@ impl Manifest {
         })
     }
 
-    pub(crate) fn read(directory: &Path) -> Result<Manifest, Failure> {
+    pub fn read(directory: &Path) -> Result<Manifest, Failure> {
         let path = directory.join(FILE);
         let text = std::fs::read(&path).map_err(|error| {
             let why = format!("{} is not a complete backup: cannot read {FILE}: {error}", directory.display());

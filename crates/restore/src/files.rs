@@ -1,8 +1,8 @@
 //! Checks and reads the files of a backup.
 
-use crate::commands::transfer::backup::manifest::{Manifest, Partition};
-use crate::commands::transfer::key_lines::KeyLine;
-use crate::terminal::progress::Progress;
+use crate::key_lines::KeyLine;
+use crate::manifest::{Manifest, Partition};
+use crate::operator::{Meter, Operator, Stage};
 use bytes::Bytes;
 use daemon::Failure;
 use futures::stream::{StreamExt, TryStreamExt};
@@ -14,11 +14,12 @@ use tokio::sync::mpsc;
 use types::Seq;
 
 /// Partitions that are checked or restored at the same time.
-pub(super) const PARTITIONS_AT_ONCE: usize = 8;
+pub(crate) const PARTITIONS_AT_ONCE: usize = 8;
 
-pub(super) async fn check_files(directory: &Path, manifest: &Manifest) -> Result<(), Failure> {
-    let progress = Progress::of_bytes(manifest.bytes());
-    progress.say("checking");
+/// # Errors
+/// If a file is damaged or missing.
+pub async fn check_files(directory: &Path, manifest: &Manifest, operator: &dyn Operator) -> Result<(), Failure> {
+    let progress = operator.begin(Stage::Reading { bytes: manifest.bytes() });
     let checks = manifest.partitions.iter().map(|partition| {
         let (partition, path, progress) = (partition.clone(), partition.path(directory), progress.clone());
         async move {
@@ -29,7 +30,7 @@ pub(super) async fn check_files(directory: &Path, manifest: &Manifest) -> Result
     futures::stream::iter(checks).buffer_unordered(PARTITIONS_AT_ONCE).try_collect().await
 }
 
-fn check_file(partition: &Partition, path: &Path, progress: &Progress) -> Result<(), Failure> {
+fn check_file(partition: &Partition, path: &Path, progress: &Meter) -> Result<(), Failure> {
     let (mut bytes, mut checksum, mut buffer) = (0, 0, vec![0; 256 << 10]);
     let mut file = File::open(path).map_err(|error| damaged(path, &error.to_string()))?;
     loop {
@@ -39,7 +40,7 @@ fn check_file(partition: &Partition, path: &Path, progress: &Progress) -> Result
         }
         bytes += length as u64;
         checksum = crc32c::crc32c_append(checksum, &buffer[..length]);
-        progress.add(length as u64);
+        progress(length as u64);
     }
     match (bytes, checksum) == (partition.bytes, partition.crc32c) {
         // A line that this version can't read would end the restore halfway.
@@ -53,7 +54,7 @@ fn damaged(path: &Path, why: &str) -> Failure {
 }
 
 /// Sends the last line of each key that counts, unless the key was deleted.
-pub(super) fn read_final_lines(path: &Path, through: Seq, lines: &mpsc::Sender<KeyLine>) -> Result<(), Failure> {
+pub(crate) fn read_final_lines(path: &Path, through: Seq, lines: &mpsc::Sender<KeyLine>) -> Result<(), Failure> {
     let mut last: HashMap<Bytes, u64> = HashMap::new();
     for_each_line(path, through, |number, line| {
         last.insert(line.key, number);

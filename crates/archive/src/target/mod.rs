@@ -1,0 +1,181 @@
+//! Where an archive is: a [`directory`], or a prefix in a [`bucket`] of S3 or one of its look-alikes.
+
+mod bucket;
+mod directory;
+mod spelling;
+
+use crate::block::Block;
+use crate::error::Error;
+use crate::pack::{self, Key, Label, Pack, Seal, TRAILER_BYTES};
+use async_trait::async_trait;
+use bucket::Bucket;
+use bytes::Bytes;
+use directory::Directory;
+use spelling::Place;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const BLOCK_BYTES: usize = 1 << 20;
+/// A follower holds a few packs in its memory.
+const BLOCKS_PER_PACK: u64 = 16;
+/// The end of a pack that is read first. It has the whole index, unless the cluster has many partitions.
+const TAIL_BYTES: u64 = 8 << 10;
+/// A request may take this long, plus the time for its bytes on the slowest line.
+const ANSWER_MAX: Duration = Duration::from_secs(45);
+/// Several requests share a line of 2 Mbit/s.
+const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
+/// A listing has many pages.
+const LISTING_MAX: Duration = Duration::from_secs(300);
+
+/// A flat set of named objects. Each error is the cause in one line.
+#[async_trait]
+pub trait Objects: Send + Sync {
+    /// The names of all objects, with their sizes. The list may be out of date.
+    async fn list(&self) -> Result<BTreeMap<String, u64>, String>;
+
+    /// `None` if there is no such object.
+    async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, String>;
+
+    /// The object appears whole or not at all, and is durable then. It may appear although this fails.
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), String>;
+
+    /// It also succeeds if there is no such object.
+    async fn delete(&self, name: &str) -> Result<(), String>;
+}
+
+#[derive(Clone)]
+pub struct Target {
+    name: String,
+    objects: Arc<dyn Objects>,
+    directory: Option<Directory>,
+    key: Option<Key>,
+    block_bytes: usize,
+}
+
+impl Target {
+    /// `s3://BUCKET/PREFIX`, or a directory. Nothing is read or written yet.
+    ///
+    /// # Errors
+    /// [`Error::Usage`].
+    pub fn new(text: &Path, key: Option<Key>) -> Result<Target, Error> {
+        let name = Target::name_of(text);
+        match spelling::parse(text).map_err(Error::Usage)? {
+            Place::Bucket { bucket, prefix } => {
+                let bucket = Bucket::from_environment(bucket, prefix).map_err(Error::Usage)?;
+                Ok(Target::of_objects(name, Arc::new(bucket), key, BLOCK_BYTES))
+            }
+            Place::Directory => {
+                let directory = Directory(PathBuf::from(&name));
+                let target = Target::of_objects(name, Arc::new(directory.clone()), key, BLOCK_BYTES);
+                Ok(Target { directory: Some(directory), ..target })
+            }
+        }
+    }
+
+    /// All sizes in the archive are multiples of `block_bytes`, which is 1 MiB in [`Target::new`].
+    pub fn of_objects(name: String, objects: Arc<dyn Objects>, key: Option<Key>, block_bytes: usize) -> Target {
+        Target { name, objects, directory: None, key, block_bytes }
+    }
+
+    /// The same for all ways to write it, and before a directory exists.
+    pub fn name_of(text: &Path) -> String {
+        fn resolved(path: &Path) -> PathBuf {
+            let below_parent = || Some(resolved(path.parent()?).join(path.file_name()?));
+            path.canonicalize().ok().or_else(below_parent).unwrap_or_else(|| path.to_owned())
+        }
+        match (spelling::parse(text), std::path::absolute(text)) {
+            (Ok(Place::Directory), Ok(path)) => resolved(&path).display().to_string(),
+            _ => text.to_string_lossy().trim_end_matches('/').to_owned(),
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// `None` for a bucket.
+    pub fn directory(&self) -> Option<&Path> {
+        self.directory.as_ref().map(|directory| directory.0.as_path())
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.key.is_some()
+    }
+
+    /// A block is cut when it has this size.
+    pub(crate) fn block_bytes(&self) -> usize {
+        self.block_bytes
+    }
+
+    pub(crate) fn pack_bytes(&self) -> u64 {
+        BLOCKS_PER_PACK * self.block_bytes as u64
+    }
+
+    /// Makes the place for a new archive. No other call creates a directory, because its volume may have been unmounted.
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        directory.create().map_err(|error| Error::Target(format!("can't create the directory: {error}")))
+    }
+
+    pub(crate) async fn list(&self) -> Result<BTreeMap<String, u64>, Error> {
+        within(LISTING_MAX, "list", "its objects", self.objects.list()).await
+    }
+
+    pub(crate) async fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let bytes = within(time_for(range.end - range.start), "read", name, self.objects.read(name, range)).await?;
+        bytes.ok_or_else(|| Error::Missing(name.to_owned()))
+    }
+
+    /// Reads the index of a pack that has this size.
+    pub(crate) async fn open(&self, name: &str, bytes: u64) -> Result<Pack, Error> {
+        let tail_start = bytes.saturating_sub(TAIL_BYTES);
+        let tail = self.read(name, tail_start..bytes).await?;
+        let trailer = &tail[tail.len().saturating_sub(TRAILER_BYTES as usize)..];
+        let (seal, place) = Seal::of_trailer(name, trailer, bytes, self.key.as_ref())?;
+        let index = match place.within(&tail, tail_start) {
+            Some(index) => index.to_vec(),
+            None => self.read(name, place.range()).await?,
+        };
+        Pack::of_index(seal, place, index)
+    }
+
+    pub(crate) fn encode(&self, label: &Label, blocks: Vec<Block>) -> Bytes {
+        pack::encode(label, blocks, self.key.as_ref()).into()
+    }
+
+    pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
+        within(time_for(bytes.len() as u64), "write", name, self.objects.write(name, bytes.clone())).await
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
+        within(ANSWER_MAX, "delete", name, self.objects.delete(name)).await
+    }
+
+    /// Deletes what a crash has left of a write.
+    pub(crate) fn delete_unfinished(&self) {
+        if let Some(directory) = &self.directory {
+            directory.delete_unfinished();
+        }
+    }
+}
+
+fn time_for(bytes: u64) -> Duration {
+    ANSWER_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
+}
+
+async fn within<T>(
+    limit: Duration,
+    verb: &str,
+    name: &str,
+    request: impl Future<Output = Result<T, String>>,
+) -> Result<T, Error> {
+    let late = |_| Err(format!("no answer within {} s", limit.as_secs()));
+    let outcome = tokio::time::timeout(limit, request).await.unwrap_or_else(late);
+    outcome.map_err(|why| Error::Target(format!("can't {verb} {name}: {why}")))
+}

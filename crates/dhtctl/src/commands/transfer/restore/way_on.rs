@@ -1,0 +1,43 @@
+//! P45 (a restore can be finished): the command that an error tells the operator to run.
+
+use crate::terminal::output::shell_word;
+use archive::time_text;
+
+/// This process's command line, with `--at` and the exact time of a point.
+pub(super) fn command(point_ms: Option<u64>) -> String {
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    with_time(words, point_ms.map(time_text))
+}
+
+fn with_time(mut words: impl Iterator<Item = String>, time: Option<String>) -> String {
+    let mut kept = Vec::new();
+    while let Some(word) = words.next() {
+        if word == "--" {
+            kept.extend(time.iter().map(|time| format!("--at {time}")));
+            kept.extend(std::iter::once(word).chain(words).map(|word| shell_word(&word)));
+            return kept.join(" ");
+        } else if word == "--at" {
+            words.next();
+        } else if !word.starts_with("--at=") {
+            kept.push(shell_word(&word));
+        }
+    }
+    kept.extend(time.map(|time| format!("--at {time}")));
+    kept.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a second run that takes another point, because time has passed.
+    #[test]
+    fn the_exact_time_replaces_a_relative_one() {
+        let again = |line: &str| with_time(line.split('|').map(str::to_owned), Some("T".to_owned()));
+        assert_eq!(
+            again("dhtctl|restore|b|--at|10m ago|--prefix|it's/"),
+            r"dhtctl restore b --prefix 'it'\''s/' --at T"
+        );
+        assert_eq!(again("dhtctl|restore|--at=now|--prefix||--|-b"), "dhtctl restore --prefix '' --at T -- -b");
+    }
+}

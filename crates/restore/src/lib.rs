@@ -1,0 +1,34 @@
+//! The rules of `dhtctl restore`. The command adds flags, questions and output.
+//!
+//! ```text
+//! Backup ──at──► Source ──fetch──► its keys ──► a prefix, a namespace, or a whole cluster
+//! ```
+//!
+//! Each restore first reads and verifies all that it needs, and only then changes a key. If it fails after that, its error is
+//! [`Error::Unfinished`], and the same restore of the same point finishes the work. P45 (a restore can be finished) has the rules.
+//!
+//! Backups, exports and imports use the formats of this crate, too: [`key_lines`], [`manifest`] and [`Setup`].
+
+mod changes;
+mod error;
+mod files;
+mod journal;
+pub mod key_lines;
+mod key_writer;
+pub mod manifest;
+mod namespace;
+mod operator;
+mod prefix;
+mod setup;
+mod source;
+mod whole;
+
+pub use changes::{Changes, Group};
+pub use error::Error;
+pub use files::check_files;
+pub use key_writer::{Existing, KeyWriter};
+pub use namespace::RestoredNamespace;
+pub use operator::{Meter, Operator, Plan, Stage};
+pub use setup::Setup;
+pub use source::{Backup, Restore, Source};
+pub use whole::RestoredCluster;

@@ -1,0 +1,89 @@
+//! Brings an etcd namespace back into a running cluster, in place or under another name. It shows what would change, and asks first.
+
+use crate::changes::Changes;
+use crate::error::Error;
+use crate::operator::Plan;
+use crate::source::{Restore, Selection};
+use daemon::{Exit, Failure};
+use etcd_front::{Contents, Name, Namespaces, Settings};
+use futures::TryStreamExt;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug)]
+pub struct RestoredNamespace {
+    pub changes: Changes,
+    pub keys: usize,
+    /// Where it continues.
+    pub revision: i64,
+}
+
+impl Restore<'_> {
+    /// Gives `target` the contents that `name` had. If they are the same, the namespace is rewound in place.
+    ///
+    /// # Errors
+    /// [`Error::Unfinished`] if the namespace may have been changed.
+    pub async fn namespace(&self, name: &Name, target: &Name) -> Result<RestoredNamespace, Error> {
+        self.note_other_cluster();
+        let namespaces = Namespaces::new(self.store.clone());
+        if target != name {
+            namespaces.settings_if_empty(target).await?;
+        }
+        let (contents, settings) = self.old_contents(&namespaces, name).await?;
+        let is_rewound = target == name && namespaces.exists(name).await?;
+        let present = if is_rewound { namespaces.contents(name).await? } else { Some(Contents::default()) };
+        let changes = differences(present.as_ref().unwrap_or(&Contents::default()), &contents);
+        let remark = match &present {
+            None => Some("replace what it has now, which can't be read"),
+            Some(present) if !present.has_accounts_of(&contents) => {
+                Some("give it the users and roles that it had then")
+            }
+            Some(_) => None,
+        };
+        let heading =
+            format!("this would {} the namespace {target}, and", if is_rewound { "rewind" } else { "create" });
+        self.operator.confirm(&Plan { heading, changes: &changes, remark })?;
+
+        let keys = contents.keys().count();
+        let outcome = if is_rewound {
+            namespaces.rewind(name, &contents).await
+        } else {
+            namespaces.fill(target, contents, settings).await
+        };
+        let outcome = outcome.map_err(Error::from);
+        self.audit(&format!("namespace {name} as {target}"), outcome.as_ref().err()).await;
+        let summary = outcome.map_err(|cause| match cause {
+            Error::Namespace(etcd_front::Error::Store(_)) => self.unfinished(cause, format!("the namespace {target}")),
+            refusal => refusal,
+        })?;
+        if !is_rewound {
+            let advice = format!("dhtctl namespace credentials {target} DIRECTORY");
+            self.operator.note(&format!("a tenant needs new credentials for it: {advice}"));
+        }
+        Ok(RestoredNamespace { changes, keys, revision: summary.revision })
+    }
+
+    async fn old_contents(&self, namespaces: &Namespaces, name: &Name) -> Result<(Contents, Settings), Error> {
+        let keys = self.source.fetch(Selection::Prefix(name.prefix().into()), self.operator).await?;
+        let stored = keys.all_lines().map_ok(|line| (line.key, line.value.unwrap_or_default())).try_collect().await?;
+        namespaces.decode(name, stored)?.ok_or_else(|| {
+            let why = format!("the backup has no namespace {name} at that time; check the name and --at");
+            Failure::new(Exit::NotFound, why).into()
+        })
+    }
+}
+
+fn differences(now: &Contents, then: &Contents) -> Changes {
+    let mut later: BTreeMap<_, _> = now.keys().collect();
+    let mut changes = Changes::default();
+    for (key, value) in then.keys() {
+        match later.remove(key) {
+            Some(present) if present == value => changes.unchanged += 1,
+            Some(_) => changes.replaced.add(key),
+            None => changes.created.add(key),
+        }
+    }
+    for key in later.into_keys() {
+        changes.deleted.add(key);
+    }
+    changes
+}

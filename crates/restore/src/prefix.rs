@@ -1,0 +1,112 @@
+//! Brings the keys with a prefix back into a running cluster. It shows what would change, and asks first.
+
+use crate::changes::Changes;
+use crate::error::Error;
+use crate::key_lines::KeyLine;
+use crate::key_writer::{Existing, KeyWriter};
+use crate::operator::Plan;
+use crate::source::{Keys, Restore, Selection};
+use bytes::Bytes;
+use client::ScanOptions;
+use daemon::Failure;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use types::{Condition, namespaces};
+
+const DELETES_AT_ONCE: usize = 64;
+
+/// A key as the cluster has it now.
+struct Present {
+    value_hash: [u8; 32],
+    expires: bool,
+}
+
+impl Restore<'_> {
+    /// With `deletes`, keys that were created after the point are deleted.
+    ///
+    /// # Errors
+    /// [`Error::Unfinished`] if a key may have been changed.
+    pub async fn prefix(&self, prefix: &str, deletes: bool) -> Result<Changes, Error> {
+        if namespaces::are_named_by(prefix.as_bytes()) {
+            let why = "these keys belong to etcd namespaces; restore one of those with --namespace";
+            return Err(Failure::usage(why).into());
+        }
+        self.note_other_cluster();
+        let keys = self.source.fetch(Selection::Prefix(prefix.to_owned().into()), self.operator).await?;
+        let changes = self.compare(&keys, prefix, deletes, None).await?;
+        let what = format!("the prefix {prefix:?}");
+        if changes.restored() + changes.unchanged + changes.of_leases.count == 0 {
+            self.operator
+                .note(&format!("warning: at that time, no key began with {prefix:?}; check --prefix and --at"));
+        }
+        if changes.is_empty() {
+            return Ok(changes);
+        }
+        self.operator.confirm(&Plan { heading: format!("in {what}, this would"), changes: &changes, remark: None })?;
+        let writer = KeyWriter::new(self.store.clone(), Existing::Overwrite);
+        let written = self.compare(&keys, prefix, deletes, Some(writer)).await;
+        self.audit(&what, written.as_ref().err()).await;
+        written.map_err(|cause| self.unfinished(cause, what))
+    }
+
+    async fn present_keys(&self, prefix: &str) -> Result<BTreeMap<Bytes, Present>, Error> {
+        let options = ScanOptions { prefix: prefix.to_owned().into(), with_lifetimes: true, ..ScanOptions::default() };
+        let mut scan = self.store.scan(options);
+        let mut keys = BTreeMap::new();
+        while let Some(item) = scan.try_next().await? {
+            let present = Present { value_hash: tls::fingerprint(&item.value), expires: item.lifetime.is_some() };
+            // A copy, because the original keeps its whole page in memory.
+            keys.insert(Bytes::copy_from_slice(&item.key), present);
+        }
+        Ok(keys)
+    }
+
+    /// With a `writer`, it also makes the changes. A key that has its old value and no TTL is not written, so it keeps its version.
+    async fn compare(
+        &self,
+        keys: &Keys<'_>,
+        prefix: &str,
+        deletes: bool,
+        mut writer: Option<KeyWriter>,
+    ) -> Result<Changes, Error> {
+        let mut later = self.present_keys(prefix).await?;
+        let mut changes = Changes::default();
+        let mut lines = keys.all_lines();
+        while let Some(line) = lines.try_next().await? {
+            let KeyLine { key, value, lifetime, .. } = &line;
+            if namespaces::contains(key) {
+                continue;
+            }
+            let present = later.remove(key);
+            if line.lease().is_some() {
+                changes.of_leases.add(key);
+                continue;
+            }
+            let value_hash = tls::fingerprint(value.as_deref().unwrap_or_default());
+            match present {
+                None => changes.created.add(key),
+                Some(present) if present.value_hash != value_hash => changes.replaced.add(key),
+                Some(present) if present.expires != lifetime.is_some() => changes.retimed.add(key),
+                Some(_) => {
+                    changes.unchanged += 1;
+                    continue;
+                }
+            }
+            if let Some(writer) = &mut writer {
+                writer.write(0, line).await?;
+            }
+        }
+        let group = if deletes { &mut changes.deleted } else { &mut changes.kept };
+        for key in later.keys() {
+            group.add(key);
+        }
+        if let Some(mut writer) = writer {
+            writer.finish().await?;
+            if deletes {
+                let deletions = stream::iter(later.into_keys()).map(|key| self.store.delete(key, Condition::None));
+                deletions.buffer_unordered(DELETES_AT_ONCE).map_ok(drop).try_collect::<()>().await?;
+            }
+        }
+        Ok(changes)
+    }
+}

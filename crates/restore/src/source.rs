@@ -1,0 +1,273 @@
+//! What is restored: a backup in files, or one point of an archive.
+
+use crate::error::Error;
+use crate::files::{PARTITIONS_AT_ONCE, check_files, read_final_lines};
+use crate::key_lines::KeyLine;
+use crate::manifest::{self, Manifest};
+use crate::operator::Operator;
+use crate::setup::Setup;
+use archive::{Expiry, Point, Reader, Record, Target, time_text};
+use bytes::Bytes;
+use daemon::Failure;
+use futures::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
+use std::path::{Path, PathBuf};
+use store::Store;
+use tokio::sync::mpsc;
+use types::{LeaseId, Lifetime, PartitionId, Seq};
+
+/// Lines that are read ahead in each partition.
+const LINES_WAITING_MAX: usize = 16;
+const GAP_MS: u64 = 120_000;
+
+pub enum Backup {
+    Files(PathBuf, Box<Manifest>),
+    Archive(Box<Reader>),
+}
+
+impl Backup {
+    /// # Errors
+    /// If the target has no backup, or that can't be read.
+    pub async fn open(target: Target) -> Result<Backup, Error> {
+        let name = target.name().to_owned();
+        let directory = target.directory().map(Path::to_owned);
+        if let Some(directory) = directory.as_ref().filter(|directory| directory.join(manifest::FILE).exists()) {
+            if target.is_encrypted() {
+                return Err(Error::Archive { target: name, error: archive::Error::NotEncrypted });
+            }
+            return Backup::of_files(directory);
+        }
+        let reader = Reader::open(target).await.map_err(Error::of_archive(&name))?;
+        if reader.cluster().await.is_some() {
+            return Ok(Backup::Archive(reader.into()));
+        }
+        match (reader.findings().await.text(), directory) {
+            (Some(findings), _) => Err(Failure::unavailable(format!("{name}: {findings}; use another backup")).into()),
+            (None, None) => Err(Failure::usage(format!("there is no backup at {name}; check the prefix")).into()),
+            // Its error says what the directory lacks.
+            (None, Some(directory)) => Backup::of_files(&directory),
+        }
+    }
+
+    fn of_files(directory: &Path) -> Result<Backup, Error> {
+        Ok(Backup::Files(directory.to_owned(), Manifest::read(directory)?.into()))
+    }
+
+    /// The last point up to a time, or the last of all.
+    ///
+    /// # Errors
+    /// If there is none, or it can't be read.
+    pub async fn at(self, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
+        match self {
+            Backup::Files(directory, manifest) => {
+                let time_ms = manifest.time_ms();
+                if let Some(wanted_ms) = wanted_ms {
+                    let timeless = || Failure::usage("this backup doesn't tell its time; leave out --at");
+                    choose(&[time_ms.ok_or_else(timeless)?], wanted_ms)?;
+                }
+                let cluster = manifest.cluster.clone();
+                Ok(Source { cluster, setup: manifest.setup.clone(), time_ms, kind: Kind::Files(directory, manifest) })
+            }
+            Backup::Archive(reader) => point_of(reader, wanted_ms, operator).await,
+        }
+    }
+}
+
+async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
+    let name = reader.name().to_owned();
+    let moments = reader.times_ms().await;
+    let findings = reader.findings().await.text();
+    let Some(last) = moments.last() else {
+        let why = findings.as_deref().unwrap_or("its first copy is unfinished");
+        return Err(Failure::unavailable(format!("{name} has no point to restore: {why}")).into());
+    };
+    let time_ms = match wanted_ms {
+        None => *last,
+        Some(wanted_ms) => choose(&moments, wanted_ms)?,
+    };
+    let point = reader.point(time_ms).await.map_err(Error::of_archive(&name))?;
+    if let Some(findings) = findings {
+        operator.note(&format!("warning: {findings}, so points are lost"));
+    }
+    let setup = Setup::parse(&point.setup)
+        .map_err(|why| Failure::unavailable(format!("{name}: the users of this point can't be read: {why}")))?;
+    let cluster = reader.cluster().await.unwrap_or_default().to_string();
+    Ok(Source { cluster, setup: Some(setup), time_ms: Some(time_ms), kind: Kind::Archive(reader, point) })
+}
+
+fn choose(times_ms: &[u64], wanted_ms: u64) -> Result<u64, Failure> {
+    match times_ms.iter().rfind(|time_ms| **time_ms <= wanted_ms) {
+        Some(before_ms) if wanted_ms - before_ms <= GAP_MS => Ok(*before_ms),
+        _ => Err(Failure::usage(format!("the backup has no point for {}", time_text(wanted_ms)))),
+    }
+}
+
+pub struct Source {
+    pub(crate) cluster: String,
+    /// Backups of version 0.2 have none.
+    pub(crate) setup: Option<Setup>,
+    pub(crate) time_ms: Option<u64>,
+    kind: Kind,
+}
+
+enum Kind {
+    Files(PathBuf, Box<Manifest>),
+    Archive(Box<Reader>, Point),
+}
+
+pub(crate) enum Selection {
+    Prefix(Bytes),
+}
+
+impl Source {
+    /// `None` if the backup doesn't tell.
+    pub fn time_ms(&self) -> Option<u64> {
+        self.time_ms
+    }
+
+    /// The time that chooses this point again. `None` if the backup has no others.
+    pub fn point_ms(&self) -> Option<u64> {
+        self.time_ms.filter(|_| matches!(self.kind, Kind::Archive(..)))
+    }
+
+    /// Tells it from all others. It has no spaces.
+    pub(crate) fn id(&self) -> String {
+        match &self.kind {
+            Kind::Files(_, manifest) => manifest.id(),
+            Kind::Archive(_, point) => format!("{}-{}", self.cluster, point.time_ms),
+        }
+    }
+
+    /// The time of the point with this ID, if the same archive has it.
+    pub(crate) async fn point_with_id(&self, id: &str) -> Option<u64> {
+        let Kind::Archive(reader, _) = &self.kind else { return None };
+        let time_ms = id.strip_prefix(&self.cluster)?.strip_prefix('-')?.parse().ok()?;
+        reader.point(time_ms).await.ok().map(|point| point.time_ms)
+    }
+
+    pub(crate) fn partitions(&self) -> usize {
+        match &self.kind {
+            Kind::Files(_, manifest) => manifest.partitions.len(),
+            Kind::Archive(_, point) => point.partitions(),
+        }
+    }
+
+    /// The newest fencing token.
+    pub(crate) fn tokens_issued(&self) -> u64 {
+        match &self.kind {
+            Kind::Files(_, manifest) => manifest.tokens_issued,
+            Kind::Archive(_, point) => point.tokens_issued,
+        }
+    }
+
+    /// No key has a later version.
+    pub(crate) fn version_max(&self) -> u64 {
+        match &self.kind {
+            Kind::Files(_, manifest) => manifest.partitions.iter().map(|it| it.through).max().unwrap_or_default(),
+            Kind::Archive(_, point) => point.version_max(),
+        }
+    }
+
+    /// Reads and verifies all that the keys with a prefix need.
+    pub(crate) async fn fetch(&self, selection: Selection, operator: &dyn Operator) -> Result<Keys<'_>, Error> {
+        let Selection::Prefix(prefix) = selection;
+        let stored = match &self.kind {
+            Kind::Files(directory, manifest) => {
+                check_files(directory, manifest, operator).await?;
+                Stored::Files(directory, manifest)
+            }
+            Kind::Archive(reader, point) => {
+                for id in 0..point.partitions() as u32 {
+                    reader
+                        .collect(point, PartitionId(id), |_| false)
+                        .await
+                        .map_err(Error::of_archive(reader.name()))?;
+                }
+                Stored::Archive(reader, point)
+            }
+        };
+        Ok(Keys { source: self, stored, prefix })
+    }
+}
+
+/// The verified keys of a [`Source`] that begin with a prefix.
+pub(crate) struct Keys<'a> {
+    source: &'a Source,
+    stored: Stored<'a>,
+    prefix: Bytes,
+}
+
+enum Stored<'a> {
+    Files(&'a Path, &'a Manifest),
+    Archive(&'a Reader, &'a Point),
+}
+
+type Lines<'a> = LocalBoxStream<'a, Result<KeyLine, Error>>;
+
+impl Keys<'_> {
+    /// Those of one partition, each once.
+    pub(crate) fn lines(&self, index: usize) -> Lines<'_> {
+        let lines = match &self.stored {
+            Stored::Files(directory, manifest) => lines_of_file(directory, &manifest.partitions[index]),
+            Stored::Archive(reader, point) => {
+                let records = reader.records(point, PartitionId(index as u32));
+                let lines = records.map_ok(|record| line_of(record, point.time_ms));
+                lines.map_err(Error::of_archive(reader.name())).boxed_local()
+            }
+        };
+        lines.try_filter(|line| std::future::ready(line.key.starts_with(&self.prefix))).boxed_local()
+    }
+
+    pub(crate) fn all_lines(&self) -> Lines<'_> {
+        let partitions = stream::iter(0..self.source.partitions());
+        partitions.flat_map_unordered(PARTITIONS_AT_ONCE, |index| self.lines(index)).boxed_local()
+    }
+}
+
+fn lines_of_file(directory: &Path, partition: &manifest::Partition) -> Lines<'static> {
+    let (sender, mut lines) = mpsc::channel(LINES_WAITING_MAX);
+    let path = partition.path(directory);
+    let through = Seq(partition.through);
+    let reading = tokio::task::spawn_blocking(move || read_final_lines(&path, through, &sender));
+    let failure = stream::once(reading).filter_map(async |ended| {
+        let outcome = ended.unwrap_or_else(|error| Err(Failure::bug(error.to_string())));
+        outcome.err().map(|failure| Err(failure.into()))
+    });
+    stream::poll_fn(move |context| lines.poll_recv(context)).map(Ok).chain(failure).boxed_local()
+}
+
+/// A key with a TTL gets the time that it had left at the point.
+fn line_of(Record { key, value, expiry, .. }: Record, point_ms: u64) -> KeyLine {
+    let lifetime = match expiry {
+        Expiry::Never => None,
+        Expiry::At(time_ms) => Some(Lifetime::Milliseconds(time_ms.saturating_sub(point_ms).max(1))),
+        Expiry::WithLease(lease) => Some(Lifetime::Lease(LeaseId(lease))),
+    };
+    KeyLine { key, value, lifetime, version: None }
+}
+
+/// One run of `dhtctl restore`. Its methods are [`Restore::prefix`], [`Restore::namespace`] and [`Restore::whole`].
+pub struct Restore<'a> {
+    pub store: Store,
+    pub source: &'a Source,
+    pub operator: &'a dyn Operator,
+}
+
+impl Restore<'_> {
+    pub(crate) fn note_other_cluster(&self) {
+        if self.store.cluster().to_string() != self.source.cluster {
+            self.operator.note(&format!("this is the backup of another cluster, {}", self.source.cluster));
+        }
+    }
+
+    pub(crate) async fn audit(&self, what: &str, failure: Option<&Error>) {
+        let command = format!("restore {what} to {}", self.source.time_ms.map_or("a backup".to_owned(), time_text));
+        if let Err(error) = self.store.audit_command(&command, failure.map(Error::to_string).as_deref()).await {
+            self.operator.note(&format!("warning: this is missing in the audit log: {error}"));
+        }
+    }
+
+    /// P45 (a restore can be finished): the error names the point, because `10m ago` means another one later.
+    pub(crate) fn unfinished(&self, cause: Error, what: String) -> Error {
+        Error::Unfinished { cause: cause.into(), what, point_ms: None }
+    }
+}

@@ -1,0 +1,263 @@
+//! Brings a whole backup back, into a cluster without keys.
+//!
+//! Nothing is written before all that it needs was checked. A restore that was interrupted is continued by the next
+//! one: see [`Journal`].
+//!
+//! # Fencing tokens
+//!
+//! Programs outside of the cluster may remember the newest fencing token that they have seen, and refuse older ones. So the new
+//! cluster must not issue a token that the old one has issued, and the old one may have issued more of them since the backup.
+//! Their number is unknown. Therefore the new cluster continues far behind the backup's newest token, and also behind a number
+//! that grows with time. That keeps tokens growing if the same backup is restored a second time.
+//!
+//! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
+
+use crate::error::Error;
+use crate::files::PARTITIONS_AT_ONCE;
+use crate::journal::Journal;
+use crate::key_writer::{Existing, KeyWriter};
+use crate::operator::{Meter, Stage};
+use crate::source::{Keys, Restore, Selection};
+use bytes::Bytes;
+use client::ScanOptions;
+use daemon::{Exit, Failure};
+use etcd_front::{Name, Namespaces, Part};
+use futures::stream::{StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::limits::numbers_unused_at;
+use types::{ErrorCode, FencingToken};
+
+/// More tokens or versions than a cluster issues between two backups.
+const NUMBERS_BETWEEN_BACKUPS: u64 = 1 << 32;
+/// The pause before the storage nodes are asked again whether their versions have begun anew.
+const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long all storage nodes may take for that.
+const VERSIONS_WAIT_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Debug, Default)]
+pub struct RestoredCluster {
+    pub keys: u64,
+    /// They depended on leases, and are left out.
+    pub of_leases: u64,
+    /// How many were added.
+    pub users: usize,
+    /// The end of a sentence about those users.
+    pub about_tokens: String,
+}
+
+#[derive(Default)]
+struct RestoredPartition {
+    keys: u64,
+    of_leases: u64,
+    /// Of etcd namespaces. They are not written yet.
+    heads: Vec<(Name, Bytes)>,
+}
+
+impl Restore<'_> {
+    /// With `keys_only`, users and settings are left out.
+    ///
+    /// # Errors
+    /// [`Error::Unfinished`] if a key may have been written.
+    pub async fn whole(&self, keys_only: bool) -> Result<RestoredCluster, Error> {
+        // Reading may take long. So a used cluster is refused before, and again in case that it has been used meanwhile.
+        self.open_journal().await?;
+        let keys = self.source.fetch(Selection::Prefix(Bytes::new()), self.operator).await?;
+        let journal = self.open_journal().await?;
+        if journal.is_continued {
+            self.operator.note("continuing an unfinished restore; keys that exist stay as they are");
+        } else {
+            let now_ms = self.store.calendar_ms();
+            self.store.retire_tokens(retired_tokens(self.source.tokens_issued(), now_ms)).await?;
+            self.begin_versions_after(version_offset(self.source.version_max(), now_ms)).await?;
+        }
+        let outcome = self.write_everything(&keys, &journal, keys_only).await;
+        journal.close(outcome.is_ok()).await;
+        let restored = outcome.map_err(|cause| self.unfinished(cause, "the backup".to_owned()))?;
+        if self.source.setup.as_ref().is_some_and(|setup| setup.has_credentials()) {
+            self.operator.note(
+                "warning: tokens and tenants' credentials that were revoked after this point work again; revoke them once more",
+            );
+        }
+        Ok(restored)
+    }
+
+    async fn open_journal(&self) -> Result<Journal<'_>, Error> {
+        let journal = Journal::open(self).await?;
+        if !journal.is_continued {
+            self.refuse_used_cluster().await?;
+        }
+        Ok(journal)
+    }
+
+    async fn refuse_used_cluster(&self) -> Result<(), Error> {
+        let first = ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::default() };
+        let key = match self.store.scan(first).try_next().await? {
+            Some(item) => Some(item.key),
+            None => Namespaces::new(self.store.clone()).any_key().await?,
+        };
+        let Some(key) = key else { return Ok(()) };
+        let why = match Name::of_key(&key) {
+            Some((name, _)) => format!(
+                "the cluster has keys already, those of the etcd namespace {name}; restore into a new cluster, before fronts start"
+            ),
+            None => format!(
+                "the cluster has keys already, for example {}; restore into a new cluster, or give --prefix or --namespace",
+                String::from_utf8_lossy(&key).escape_debug()
+            ),
+        };
+        Err(Failure::new(Exit::Denied, why).into())
+    }
+
+    /// Returns when all primaries use the offset. Later ones get it before the view that names them.
+    async fn begin_versions_after(&self, offset: u64) -> Result<(), Error> {
+        match self.store.begin_numbers_after(offset).await {
+            Err(client::Error::NotDone { code: ErrorCode::Invalid, .. }) => {
+                self.operator
+                    .note("the viewleaders are of an earlier version: old versions of keys may match new values");
+                return Ok(());
+            }
+            begun => begun?,
+        }
+        let started = Instant::now();
+        loop {
+            let obstacle: Error = match self.store.one_instant_now().await {
+                Ok((instant, _)) if instant.positions.values().all(|position| position.0 >= offset) => return Ok(()),
+                Ok(_) => {
+                    Failure::unavailable("some storage nodes keep their old versions; upgrade them, and try again")
+                        .into()
+                }
+                Err(error @ client::Error::NotDone { code: ErrorCode::Refused, .. }) => return Err(error.into()),
+                Err(error) => error.into(),
+            };
+            if started.elapsed() > VERSIONS_WAIT_MAX {
+                return Err(obstacle);
+            }
+            sleep(ASK_PAUSE).await;
+        }
+    }
+
+    async fn write_everything(
+        &self,
+        keys: &Keys<'_>,
+        journal: &Journal<'_>,
+        keys_only: bool,
+    ) -> Result<RestoredCluster, Error> {
+        let setup = self.source.setup.as_ref();
+        if let Some(setup) = setup {
+            setup.restore_tenants(&self.store, self.operator).await?;
+        }
+        let mut restored = journal.during(self.write_keys(keys, journal)).await?;
+        if let Some(setup) = setup.filter(|_| !keys_only) {
+            (restored.users, restored.about_tokens) = setup.restore(&self.store, self.operator).await?;
+        }
+        Ok(restored)
+    }
+
+    async fn write_keys(&self, keys: &Keys<'_>, journal: &Journal<'_>) -> Result<RestoredCluster, Error> {
+        let meter = self.operator.begin(Stage::Writing);
+        let mut partitions = futures::stream::iter(0..self.source.partitions())
+            .map(|index| self.write_partition(keys, index, journal, &meter))
+            .buffer_unordered(PARTITIONS_AT_ONCE);
+        let mut restored = RestoredCluster::default();
+        let mut heads = Vec::new();
+        while let Some(partition) = partitions.try_next().await? {
+            restored.keys += partition.keys;
+            restored.of_leases += partition.of_leases;
+            heads.extend(partition.heads);
+        }
+        // A front that finds a head expects all other keys of its namespace.
+        let namespaces = Namespaces::new(self.store.clone());
+        for (name, head) in heads {
+            match namespaces.restore(&name, head.clone()).await {
+                Err(etcd_front::Error::Exists(_)) if namespaces.stems_from(&name, head).await? => {}
+                Err(etcd_front::Error::Exists(_)) => {
+                    let why = format!("the namespace {name} was created meanwhile; stop its fronts, and remove it");
+                    return Err(Failure::new(Exit::Denied, why).into());
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(restored)
+    }
+
+    async fn write_partition(
+        &self,
+        keys: &Keys<'_>,
+        index: usize,
+        journal: &Journal<'_>,
+        meter: &Meter,
+    ) -> Result<RestoredPartition, Error> {
+        // If an earlier run has written the partition, its keys may have been deleted on purpose since then.
+        let is_done = journal.is_done(index);
+        let existing = if journal.is_continued { Existing::Keep } else { Existing::Refuse };
+        let mut writer = KeyWriter::new(self.store.clone(), existing);
+        let mut restored = RestoredPartition::default();
+        let mut is_in_use = BTreeMap::new();
+        let mut lines = keys.lines(index);
+        while let Some(line) = lines.try_next().await? {
+            meter(1);
+            let is_wanted = match Name::of_key(&line.key) {
+                _ if line.lease().is_some() => {
+                    restored.of_leases += 1;
+                    continue;
+                }
+                Some((_, Part::Hint)) => continue,
+                Some((name, Part::Head)) => {
+                    restored.heads.extend(line.value.clone().map(|head| (name, head)));
+                    false
+                }
+                // A namespace's keys belong together: it gets all that it lacks, or none if it has a head.
+                Some((name, Part::Body)) => match is_in_use.entry(name) {
+                    Entry::Occupied(known) => !known.get(),
+                    Entry::Vacant(new) => {
+                        let exists = Namespaces::new(self.store.clone()).exists(new.key()).await?;
+                        !*new.insert(exists)
+                    }
+                },
+                None => !is_done,
+            };
+            restored.keys += 1;
+            if is_wanted {
+                writer.write(restored.keys, line).await?;
+            }
+        }
+        writer.finish().await?;
+        journal.set_done(index);
+        Ok(restored)
+    }
+}
+
+/// The last token that the new cluster does not issue.
+fn retired_tokens(issued: u64, now_ms: u64) -> FencingToken {
+    FencingToken((issued + NUMBERS_BETWEEN_BACKUPS).max(numbers_unused_at(now_ms)))
+}
+
+/// Two restores of one backup get different numbers, even if this clock is behind that of the old cluster.
+fn version_offset(highest: u64, now_ms: u64) -> u64 {
+    let unused = numbers_unused_at(now_ms);
+    if unused > highest.max(NUMBERS_BETWEEN_BACKUPS) {
+        unused
+    } else {
+        highest + NUMBERS_BETWEEN_BACKUPS + unused % NUMBERS_BETWEEN_BACKUPS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a token that the lost cluster has issued too, also if the same backup is restored twice.
+    #[test]
+    fn tokens_never_go_back() {
+        let at = |seconds: u64| seconds * 1000;
+        let first = retired_tokens(7, at(1_800_000_000));
+        assert!(first.0 > 7 + 1_000_000_000);
+        assert!(retired_tokens(7, at(1_800_000_060)).0 > first.0 + 60_000_000);
+        assert!(retired_tokens(first.0, at(0)) > first, "the clock is wrong");
+        assert!(first.0 < 1 << 52, "programs that keep numbers as 64-bit floats must understand it");
+    }
+}

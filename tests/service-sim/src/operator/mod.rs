@@ -1,0 +1,8 @@
+//! The operator. She runs followers and restores, and does what their errors say.
+
+mod followers;
+mod restores;
+mod times;
+
+pub(crate) use followers::{Followers, until_point};
+pub(crate) use restores::keep_restoring;

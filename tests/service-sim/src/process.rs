@@ -1,0 +1,65 @@
+//! A program of the product. It can be killed at any await, paused, or cut off from the cluster.
+
+use crate::world::Shared;
+use std::pin::pin;
+use std::task::{Poll, Waker};
+use tokio::task::JoinHandle;
+
+#[derive(Debug, Default)]
+pub(crate) struct Machine {
+    pub(crate) is_cut_off: bool,
+    /// How far its calendar is ahead.
+    pub(crate) calendar_error_ms: i64,
+    is_paused: bool,
+    waker: Option<Waker>,
+}
+
+impl Machine {
+    pub(crate) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        !self.is_paused && !self.is_cut_off
+    }
+}
+
+/// Dropping it kills it.
+pub(crate) struct Process<T>(JoinHandle<T>);
+
+impl<T: 'static> Process<T> {
+    pub(crate) fn start(machine: &Shared<Machine>, program: impl Future<Output = T> + 'static) -> Process<T> {
+        let machine = machine.clone();
+        let program = Box::pin(program);
+        Process(tokio::task::spawn_local(async move {
+            let mut program = pin!(program);
+            std::future::poll_fn(|context| {
+                let mut machine = machine.lock();
+                if machine.is_paused {
+                    machine.waker = Some(context.waker().clone());
+                    return Poll::Pending;
+                }
+                drop(machine);
+                program.as_mut().poll(context)
+            })
+            .await
+        }))
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    pub(crate) async fn outcome(mut self) -> T {
+        (&mut self.0).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+}
+
+impl<T> Drop for Process<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

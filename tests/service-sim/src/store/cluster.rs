@@ -1,0 +1,283 @@
+//! What a cluster knows and does, without delays. The rules for `dhtctl status` are the real ones.
+
+use super::partition::{Entry, Keys, Partition, Writes};
+use crate::world::World;
+use bytes::Bytes;
+use client::{Cursor, Lineage, Transacted};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::Settings;
+use types::health::{Program, Task};
+use types::{ClusterId, Condition, Edit, Epoch, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionCount};
+use types::{NodeId, PartitionId, Record, Seq, Term, Transaction, TransactionOperation};
+use viewcore::tasks::{Programs, Roster};
+
+/// What all data directories contain.
+#[derive(Clone, Debug)]
+pub(crate) struct Disks {
+    pub(super) partitions: Vec<Partition>,
+    epoch: u64,
+    recovered_at: u64,
+    pub(super) tokens_issued: u64,
+    pub(super) settings: Settings,
+    roster: Roster,
+}
+
+/// The keys at an instant that a program has asked for.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) true_ms: u64,
+    pub(crate) calendar_ms: u64,
+    /// How often the cluster had lost writes before.
+    pub(crate) losses: u64,
+    pub(crate) partitions: Vec<Arc<Keys>>,
+}
+
+impl Snapshot {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.partitions.iter().flat_map(|keys| keys.iter())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Cluster {
+    world: World,
+    pub(super) id: ClusterId,
+    pub(super) count: PartitionCount,
+    pub(crate) disks: Disks,
+    /// The random number of each viewleader's process.
+    pub(super) processes: Vec<u64>,
+    programs: Programs,
+    /// Its holder, and when that has last renewed it.
+    pub(super) lock: Option<(u64, u64)>,
+    /// How far the agreed time is ahead.
+    pub(crate) calendar_error_ms: i64,
+    /// A cluster that is restored into keeps its keys, so that the judge can see them.
+    pub(crate) expires_keys: bool,
+    losses: u64,
+    /// Each of these counts the faults that are under way.
+    pub(crate) outages: u32,
+    pub(crate) delays: u32,
+    pub(crate) flakiness: u32,
+    pub(crate) snapshots: Vec<Snapshot>,
+}
+
+impl Cluster {
+    pub(crate) fn new(world: &World, partitions: u32, viewleaders: usize) -> Cluster {
+        let disks = Disks {
+            partitions: vec![Partition::default(); partitions as usize],
+            epoch: 1,
+            recovered_at: 0,
+            tokens_issued: 0,
+            settings: Settings::default(),
+            roster: Roster::default(),
+        };
+        Cluster {
+            world: world.clone(),
+            id: ClusterId(world.number().into()),
+            count: PartitionCount::try_from(partitions).expect("a plan has a power of two"),
+            disks,
+            processes: (0..viewleaders).map(|_| world.number()).collect(),
+            programs: Programs::default(),
+            lock: None,
+            calendar_error_ms: 0,
+            expires_keys: true,
+            losses: 0,
+            outages: 0,
+            delays: 0,
+            flakiness: 0,
+            snapshots: Vec::new(),
+        }
+    }
+
+    /// A healthy cluster with the same keys.
+    pub(crate) fn copy(&self) -> Cluster {
+        let mut copy = Cluster::new(&self.world, self.count.get(), 1);
+        copy.id = self.id;
+        for (partition, original) in copy.disks.partitions.iter_mut().zip(&self.disks.partitions) {
+            partition.keys = original.keys.clone();
+            partition.begin_after(original.position());
+        }
+        copy
+    }
+
+    pub(crate) fn calendar_ms(&self) -> u64 {
+        self.world.now_ms().saturating_add_signed(self.calendar_error_ms)
+    }
+
+    pub(super) fn partition(&self, id: PartitionId) -> &Partition {
+        &self.disks.partitions[id.0 as usize]
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.partition(self.count.partition_of(key)).keys.get(key)
+    }
+
+    pub(crate) fn keys(&self) -> Keys {
+        self.disks.partitions.iter().flat_map(|partition| Keys::clone(&partition.keys)).collect()
+    }
+
+    /// P31 (expired keys).
+    pub(crate) fn expire(&mut self) {
+        let now_ms = self.calendar_ms();
+        for partition in self.disks.partitions.iter_mut().filter(|_| self.expires_keys) {
+            let expired = partition.keys.iter().filter(|(_, entry)| entry.deadline_ms().is_some_and(|ms| ms <= now_ms));
+            let deletions: Writes = expired.map(|(key, _)| (key.clone(), None)).collect();
+            if !deletions.is_empty() {
+                partition.append(deletions);
+            }
+        }
+    }
+
+    pub(super) fn holds(&self, key: &[u8], condition: &Condition) -> bool {
+        let entry = self.get(key);
+        match condition {
+            Condition::None => true,
+            Condition::Absent => entry.is_none(),
+            Condition::Present => entry.is_some(),
+            Condition::Version(version) => entry.is_some_and(|entry| entry.version == version.0),
+            Condition::Value(value) => entry.is_some_and(|entry| entry.value == value),
+        }
+    }
+
+    /// The value that the next entry of the key's partition would write.
+    fn entry(&self, key: &[u8], value: Bytes, mut lifetime: Option<Lifetime>) -> Entry {
+        let written_ms = self.calendar_ms();
+        if let Some(lifetime) = &mut lifetime {
+            lifetime.begin(written_ms);
+        }
+        Entry { value, version: self.partition(self.count.partition_of(key)).position() + 1, lifetime, written_ms }
+    }
+
+    /// It has the steps that the programs under test use.
+    pub(crate) fn transact(&mut self, transaction: Transaction) -> Transacted {
+        let succeeded = transaction.conditions.iter().all(|(key, condition)| self.holds(key, condition));
+        let home = transaction.first_key().map(|key| self.count.partition_of(key));
+        let mut written: BTreeMap<Bytes, Option<Entry>> = BTreeMap::new();
+        let mut results = Vec::new();
+        for step in if succeeded { transaction.then } else { transaction.otherwise } {
+            let key = step.key().clone();
+            let present = written.get(&key).cloned().unwrap_or_else(|| self.get(&key).cloned());
+            let (result, write) = self.execute(step, present, home);
+            results.push(result);
+            written.extend(write.map(|entry| (key, entry)));
+        }
+        let mut by_partition: BTreeMap<PartitionId, Writes> = BTreeMap::new();
+        for (key, entry) in written {
+            by_partition.entry(self.count.partition_of(&key)).or_default().push((key, entry));
+        }
+        for (id, writes) in by_partition {
+            self.disks.partitions[id.0 as usize].append(writes);
+        }
+        Transacted { succeeded, results, durable_on: 1, term: Term(1), node: NodeId(1) }
+    }
+
+    /// Returns the step's result, and the key's new entry if it changes.
+    fn execute(
+        &self,
+        step: TransactionOperation,
+        present: Option<Entry>,
+        home: Option<PartitionId>,
+    ) -> (OperationResult, Option<Option<Entry>>) {
+        let edited =
+            |entry: Entry| (OperationResult::Edited { length: entry.value.len() as u64, sum: None }, Some(Some(entry)));
+        match step {
+            TransactionOperation::Put { key, value } => {
+                let entry = self.entry(&key, value, None);
+                let version = (home == Some(self.count.partition_of(&key))).then_some(Seq(entry.version));
+                (OperationResult::Put { version, replaced: present.is_some() }, Some(Some(entry)))
+            }
+            TransactionOperation::Delete { .. } => {
+                (OperationResult::Deleted { existed: present.is_some() }, present.map(|_| None))
+            }
+            TransactionOperation::Get { key } => {
+                let found =
+                    |it: &Entry| OperationResult::Found(Record { seq: Seq(it.version), value: it.value.clone() });
+                (self.get(&key).map_or(OperationResult::NotFound, found), None)
+            }
+            TransactionOperation::Inspect { value: Excerpt::Nothing, .. } => {
+                let found = |it: Entry| OperationResult::Inspected {
+                    length: it.value.len() as u64,
+                    value: None,
+                    lifetime: it.lifetime,
+                };
+                (present.map_or(OperationResult::NotFound, found), None)
+            }
+            TransactionOperation::Edit { key, condition, .. } if !self.holds(&key, &condition) => {
+                (OperationResult::Skipped, None)
+            }
+            TransactionOperation::Edit {
+                key,
+                edit: Edit::Set { value, lifetime: NewLifetime::Begins(lifetime) },
+                ..
+            } => edited(self.entry(&key, value, Some(lifetime))),
+            TransactionOperation::Edit { key, edit: Edit::Expire { lifetime, .. }, .. } => match present {
+                Some(present) => edited(self.entry(&key, present.value, Some(lifetime))),
+                None => (OperationResult::Skipped, None),
+            },
+            other => panic!("the simulated store doesn't know {other:?}"),
+        }
+    }
+
+    pub(super) fn take_snapshot(&mut self) -> Cursor {
+        let partitions = self.disks.partitions.iter().map(|partition| partition.keys.clone()).collect();
+        let (true_ms, calendar_ms) = (self.world.now_ms(), self.calendar_ms());
+        self.snapshots.push(Snapshot { true_ms, calendar_ms, losses: self.losses, partitions });
+        Cursor { positions: self.count.ids().map(|id| (id, Seq(self.partition(id).position()))).collect() }
+    }
+
+    pub(super) fn lineage(&self) -> Lineage {
+        let mut lineage = Lineage::default();
+        lineage.cluster = self.id;
+        lineage.epoch = Epoch(self.disks.epoch);
+        lineage.recovered_at = Epoch(self.disks.recovered_at);
+        lineage.viewleaders = vec!["viewleader:39000".to_owned()];
+        lineage.time_ms = self.calendar_ms();
+        lineage
+    }
+
+    pub(crate) fn report(&mut self, program: Program) {
+        let calendar_ms = self.calendar_ms();
+        self.programs.report(program, &mut self.disks.roster, self.world.now_ms(), calendar_ms);
+    }
+
+    /// What `dhtctl status` shows.
+    pub(crate) fn tasks(&self) -> Vec<Task> {
+        self.programs.tasks(&self.disks.roster, (self.world.now_ms(), self.calendar_ms()), true)
+    }
+
+    /// A node restarts, or has had no memory for the history of its watchers.
+    pub(crate) fn forget_changes(&mut self) {
+        self.disks.epoch += 1;
+        for partition in self.disks.partitions.iter_mut().filter(|_| self.world.chance(500)) {
+            partition.forget_changes();
+        }
+    }
+
+    /// `dhtctl recover`.
+    pub(crate) fn lose_last_writes(&mut self) {
+        self.losses += 1;
+        self.disks.epoch += 1;
+        self.disks.recovered_at = self.disks.epoch;
+        for partition in &mut self.disks.partitions {
+            partition.lose(self.world.between(0, 12));
+        }
+    }
+
+    pub(crate) fn restart_viewleader(&mut self) {
+        let index = self.world.between(0, self.processes.len() as u64 - 1);
+        self.processes[index as usize] = self.world.number();
+    }
+
+    pub(crate) fn restart_everything(&mut self) {
+        self.processes.fill_with(|| self.world.number());
+        self.programs = Programs::default();
+        self.disks.epoch += self.world.between(1, 6);
+    }
+
+    pub(crate) fn put_back(&mut self, copy: Disks) {
+        self.losses += 1;
+        self.disks = copy;
+        self.restart_everything();
+    }
+}

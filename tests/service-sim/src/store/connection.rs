@@ -1,0 +1,398 @@
+//! One program's calls to a simulated cluster. They take time, and may fail before or after their effect.
+
+use super::cluster::Cluster;
+use super::partition::Entry;
+use crate::process::Machine;
+use crate::world::{Shared, World};
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{Configure, Cursor, DeleteOutcome, Error, Found, Lineage, PutOutcome};
+use client::{ScanItem, ScanOptions, Transacted, WatchEvent, Written};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+use store::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
+use tokio::time::{Instant, sleep};
+use types::access::Users;
+use types::health::{Program, Task};
+use types::{ClusterId, Condition, Edit, ErrorCode, FencingToken, Lifetime, NewLifetime, NodeId, PartitionCount};
+use types::{PartitionId, Seq, Term, Transaction, TransactionOperation, namespaces};
+
+const DELAY_MAX: Duration = Duration::from_millis(10);
+const LATE_DELAY_MAX: Duration = Duration::from_millis(1_500);
+/// For how long the client library repeats a request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const WATCH_PAUSE_MAX: Duration = Duration::from_millis(600);
+const PAGE_KEYS: usize = 5;
+
+#[derive(Clone, Debug)]
+struct Connection {
+    world: World,
+    cluster: Shared<Cluster>,
+    machine: Shared<Machine>,
+    program: u64,
+}
+
+pub(crate) fn connect(world: &World, cluster: &Shared<Cluster>, machine: &Shared<Machine>) -> Store {
+    Store::new(Connection {
+        world: world.clone(),
+        cluster: cluster.clone(),
+        machine: machine.clone(),
+        program: world.number(),
+    })
+}
+
+fn not_done() -> Error {
+    Error::NotDone { code: ErrorCode::Unavailable, message: "the cluster doesn't answer".to_owned() }
+}
+
+fn written(version: u64, replaced: bool) -> Written {
+    Written { version: Seq(version), replaced, durable_on: 1, term: Term(1), node: NodeId(1) }
+}
+
+fn found(entry: &Entry) -> Found {
+    Found { value: entry.value.clone(), version: Seq(entry.version) }
+}
+
+impl Connection {
+    fn is_reachable(&self) -> bool {
+        self.cluster.lock().outages == 0 && !self.machine.lock().is_cut_off
+    }
+
+    fn fails_by_chance(&self) -> bool {
+        self.cluster.lock().flakiness > 0 && self.world.chance(100)
+    }
+
+    async fn travel(&self) {
+        let is_late = self.cluster.lock().delays > 0;
+        self.world.wait_up_to(if is_late { LATE_DELAY_MAX } else { DELAY_MAX }).await;
+    }
+
+    async fn read<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
+        self.travel().await;
+        if !self.is_reachable() {
+            self.world.wait_up_to(TIMEOUT).await;
+        }
+        if !self.is_reachable() || self.fails_by_chance() {
+            return Err(not_done());
+        }
+        let answer = {
+            let cluster = &mut *self.cluster.lock();
+            cluster.expire();
+            effect(cluster)
+        };
+        self.travel().await;
+        Ok(answer)
+    }
+
+    async fn write<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
+        let unknown = || Error::Unknown { message: "the answer was lost".to_owned() };
+        match self.read(effect).await {
+            Ok(_) if !self.is_reachable() || self.fails_by_chance() => Err(unknown()),
+            Err(_) if self.world.chance(300) => Err(unknown()),
+            answer => answer,
+        }
+    }
+
+    async fn put_step(&self, step: TransactionOperation, condition: Condition) -> Result<PutOutcome, Error> {
+        self.write(|cluster| {
+            let key = step.key().clone();
+            let before = cluster.get(&key).map(|entry| Seq(entry.version));
+            if !cluster.holds(&key, &condition) {
+                return PutOutcome::ConditionFailed(before);
+            }
+            cluster.transact(Transaction { then: vec![step], ..Transaction::default() });
+            PutOutcome::Done(written(cluster.get(&key).map_or(0, |entry| entry.version), before.is_some()))
+        })
+        .await
+    }
+
+    /// The next batches of a watch for a backup. Like a socket, they keep the time at which the node has sent them.
+    async fn next_batches(&self, cursor: &mut Cursor) -> Vec<Batch> {
+        loop {
+            self.world.wait_up_to(WATCH_PAUSE_MAX).await;
+            if !self.is_reachable() {
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            let mut cluster = self.cluster.lock();
+            cluster.expire();
+            let mut batches = Vec::new();
+            for id in cluster.count.ids().filter(|_| self.world.chance(800)) {
+                let partition = cluster.partition(id);
+                let Some(after) = cursor.positions.get(&id).copied() else {
+                    cursor.positions.insert(id, Seq(partition.position()));
+                    batches.push((id, Vec::new(), Some(Seq(partition.position()))));
+                    continue;
+                };
+                match partition.changes(after.0, self.world.between(1, 40) as usize, cluster.calendar_ms()) {
+                    None => {
+                        cursor.positions.remove(&id);
+                        batches.push((id, vec![WatchEvent::Restarted { partition: id }], None));
+                    }
+                    // A watch that is ahead of the partition waits, too.
+                    Some((_, through)) if through == after.0 => {}
+                    Some((events, through)) => {
+                        cursor.positions.insert(id, Seq(through));
+                        batches.push((id, events, Some(Seq(through))));
+                    }
+                }
+            }
+            if !batches.is_empty() {
+                return batches;
+            }
+        }
+    }
+
+    async fn send(&self, task: Task, is_leaving: bool) -> Result<(), Error> {
+        let program =
+            Program { id: self.program, kind: task.kind.clone(), tasks: vec![task], is_leaving, ..Program::default() };
+        self.read(|cluster| cluster.report(program)).await
+    }
+}
+
+#[async_trait]
+impl Nodes for Connection {
+    fn cluster(&self) -> ClusterId {
+        self.cluster.lock().id
+    }
+
+    fn partitions(&self) -> PartitionCount {
+        self.cluster.lock().count
+    }
+
+    async fn get(&self, key: Bytes) -> Result<Option<Found>, Error> {
+        self.read(|cluster| cluster.get(&key).map(found)).await
+    }
+
+    async fn put(&self, key: Bytes, value: Bytes, condition: Condition) -> Result<PutOutcome, Error> {
+        self.put_step(TransactionOperation::Put { key, value }, condition).await
+    }
+
+    async fn put_with_ttl(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        ttl: Duration,
+        condition: Condition,
+    ) -> Result<PutOutcome, Error> {
+        let edit = Edit::Set { value, lifetime: NewLifetime::Begins(Lifetime::from(ttl)) };
+        self.put_step(TransactionOperation::Edit { key, condition: Condition::None, edit }, condition).await
+    }
+
+    async fn delete(&self, key: Bytes, condition: Condition) -> Result<DeleteOutcome, Error> {
+        self.write(|cluster| {
+            let version = cluster.get(&key).map(|entry| Seq(entry.version));
+            if !cluster.holds(&key, &condition) {
+                return DeleteOutcome::ConditionFailed(version);
+            }
+            let partition = cluster.count.partition_of(&key);
+            cluster
+                .transact(Transaction { then: vec![TransactionOperation::Delete { key }], ..Transaction::default() });
+            version.map_or(DeleteOutcome::NotFound, |_| {
+                DeleteOutcome::Done(written(cluster.partition(partition).position(), true))
+            })
+        })
+        .await
+    }
+
+    async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
+        self.write(|cluster| cluster.transact(transaction)).await
+    }
+
+    fn scan(&self, options: ScanOptions) -> Items<ScanItem> {
+        let this = self.clone();
+        let ScanOptions { prefix, after, limit, keys_only, with_lifetimes, .. } = options;
+        let list = move |cluster: &mut Cluster| {
+            let is_listed = |key: &Bytes| {
+                key.starts_with(&prefix)
+                    && *key > after
+                    && !namespaces::is_hidden(key, &prefix)
+                    && !namespaces::is_secret(key)
+            };
+            let item = |(key, entry): (Bytes, Entry)| ScanItem {
+                key,
+                version: Seq(entry.version),
+                lifetime: entry.lifetime_at(cluster.calendar_ms()).filter(|_| with_lifetimes),
+                value: if keys_only { Bytes::new() } else { entry.value },
+            };
+            let listed = cluster.keys().into_iter().filter(|(key, _)| is_listed(key));
+            listed.take(limit.map_or(usize::MAX, |limit| limit as usize)).map(item).map(Ok).collect::<Vec<_>>()
+        };
+        stream::once(async move { this.read(list).await.map(stream::iter) }).try_flatten().boxed()
+    }
+
+    fn watch_key(&self, _: Bytes) -> Items<WatchEvent> {
+        panic!("only fronts watch a key, and no simulation has any")
+    }
+
+    async fn namespace_heads(&self) -> Result<Vec<(Bytes, Found)>, Error> {
+        let is_head = |key: &Bytes| namespaces::contains(key) && key.ends_with(namespaces::HEAD.as_bytes());
+        let keys = self.read(|cluster| cluster.keys()).await?;
+        Ok(keys.iter().filter(|(key, _)| is_head(key)).map(|(key, entry)| (key.clone(), found(entry))).collect())
+    }
+
+    fn watch_namespace_heads(&self) -> Items<WatchEvent> {
+        panic!("only fronts watch the heads, and no simulation has any")
+    }
+
+    async fn position_of(&self, partition: PartitionId) -> Result<Seq, Error> {
+        self.read(|cluster| Seq(cluster.partition(partition).position())).await
+    }
+
+    async fn values_of(&self, partition: PartitionId, after: Bytes) -> Result<(Vec<WatchEvent>, Option<Bytes>), Error> {
+        self.read(|cluster| {
+            let later = cluster.partition(partition).keys.range((Bound::Excluded(after), Bound::Unbounded));
+            let page: Vec<_> = later.take(PAGE_KEYS).collect();
+            let resume = page.get(PAGE_KEYS - 1).map(|(key, _)| Bytes::clone(key));
+            let present = |(key, entry): (&Bytes, &Entry)| WatchEvent::Present {
+                key: key.clone(),
+                value: entry.value.clone(),
+                version: Seq(entry.version),
+                lifetime: entry.lifetime_at(cluster.calendar_ms()),
+            };
+            (page.into_iter().filter(|(key, _)| !namespaces::is_secret(key)).map(present).collect(), resume)
+        })
+        .await
+    }
+
+    fn watch_for_backup(&self, after: Cursor) -> Items<Batch> {
+        let next = |(this, mut cursor): (Connection, Cursor)| async move {
+            let batches = this.next_batches(&mut cursor).await;
+            Some((stream::iter(batches).map(Ok), (this, cursor)))
+        };
+        stream::unfold((self.clone(), after), next).flatten().boxed()
+    }
+
+    async fn one_instant_now(&self) -> Result<(Cursor, Instant), Error> {
+        self.read(|cluster| (cluster.take_snapshot(), Instant::now())).await
+    }
+}
+
+/// Releases the lock when it is dropped.
+struct Holder(Connection, u64);
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        if self.0.is_reachable() {
+            self.0.cluster.lock().lock.take_if(|(holder, _)| *holder == self.1);
+        }
+    }
+}
+
+#[async_trait]
+impl Viewleaders for Connection {
+    async fn lineage(&self) -> Result<Lineage, Error> {
+        self.read(|cluster| cluster.lineage()).await
+    }
+
+    async fn viewleader_processes(&self) -> BTreeSet<u64> {
+        let mut processes = BTreeSet::new();
+        let count = self.cluster.lock().processes.len();
+        for index in 0..count {
+            self.world.wait_up_to(DELAY_MAX).await;
+            if self.is_reachable() && !self.fails_by_chance() {
+                processes.insert(self.cluster.lock().processes[index]);
+            }
+        }
+        processes
+    }
+
+    async fn lock(&self, _: &str, ttl: Duration) -> Result<Lock, Error> {
+        let (id, ttl_ms) = (self.world.number(), ttl.as_millis() as u64);
+        let take = |cluster: &mut Cluster| {
+            let now_ms = self.world.now_ms();
+            cluster.lock.take_if(|(_, renewed_ms)| *renewed_ms + ttl_ms < now_ms);
+            cluster.lock.get_or_insert((id, now_ms)).0 == id
+        };
+        while !self.read(take).await? {
+            sleep(ttl / 4).await;
+        }
+        let holder = Holder(self.clone(), id);
+        let mut renewed = Instant::now();
+        let renew = async move {
+            let Holder(this, _) = &holder;
+            loop {
+                sleep(ttl / 4).await;
+                if renewed.elapsed() >= ttl {
+                    return;
+                }
+                let is_reachable = this.is_reachable();
+                if let Some((_, renewed_ms)) =
+                    this.cluster.lock().lock.as_mut().filter(|lock| lock.0 == id && is_reachable)
+                {
+                    *renewed_ms = this.world.now_ms();
+                    renewed = Instant::now();
+                }
+            }
+        };
+        Ok(renew.boxed())
+    }
+
+    async fn retire_tokens(&self, through: FencingToken) -> Result<FencingToken, Error> {
+        self.read(|cluster| {
+            cluster.disks.tokens_issued = cluster.disks.tokens_issued.max(through.0);
+            FencingToken(cluster.disks.tokens_issued)
+        })
+        .await
+    }
+
+    async fn begin_numbers_after(&self, number: u64) -> Result<(), Error> {
+        self.write(|cluster| cluster.disks.partitions.iter_mut().for_each(|it| it.begin_after(number))).await
+    }
+
+    async fn tasks(&self) -> Result<Vec<Task>, Error> {
+        self.read(|cluster| cluster.tasks()).await
+    }
+
+    async fn report(&self, task: Task) -> Result<(), Error> {
+        self.send(task, false).await
+    }
+
+    async fn leave(&self, task: Task) -> Result<(), Error> {
+        self.send(task, true).await
+    }
+
+    async fn settings(&self) -> Result<Settings, Error> {
+        self.read(|cluster| cluster.disks.settings).await
+    }
+
+    async fn configure(&self, change: Configure) -> Result<(), Error> {
+        self.write(|cluster| {
+            let settings = &mut cluster.disks.settings;
+            settings.moves_per_node = change.moves_per_node.unwrap_or(settings.moves_per_node);
+        })
+        .await
+    }
+
+    async fn users(&self) -> Result<Users, Error> {
+        self.read(|_| Users::default()).await
+    }
+
+    async fn users_for_backup(&self) -> Result<Option<Users>, Error> {
+        self.users().await.map(Some)
+    }
+
+    async fn restore_users(&self, _: &Users) -> Result<(), Error> {
+        panic!("a simulated cluster has no users, so its backup has none")
+    }
+
+    fn fingerprint(&self) -> Option<[u8; 32]> {
+        None
+    }
+
+    async fn audit_command(&self, _: &str, _: Option<&str>) -> Result<(), Error> {
+        self.read(|_| ()).await
+    }
+}
+
+impl Host for Connection {
+    fn calendar_ms(&self) -> u64 {
+        self.world.now_ms().saturating_add_signed(self.machine.lock().calendar_error_ms)
+    }
+
+    fn random(&self) -> u64 {
+        self.world.number()
+    }
+}
