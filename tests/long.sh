@@ -7,17 +7,19 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 suites=("$@")
-[ $# -gt 0 ] || suites=(slow sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
+[ $# -gt 0 ] || suites=(slow sim service-sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
 for suite in "${suites[@]}"; do
     case $suite in
-        slow) # all slow tests, also those that the gate has no time for
+        slow) # the slow tests of the gate
             run cargo test --workspace --tests -- --ignored ;;
         sim) # the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
+        service-sim) # the backup and restore on simulated time
+            run cargo run --release -p service-sim -- --seeds 0..1000000 --minutes 20 ;;
         model) # every order of events, in all worlds that end within an hour
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network

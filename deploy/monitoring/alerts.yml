@@ -64,7 +64,7 @@ groups:
         for: 4m
         labels: { severity: warning }
         annotations:
-          summary: "The backup {{ $labels.name }} is five minutes behind; dhtctl status says why"
+          summary: "The backup {{ $labels.name }} has been behind or in trouble for minutes; dhtctl status says why"
           runbook: docs/operations.md#a-namespace-or-a-restore-is-in-trouble
       - alert: RingleaderTenantAtItsLimit
         expr: sum by (cluster, namespace, etcd_namespace) (rate(front_limited_calls_total[5m])) > 1

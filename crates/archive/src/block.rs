@@ -1,17 +1,16 @@
 //! The facts that an archive consists of. This is a stored format, in postcard: a change needs a new [format](crate::pack).
 
+use crate::continuity::Witnesses;
+use crate::moment::Moment;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::PartitionId;
-
-/// A block is cut when it has this size.
-pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 
 /// Random.
 pub(crate) type Chain = u32;
 
 /// What a block says. Positions are those that watches show.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Fact {
     /// The block has a [`Record`] for each change, in their order.
     Changes { partition: PartitionId, after: u64, through: u64 },
@@ -19,8 +18,31 @@ pub(crate) enum Fact {
     Values { partition: PartitionId, base: u64, part: u32 },
     /// The block is empty.
     Base { partition: PartitionId, base: Base },
-    /// The block has a [`Point`] for each of these times.
-    Points { times_ms: Vec<u64> },
+    /// The block has a [`Point`] for each of these times. Only the first format has it.
+    Times { times_ms: Vec<u64> },
+    /// The block has a [`Point`] with its witnesses for each of these moments.
+    Points { moments: Vec<Moment> },
+}
+
+impl Fact {
+    /// Of its points.
+    pub(crate) fn moments(&self) -> Vec<Moment> {
+        match self {
+            Fact::Times { times_ms } => times_ms.iter().copied().map(Moment::of_time).collect(),
+            Fact::Points { moments } => moments.clone(),
+            Fact::Changes { .. } | Fact::Values { .. } | Fact::Base { .. } => Vec::new(),
+        }
+    }
+
+    /// `None` for points, which concern all.
+    pub(crate) fn partition(&self) -> Option<PartitionId> {
+        match *self {
+            Fact::Changes { partition, .. } | Fact::Values { partition, .. } | Fact::Base { partition, .. } => {
+                Some(partition)
+            }
+            Fact::Times { .. } | Fact::Points { .. } => None,
+        }
+    }
 }
 
 /// All values of a partition are written. The greater of two bases is the newer.
@@ -29,8 +51,8 @@ pub(crate) struct Base {
     /// Each value is as it was somewhere between these positions.
     pub(crate) through: u64,
     pub(crate) after: u64,
-    /// Only later points may use it. The cluster may have lost writes since earlier ones.
-    pub(crate) since_ms: u64,
+    /// Only points with a later stamp may use it. The cluster may have lost writes since earlier ones.
+    pub(crate) since: u64,
     /// Random.
     pub(crate) id: u64,
     pub(crate) parts: u32,
@@ -77,6 +99,13 @@ pub struct Point {
     pub(crate) epoch: u64,
     pub(crate) recovered_at: u64,
     pub(crate) viewleaders: Vec<String>,
+    /// As in [`Moment`]. The block's fact has these two.
+    #[serde(skip)]
+    pub(crate) stamp: u64,
+    #[serde(skip)]
+    pub(crate) uptime_ms: u64,
+    #[serde(skip)]
+    pub(crate) witnesses: Witnesses,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -87,6 +116,14 @@ pub(crate) struct Position {
 }
 
 impl Point {
+    pub(crate) fn at(Moment { stamp, time_ms, uptime_ms }: Moment) -> Point {
+        Point { stamp, time_ms, uptime_ms, ..Point::default() }
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { stamp: self.stamp, time_ms: self.time_ms, uptime_ms: self.uptime_ms }
+    }
+
     pub fn partitions(&self) -> usize {
         self.positions.len()
     }
@@ -127,20 +164,31 @@ impl Block {
             let mut stored = point.clone();
             stored.relate(before, u64::wrapping_sub);
             let setup = Some(std::mem::take(&mut stored.setup)).filter(|setup| *setup != before.setup);
-            append(&(stored, setup), &mut bytes);
+            append(&(stored, setup, &point.witnesses.0), &mut bytes);
             before = point;
         }
-        Block { chain, fact: Fact::Points { times_ms: points.iter().map(|point| point.time_ms).collect() }, bytes }
+        Block { chain, fact: Fact::Points { moments: points.iter().map(Point::moment).collect() }, bytes }
     }
 }
 
-pub(crate) fn decode_points(bytes: &[u8]) -> Option<Vec<Point>> {
-    let mut before = Point::default();
-    let whole = |(mut point, setup): (Point, Option<String>)| {
-        point.relate(&before, u64::wrapping_add);
-        point.setup = setup.unwrap_or_else(|| before.setup.clone());
-        before = point.clone();
-        point
+pub(crate) fn decode_points(fact: &Fact, bytes: &[u8]) -> Option<Vec<Point>> {
+    let stored: Vec<(Point, Option<String>, Vec<u64>)> = match fact {
+        // Viewleaders of that version count as the process 0.
+        Fact::Times { .. } => decode_all(bytes)?.into_iter().map(|(point, setup)| (point, setup, vec![0])).collect(),
+        _ => decode_all(bytes)?,
     };
-    Some(decode_all(bytes)?.into_iter().map(whole).collect())
+    let mut points: Vec<Point> = Vec::with_capacity(stored.len());
+    for ((mut point, setup, witnesses), moment) in stored.into_iter().zip(fact.moments()) {
+        if let Some(before) = points.last() {
+            point.relate(before, u64::wrapping_add);
+        }
+        point.setup = setup.or_else(|| Some(points.last()?.setup.clone())).unwrap_or_default();
+        points.push(Point {
+            stamp: moment.stamp,
+            uptime_ms: moment.uptime_ms,
+            witnesses: Witnesses(witnesses),
+            ..point
+        });
+    }
+    Some(points)
 }

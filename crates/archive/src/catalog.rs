@@ -1,61 +1,80 @@
 //! The packs of an archive, with their indexes.
+//!
+//! A listing may be out of date, and may miss both sides of a merge that runs meanwhile. So a catalog is trusted only if each listed
+//! pack exists, and a second listing shows no merge.
 
 use crate::error::Error;
-use crate::pack::{Origin, Pack, SUFFIX};
+use crate::pack::{self, Origin, Pack, RESERVE, SUFFIX};
+use crate::retention::Retention;
 use crate::target::Target;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const READS_AT_ONCE: usize = 16;
-const LISTINGS_MAX: usize = 6;
+
+/// Names of objects, with their sizes.
+pub(crate) type Listing = BTreeMap<String, u64>;
 
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
-    /// By name, and so by time.
+    /// By name.
     pub(crate) packs: BTreeMap<String, Arc<Pack>>,
     /// The names of the packs that are left out, because they can't be read.
     pub(crate) damaged: BTreeSet<String>,
     /// An object that is no pack.
     pub(crate) stranger: Option<String>,
+    pub(crate) has_reserve: bool,
+}
+
+/// What a follower has done to the target itself, until a listing shows it.
+#[derive(Clone, Default)]
+pub(crate) struct OwnChanges {
+    /// Also those whose write has failed, because it may have had its effect.
+    pub(crate) written: Listing,
+    pub(crate) deleted: BTreeSet<String>,
 }
 
 impl Catalog {
-    /// Reads the indexes that are new.
-    pub(crate) async fn refresh(&mut self, target: &Target) -> Result<(), Error> {
-        let mut listed = target.list().await?;
-        for _ in 0..LISTINGS_MAX {
-            self.take(target, &listed).await?;
-            // A listing during a merge can miss both the old packs and the new one.
-            let (last, again) = (listed.keys().next_back().cloned().unwrap_or_default(), target.list().await?);
-            if again.range(..=last).eq(&listed) {
-                break;
-            }
-            listed = again;
-        }
-        Ok(())
-    }
-
-    async fn take(&mut self, target: &Target, listed: &BTreeMap<String, u64>) -> Result<(), Error> {
-        self.packs.retain(|name, pack| listed.get(name) == Some(&pack.bytes));
-        self.damaged.retain(|name| listed.contains_key(name));
+    /// Makes it the catalog of a listing, and reads the indexes that are new. Returns the packs that don't exist after all.
+    pub(crate) async fn update(
+        &mut self,
+        target: &Target,
+        listed: &Listing,
+        own: &OwnChanges,
+    ) -> Result<Vec<String>, Error> {
+        let is_listed = |name: &String| listed.contains_key(name) && !own.deleted.contains(name);
+        self.packs.retain(|name, pack| is_listed(name) && listed[name] == pack.bytes);
+        self.damaged.retain(is_listed);
         self.stranger = listed.keys().find(|name| !name.ends_with(SUFFIX) && !name.starts_with('.')).cloned();
-        let is_new =
-            |name: &String| name.ends_with(SUFFIX) && !self.packs.contains_key(name) && !self.damaged.contains(name);
-        let new: Vec<(String, u64)> =
-            listed.iter().filter(|(name, _)| is_new(name)).map(|(name, it)| (name.clone(), *it)).collect();
+        self.has_reserve = listed.contains_key(RESERVE);
+
+        let is_known = |name: &String| self.packs.contains_key(name) || self.damaged.contains(name);
+        let mut new: Listing = own.written.iter().chain(listed).map(|(name, bytes)| (name.clone(), *bytes)).collect();
+        new.retain(|name, _| name.ends_with(SUFFIX) && !is_known(name) && !own.deleted.contains(name));
         let open = |(name, bytes): (String, u64)| async move { target.open(&name, bytes).await };
         let mut opened = stream::iter(new).map(open).buffer_unordered(READS_AT_ONCE);
+        let mut absent = Vec::new();
         while let Some(pack) = opened.next().await {
             match pack {
                 Ok(pack) => drop(self.packs.insert(pack.name().to_owned(), Arc::new(pack))),
-                Err(Error::Missing(_)) => {}
+                Err(Error::Missing(name)) => absent.push(name),
                 Err(Error::Damaged(name)) => drop(self.damaged.insert(name)),
                 Err(error) => return Err(error),
             }
         }
         let clusters: BTreeSet<_> = self.packs.values().map(|pack| pack.label.origin.cluster).collect();
-        if clusters.len() > 1 { Err(Error::Foreign("more than one cluster".to_owned())) } else { Ok(()) }
+        if clusters.len() > 1 {
+            return Err(Error::Foreign("more than one cluster".to_owned()));
+        }
+        Ok(absent)
+    }
+
+    /// From the oldest to the newest.
+    pub(crate) fn in_order(&self) -> Vec<Arc<Pack>> {
+        let mut packs: Vec<Arc<Pack>> = self.packs.values().cloned().collect();
+        packs.sort_by_key(|pack| pack.label.span.1);
+        packs
     }
 
     /// Two followers that begin together choose different IDs. The smallest counts.
@@ -63,23 +82,34 @@ impl Catalog {
         self.packs.values().map(|pack| pack.label.origin).min_by_key(|origin| origin.archive)
     }
 
-    pub(crate) fn horizon_ms(&self) -> u64 {
-        self.packs.values().map(|pack| pack.label.horizon_ms).max().unwrap_or_default()
+    /// The stamp from which on points are kept.
+    pub(crate) fn horizon(&self) -> u64 {
+        self.packs.values().map(|pack| pack.label.horizon).max().unwrap_or_default()
+    }
+
+    pub(crate) fn retention(&self) -> Option<Retention> {
+        self.packs.values().filter_map(|pack| pack.label.retention).max()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
         self.packs.values().map(|pack| pack.bytes).sum()
     }
 
-    /// The packs that were written from this time on, and that no other has replaced.
-    pub(crate) fn missing(&self, from_ms: u64) -> BTreeSet<String> {
-        let spans: BTreeMap<u64, u64> =
-            self.packs.values().map(|pack| (pack.label.span_ms.1, pack.label.span_ms.0)).collect();
-        let is_there = |time_ms: u64| spans.range(time_ms..).any(|(_, first_ms)| *first_ms <= time_ms);
+    /// The packs that were written from this stamp on, and that no other has replaced.
+    pub(crate) fn missing(&self, from: u64) -> BTreeSet<String> {
+        let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
         let is_damaged = |name: &str| self.damaged.iter().any(|it| it.starts_with(name.trim_end_matches(SUFFIX)));
+        let is_missing = |(stamp, name): &&(u64, String)| {
+            *stamp >= from && !self.packs.contains_key(name) && !is_merged(*stamp) && !is_damaged(name)
+        };
         let earlier = self.packs.values().flat_map(|pack| &pack.label.follows);
-        let missing = earlier
-            .filter(|(time_ms, name)| *time_ms >= from_ms && !self.packs.contains_key(name) && !is_there(*time_ms));
-        missing.map(|(_, name)| name.clone()).filter(|name| !is_damaged(name)).collect()
+        earlier.filter(is_missing).map(|(_, name)| name.clone()).collect()
     }
+}
+
+/// Whether a merge has run between the beginning of one listing and the end of the next.
+pub(crate) fn shows_merge(listed: &Listing, again: &Listing) -> bool {
+    let is_gone = |name: &String| name.ends_with(SUFFIX) && !again.contains_key(name);
+    let is_new_merge = |name: &String| pack::is_merged(name) && !listed.contains_key(name);
+    listed.keys().any(is_gone) || again.keys().any(is_new_merge)
 }

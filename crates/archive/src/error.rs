@@ -25,6 +25,12 @@ pub enum Error {
     Missing(String),
     #[error("this point can't be restored, because {0}; choose another one from dhtctl restore --list")]
     Incomplete(String),
+    #[error("its points are gone; mount its volume again, or begin anew with `dhtctl backup --forget {0}`")]
+    Vanished(String),
+    #[error(
+        "a restore keeps what it reads in a temporary file, but can't in {0}; set TMPDIR to a directory with room for it"
+    )]
+    Spool(String),
     /// A follower begins again, from what the archive has.
     #[error("{0}")]
     Interrupted(String),

@@ -2,8 +2,10 @@
 
 use crate::block::{Base, Chain, Fact, Point};
 use crate::catalog::Catalog;
-use crate::pack::{Pack, Place};
+use crate::moment::Moment;
+use crate::pack::{Entry, Pack};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use types::PartitionId;
 
@@ -11,15 +13,33 @@ use types::PartitionId;
 #[derive(Clone)]
 pub(crate) struct Location {
     pub(crate) pack: Arc<Pack>,
-    pub(crate) place: Place,
+    /// Among the pack's entries.
+    pub(crate) index: usize,
 }
 
-/// The pack's name, and the block's offset.
-pub(crate) type BlockId = (String, u64);
+/// The pack's name, and the block's index.
+pub(crate) type BlockId = (String, usize);
 
 impl Location {
     pub(crate) fn id(&self) -> BlockId {
-        (self.pack.name().to_owned(), self.place.range().start)
+        (self.pack.name().to_owned(), self.index)
+    }
+
+    pub(crate) fn entry(&self) -> &Entry {
+        &self.pack.entries[self.index]
+    }
+}
+
+/// The blocks that make up one partition at one point.
+pub(crate) struct Route {
+    /// From the newest back to the base, each with the versions that count in it.
+    pub(crate) changes: Vec<(RangeInclusive<u64>, Location)>,
+    pub(crate) values: Vec<Location>,
+}
+
+impl Route {
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = &Location> {
+        self.changes.iter().map(|(_, block)| block).chain(&self.values)
     }
 }
 
@@ -36,8 +56,8 @@ pub(crate) struct Lane {
 #[derive(Default)]
 pub(crate) struct History {
     lanes: BTreeMap<(Chain, PartitionId), Lane>,
-    /// By time, from the horizon on.
-    pub(crate) points: BTreeMap<u64, (Chain, Location)>,
+    /// By their time of day, from the horizon on.
+    pub(crate) points: BTreeMap<u64, (Moment, Location)>,
 }
 
 impl Lane {
@@ -58,50 +78,65 @@ impl Lane {
     }
 
     /// The block that has the change at this position, and the position after which it begins.
-    pub(crate) fn changes_at(&self, position: u64) -> Option<(u64, &Location)> {
+    fn changes_at(&self, position: u64) -> Option<(u64, &Location)> {
         let mut later = self.changes.range((position, 0)..);
         later.find(|((_, after), _)| *after < position).map(|((_, after), location)| (*after, location))
     }
 
-    pub(crate) fn values(&self, base: &Base, part: u32) -> Option<&Location> {
-        self.values.get(&(base.id, part))
-    }
-
     /// The size of the changes that follow a base.
     pub(crate) fn bytes_after(&self, base: &Base) -> u64 {
-        self.changes.range((base.after.saturating_add(1), 0)..).map(|(_, it)| u64::from(it.place.bytes)).sum()
+        self.changes.range((base.after.saturating_add(1), 0)..).map(|(_, it)| u64::from(it.entry().place.bytes)).sum()
     }
 }
 
 impl History {
     /// It leaves out the `damaged` blocks.
     pub(crate) fn of(catalog: &Catalog, damaged: &BTreeSet<BlockId>) -> History {
-        let (mut history, horizon_ms) = (History::default(), catalog.horizon_ms());
-        for (pack, entry) in catalog.packs.values().flat_map(|pack| pack.entries.iter().map(move |entry| (pack, entry)))
-        {
-            let location = Location { pack: pack.clone(), place: entry.place };
-            if !damaged.is_empty() && entry.place.bytes > 0 && damaged.contains(&location.id()) {
-                continue;
-            }
-            let lanes = &mut history.lanes;
-            match entry.fact {
-                Fact::Changes { partition, after, through } => {
-                    lanes.entry((entry.chain, partition)).or_default().changes.insert((through, after), location);
-                }
-                Fact::Values { partition, base, part } => {
-                    lanes.entry((entry.chain, partition)).or_default().values.insert((base, part), location);
-                }
-                Fact::Base { partition, base } => {
-                    lanes.entry((entry.chain, partition)).or_default().bases.insert(base, 0);
-                }
-                Fact::Points { ref times_ms } => {
-                    let kept = times_ms.iter().filter(|time_ms| **time_ms >= horizon_ms);
-                    history.points.extend(kept.map(|time_ms| (*time_ms, (entry.chain, location.clone()))));
+        let mut history = History::default();
+        let horizon = catalog.horizon();
+        for pack in catalog.packs.values() {
+            for index in 0..pack.entries.len() {
+                let location = Location { pack: pack.clone(), index };
+                if damaged.is_empty() || !damaged.contains(&location.id()) {
+                    history.add(location, horizon);
                 }
             }
         }
         history.lanes.values_mut().for_each(Lane::find_reaches);
         history
+    }
+
+    fn add(&mut self, location: Location, horizon: u64) {
+        let Entry { chain, ref fact, .. } = *location.entry();
+        let Some(partition) = fact.partition() else {
+            let kept = fact.moments().into_iter().filter(|moment| moment.stamp >= horizon);
+            self.points.extend(kept.map(|moment| (moment.time_ms, (moment, location.clone()))));
+            return;
+        };
+        let lane = self.lanes.entry((chain, partition)).or_default();
+        match *fact {
+            Fact::Changes { after, through, .. } => drop(lane.changes.insert((through, after), location)),
+            Fact::Values { base, part, .. } => drop(lane.values.insert((base, part), location)),
+            Fact::Base { base, .. } => drop(lane.bases.insert(base, 0)),
+            Fact::Times { .. } | Fact::Points { .. } => {}
+        }
+    }
+
+    /// Of all points, in their order.
+    pub(crate) fn moments(&self) -> Vec<Moment> {
+        let mut moments: Vec<Moment> = self.points.values().map(|(moment, _)| *moment).collect();
+        moments.sort();
+        moments
+    }
+
+    /// That of the oldest point of each chain, from this stamp on.
+    pub(crate) fn oldest_moments(&self, from: u64) -> BTreeMap<Chain, Moment> {
+        let mut oldest = BTreeMap::new();
+        for (moment, location) in self.points.values().filter(|(moment, _)| moment.stamp >= from) {
+            let known = oldest.entry(location.entry().chain).or_insert(*moment);
+            *known = *moment.min(known);
+        }
+        oldest
     }
 
     pub(crate) fn lane(&self, chain: Chain, partition: PartitionId) -> Option<&Lane> {
@@ -112,8 +147,23 @@ impl History {
     pub(crate) fn base_for(&self, point: &Point, partition: PartitionId) -> Option<Base> {
         let needed = point.positions.get(partition.0 as usize)?.needed;
         let serves =
-            |(base, reach): &(&Base, &u64)| base.since_ms < point.time_ms && (base.through..=**reach).contains(&needed);
+            |(base, reach): &(&Base, &u64)| base.since < point.stamp && (base.through..=**reach).contains(&needed);
         self.lane(point.chain, partition)?.bases.iter().rfind(serves).map(|(base, _)| *base)
+    }
+
+    /// `None` if the archive lacks a block.
+    pub(crate) fn route(&self, point: &Point, partition: PartitionId) -> Option<Route> {
+        let base = self.base_for(point, partition)?;
+        let lane = self.lane(point.chain, partition)?;
+        let mut changes = Vec::new();
+        let mut position = point.positions[partition.0 as usize].needed;
+        while position > base.after {
+            let (after, block) = lane.changes_at(position)?;
+            changes.push((base.after + 1..=position, block.clone()));
+            position = after;
+        }
+        let values = (0..base.parts).map(|part| lane.values.get(&(base.id, part)).cloned()).collect::<Option<_>>()?;
+        Some(Route { changes, values })
     }
 
     pub(crate) fn can_restore(&self, point: &Point) -> bool {
@@ -127,7 +177,7 @@ impl History {
         let Some(point) = oldest.get(&chain) else { return false };
         let is_needed = |partition, base: &Base| self.base_for(point, partition).is_none_or(|first| *base >= first);
         match *fact {
-            Fact::Points { ref times_ms } => times_ms.iter().any(|time_ms| *time_ms >= point.time_ms),
+            Fact::Times { .. } | Fact::Points { .. } => fact.moments().iter().any(|moment| moment.stamp >= point.stamp),
             Fact::Base { partition, ref base } => is_needed(partition, base),
             Fact::Changes { partition, through, .. } => {
                 let bases = self.lane(chain, partition).into_iter().flat_map(|lane| lane.bases.keys());

@@ -2,7 +2,7 @@
 //! gets the keys back as they were at any *point*.
 //!
 //! ```text
-//! cluster ──► follower ──► recording ──► packs in the target ──► catalog ──► history ──► reader
+//! cluster ──► follower ──► recording ──► packs in the target ──► catalog ──► history ──► reader ──► fetch
 //!                 └───────── upkeep: merges packs, and deletes what no point needs ◄──┘
 //! ```
 //!
@@ -16,28 +16,35 @@
 //!
 //! A partition at a point is a base, and the changes from there to the point's position. No block refers to a pack, and a fact that is
 //! there twice does no harm. So packs can be merged at any time, and two followers can't damage each other's work. Facts fit together
-//! only within one *chain*. A new one begins whenever the cluster may have used a position twice. P41 (continuous backup) has the rules.
+//! only within one *chain*. A new one begins whenever the cluster may have used a position twice.
+//!
+//! P41 (continuous backup) and the rules after it have the promises, and `tests/service-sim` checks them.
 
 mod block;
+mod calendar;
 mod catalog;
+mod continuity;
 mod error;
+mod fetch;
 mod follower;
 mod history;
+mod moment;
 mod pack;
+mod progress;
 mod reader;
 mod recording;
+mod retention;
 mod session;
+mod spool;
 mod target;
-#[cfg(test)]
-mod tests;
-mod time;
 mod upkeep;
 
 pub use block::{Expiry, Point, Record};
 pub use error::Error;
+pub use fetch::Fetched;
 pub use follower::{Follower, Setup};
+pub use moment::{Choice, GAP_MS, Moment, choose, time_text};
 pub use pack::Key;
+pub use progress::Progress;
 pub use reader::{Findings, Reader};
-pub use session::Progress;
 pub use target::{Objects, Target};
-pub use time::time_text;

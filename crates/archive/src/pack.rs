@@ -5,6 +5,7 @@
 
 use crate::block::{Block, Chain, Fact};
 use crate::error::{Error, random};
+use crate::retention::Retention;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,8 @@ use types::{ClusterId, PartitionCount};
 pub(crate) const SUFFIX: &str = ".pack";
 /// The object that keeps room free for the [upkeep](crate::upkeep).
 pub(crate) const RESERVE: &str = ".reserve";
-const FORMAT: u32 = 1;
+/// The second format has the [moments](crate::Moment) and the witnesses of points, and the last two fields of a [`Label`].
+const FORMAT: u32 = 2;
 /// The index's length and checksum, the salt, what tells the key, the format, and the checksum of all that.
 pub(crate) const TRAILER_BYTES: u64 = 40;
 const KEY_BYTES_MIN: usize = 32;
@@ -56,12 +58,35 @@ pub(crate) struct Origin {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Label {
     pub(crate) origin: Origin,
-    /// When it was written, or the first and the last of the packs that it replaces.
-    pub(crate) span_ms: (u64, u64),
-    /// Earlier points are given up.
-    pub(crate) horizon_ms: u64,
-    /// The packs that were written just before, with their times. So a missing one can be named.
+    /// The [stamp](crate::Moment) at which it was written, or the first and the last of the packs that it replaces.
+    pub(crate) span: (u64, u64),
+    /// Points with an earlier stamp have expired.
+    pub(crate) horizon: u64,
+    /// The packs that were written just before, with their stamps. So a missing one can be named.
     pub(crate) follows: Vec<(u64, String)>,
+    pub(crate) retention: Option<Retention>,
+    /// The packs that it was merged from. They can be deleted.
+    pub(crate) replaces: Vec<String>,
+}
+
+/// A label of the first format.
+type FirstLabel = (Origin, (u64, u64), u64, Vec<(u64, String)>);
+
+impl Label {
+    pub(crate) fn new(origin: Origin, stamp: u64, horizon: u64, retention: Retention) -> Label {
+        Label {
+            origin,
+            span: (stamp, stamp),
+            horizon,
+            follows: Vec::new(),
+            retention: Some(retention),
+            replaces: Vec::new(),
+        }
+    }
+
+    pub(crate) fn covers(&self, stamp: u64) -> bool {
+        (self.span.0..=self.span.1).contains(&stamp)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,11 +115,11 @@ impl Place {
     }
 }
 
-fn nonce(offset: u64) -> Nonce {
+pub(crate) fn nonce(offset: u64) -> Nonce {
     Nonce::assume_unique_for_key(std::array::from_fn(|at| offset.to_le_bytes().get(at).copied().unwrap_or(0)))
 }
 
-/// Names sort by time.
+/// The date in a name is only for people.
 pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(253_402_300_799_999));
     let time = humantime::format_rfc3339_millis(time).to_string().replace([':', '-'], "");
@@ -107,7 +132,13 @@ pub(crate) fn name_after(last: &str, random: u64) -> String {
     format!("{stem}+{:08x}{SUFFIX}", random as u32)
 }
 
-pub(crate) fn encode(label: &Label, blocks: Vec<Block>, key: Option<&Key>) -> Vec<u8> {
+pub(crate) fn is_merged(name: &str) -> bool {
+    name.contains('+')
+}
+
+pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>) -> Vec<u8> {
+    // So one request reads all that the pack has of a partition.
+    blocks.sort_by_key(|block| (block.chain, block.fact.partition()));
     let salt: [u8; 16] = random();
     let (cipher, mark) = key.map(|key| key.derive(&salt)).unzip();
     let mut pack = Vec::with_capacity(blocks.iter().map(|block| block.bytes.len() + 80).sum());
@@ -133,6 +164,7 @@ pub(crate) fn encode(label: &Label, blocks: Vec<Block>, key: Option<&Key>) -> Ve
 pub(crate) struct Seal {
     pub(crate) name: String,
     cipher: Option<LessSafeKey>,
+    format: u32,
 }
 
 impl Seal {
@@ -159,7 +191,10 @@ impl Seal {
             (Some(_), _) => return Err(Error::WrongKey),
         };
         let offset = bytes.checked_sub(TRAILER_BYTES + u64::from(number(0))).ok_or_else(damaged)?;
-        Ok((Seal { name: name.to_owned(), cipher }, Place { offset, bytes: number(0), checksum: number(4) }))
+        Ok((
+            Seal { name: name.to_owned(), cipher, format: number(32) },
+            Place { offset, bytes: number(0), checksum: number(4) },
+        ))
     }
 
     pub(crate) fn damaged(&self) -> Error {
@@ -189,8 +224,17 @@ pub(crate) struct Pack {
 
 impl Pack {
     pub(crate) fn of_index(seal: Seal, place: Place, index: Vec<u8>) -> Result<Pack, Error> {
-        let (label, entries): (Label, Vec<Entry>) =
-            postcard::from_bytes(&seal.open(place, index)?).map_err(|_| seal.damaged())?;
+        let index = seal.open(place, index)?;
+        let decoded = if seal.format == FORMAT {
+            postcard::from_bytes::<(Label, Vec<Entry>)>(&index)
+        } else {
+            postcard::from_bytes::<(FirstLabel, Vec<Entry>)>(&index).map(
+                |((origin, span, horizon, follows), entries)| {
+                    (Label { origin, span, horizon, follows, retention: None, replaces: Vec::new() }, entries)
+                },
+            )
+        };
+        let (label, entries) = decoded.map_err(|_| seal.damaged())?;
         if entries.iter().any(|entry| entry.place.range().end > place.offset) {
             return Err(seal.damaged());
         }
@@ -204,7 +248,7 @@ impl Pack {
     /// All blocks, from all bytes of the pack.
     pub(crate) fn blocks(&self, bytes: &[u8]) -> impl Iterator<Item = Result<Block, Error>> {
         self.entries.iter().map(move |Entry { chain, fact, place }| {
-            let stored = bytes.get(place.range().start as usize..place.range().end as usize).unwrap_or_default();
+            let stored = place.within(bytes, 0).unwrap_or_default();
             Ok(Block { chain: *chain, fact: fact.clone(), bytes: self.seal.open(*place, stored.to_vec())? })
         })
     }

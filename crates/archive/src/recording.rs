@@ -1,6 +1,6 @@
 //! Turns changes, values and instants into blocks, and decides when a partition needs a new base. It has no I/O or clock.
 
-use crate::block::{self, BLOCK_BYTES, Base, Block, Chain, Fact, Point, Position, Record};
+use crate::block::{self, Base, Block, Chain, Fact, Point, Position, Record};
 use crate::history::History;
 use client::Cursor;
 use types::{PartitionId, Seq};
@@ -26,15 +26,15 @@ struct Track {
 }
 
 pub(crate) struct Recording {
-    pub(crate) chain: Chain,
+    chain: Chain,
     block_bytes: usize,
     tracks: Vec<Track>,
     /// They wait for a pack.
     blocks: Vec<Block>,
     points: Vec<Point>,
     waiting_bytes: usize,
-    /// The time of the last point. The next one is later.
-    pub(crate) last_ms: u64,
+    /// The stamp of the last point. The next one is later.
+    pub(crate) last_stamp: u64,
     /// The last point may lack a change.
     pub(crate) has_news: bool,
 }
@@ -49,23 +49,23 @@ pub(crate) enum Reach {
 }
 
 impl Recording {
-    pub(crate) fn new(chain: Chain, partitions: usize, last_ms: u64) -> Recording {
+    pub(crate) fn new(chain: Chain, partitions: usize, last_stamp: u64, block_bytes: usize) -> Recording {
         let tracks = vec![Track::default(); partitions];
         Recording {
             chain,
-            block_bytes: BLOCK_BYTES,
+            block_bytes,
             tracks,
             blocks: Vec::new(),
             points: Vec::new(),
             waiting_bytes: 0,
-            last_ms,
+            last_stamp,
             has_news: true,
         }
     }
 
     /// Continues after a point, in the partitions that the archive has all blocks for.
-    pub(crate) fn after(point: &Point, history: &History) -> Recording {
-        let mut recording = Recording::new(point.chain, point.partitions(), point.time_ms);
+    pub(crate) fn after(point: &Point, history: &History, block_bytes: usize) -> Recording {
+        let mut recording = Recording::new(point.chain, point.partitions(), point.stamp, block_bytes);
         for (id, (track, position)) in (0..).map(PartitionId).zip(recording.tracks.iter_mut().zip(&point.positions)) {
             let Some((base, lane)) = history.base_for(point, id).zip(history.lane(point.chain, id)) else { continue };
             (track.heard, track.began, track.written) = (Some(position.reached), base.after, position.needed);
@@ -75,18 +75,14 @@ impl Recording {
         recording
     }
 
-    pub(crate) fn with_blocks_of(self, block_bytes: usize) -> Recording {
-        Recording { block_bytes, ..self }
-    }
-
     /// Where the watch continues.
     pub(crate) fn cursor(&self) -> Cursor {
         let heard = (0..).map(PartitionId).zip(&self.tracks).filter_map(|(id, track)| Some((id, Seq(track.heard?))));
         Cursor { positions: heard.collect() }
     }
 
-    pub(crate) fn waiting_bytes(&self) -> usize {
-        self.waiting_bytes
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes as u64
     }
 
     /// Changes of the partition are lost.
@@ -96,13 +92,15 @@ impl Recording {
     }
 
     /// The first call after a gap has no records, and tells where the changes begin.
-    pub(crate) fn add_changes(&mut self, partition: PartitionId, records: &[Record], through: u64) {
+    pub(crate) fn add_changes(&mut self, partition: PartitionId, records: impl Iterator<Item = Record>, through: u64) {
         let track = &mut self.tracks[partition.0 as usize];
         if track.heard.replace(through).is_none() {
             (track.began, track.written) = (through, through);
         }
         let before = track.unwritten.len();
-        records.iter().for_each(|record| block::append(record, &mut track.unwritten));
+        for record in records {
+            block::append(&record, &mut track.unwritten);
+        }
         let bytes = track.unwritten.len() - before;
         (track.bytes_since_base, self.waiting_bytes) =
             (track.bytes_since_base + bytes as u64, self.waiting_bytes + bytes);
@@ -120,9 +118,9 @@ impl Recording {
         self.waiting_bytes += BLOCK_OVERHEAD_BYTES;
     }
 
-    /// A new base keeps a restore short, and lets old changes go. `stale_ms` is the time before which a base is old.
-    pub(crate) fn lacking_bases(&self, stale_ms: u64) -> Vec<PartitionId> {
-        let is_worn = |track: &Track, base: &Base| match base.since_ms < stale_ms {
+    /// A new base keeps a restore short, and lets old changes go. A base is old after `stale_age_ms`.
+    pub(crate) fn lacking_bases(&self, stale_age_ms: u64) -> Vec<PartitionId> {
+        let is_worn = |track: &Track, base: &Base| match base.since + stale_age_ms < self.last_stamp {
             true => track.bytes_since_base > 0,
             false => track.bytes_since_base > base.bytes.max(self.block_bytes as u64),
         };
@@ -139,7 +137,7 @@ impl Recording {
 
     /// It is of no use if the changes have had a gap since it began.
     pub(crate) fn add_base(&mut self, partition: PartitionId, base: Base) {
-        let (track, base) = (&mut self.tracks[partition.0 as usize], Base { since_ms: self.last_ms, ..base });
+        let (track, base) = (&mut self.tracks[partition.0 as usize], Base { since: self.last_stamp, ..base });
         if track.heard.is_some() && track.began <= base.after {
             track.usable_from.get_or_insert(base.through);
             (track.newest_base, track.bytes_since_base, self.has_news) = (Some(base), 0, true);
@@ -166,8 +164,8 @@ impl Recording {
         }
     }
 
-    /// The positions must be [`Reach::Reached`]. Returns the point's time, which is later than that of the one before.
-    pub(crate) fn add_point(&mut self, mut point: Point, positions: &[u64]) -> u64 {
+    /// The positions must be [`Reach::Reached`]. The point's stamp must be later than that of the one before.
+    pub(crate) fn add_point(&mut self, mut point: Point, positions: &[u64]) {
         self.has_news = false;
         for (partition, reached) in (0..).map(PartitionId).zip(positions.iter().copied()) {
             let track = &self.tracks[partition.0 as usize];
@@ -178,10 +176,9 @@ impl Recording {
             self.has_news |= written > reached;
             point.positions.push(Position { needed: reached.min(written), reached });
         }
-        self.last_ms = point.time_ms.max(self.last_ms + 1);
+        self.last_stamp = point.stamp;
         self.waiting_bytes += point.setup.len() + positions.len() * POSITION_BYTES;
-        self.points.push(Point { chain: self.chain, time_ms: self.last_ms, ..point });
-        self.last_ms
+        self.points.push(Point { chain: self.chain, ..point });
     }
 
     pub(crate) fn has_points(&self) -> bool {

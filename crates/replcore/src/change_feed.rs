@@ -22,6 +22,8 @@ pub struct ChangedKey {
     pub value: Option<Bytes>,
     /// When the value expires, if it does.
     pub lifetime: Option<Lifetime>,
+    /// The time of day at which it does. Unlike `lifetime`, a driver doesn't turn it into what is left.
+    pub expires_at_ms: Option<u64>,
     /// The key was deleted because its lifetime has ended.
     pub expired: bool,
 }
@@ -56,7 +58,8 @@ fn changed_keys(seq: Seq, mut changes: Vec<Change>) -> impl Iterator<Item = Chan
         let lifetime = hidden.and_then(|hidden| Some(Expiry::decode(hidden.value.as_ref()?).ok()?.lifetime));
         // A client's delete leaves the hidden record behind.
         let expired = hidden.is_some_and(|hidden| hidden.value.is_none());
-        ChangedKey { seq, key: change.key.name, value: change.value, lifetime, expired }
+        let expires_at_ms = if let Some(Lifetime::Until(time_ms)) = lifetime { Some(time_ms) } else { None };
+        ChangedKey { seq, key: change.key.name, value: change.value, lifetime, expires_at_ms, expired }
     })
 }
 

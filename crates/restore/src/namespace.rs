@@ -3,7 +3,7 @@
 use crate::changes::Changes;
 use crate::error::Error;
 use crate::operator::Plan;
-use crate::source::{Restore, Selection};
+use crate::source::Restore;
 use daemon::{Exit, Failure};
 use etcd_front::{Contents, Name, Namespaces, Settings};
 use futures::TryStreamExt;
@@ -63,7 +63,7 @@ impl Restore<'_> {
     }
 
     async fn old_contents(&self, namespaces: &Namespaces, name: &Name) -> Result<(Contents, Settings), Error> {
-        let keys = self.source.fetch(Selection::Prefix(name.prefix().into()), self.operator).await?;
+        let keys = self.source.fetch(name.prefix().into(), self.operator).await?;
         let stored = keys.all_lines().map_ok(|line| (line.key, line.value.unwrap_or_default())).try_collect().await?;
         namespaces.decode(name, stored)?.ok_or_else(|| {
             let why = format!("the backup has no namespace {name} at that time; check the name and --at");

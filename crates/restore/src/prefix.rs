@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::key_lines::KeyLine;
 use crate::key_writer::{Existing, KeyWriter};
 use crate::operator::Plan;
-use crate::source::{Keys, Restore, Selection};
+use crate::source::{Keys, Restore};
 use bytes::Bytes;
 use client::ScanOptions;
 use daemon::Failure;
@@ -32,7 +32,7 @@ impl Restore<'_> {
             return Err(Failure::usage(why).into());
         }
         self.note_other_cluster();
-        let keys = self.source.fetch(Selection::Prefix(prefix.to_owned().into()), self.operator).await?;
+        let keys = self.source.fetch(prefix.to_owned().into(), self.operator).await?;
         let changes = self.compare(&keys, prefix, deletes, None).await?;
         let what = format!("the prefix {prefix:?}");
         if changes.restored() + changes.unchanged + changes.of_leases.count == 0 {
@@ -86,7 +86,7 @@ impl Restore<'_> {
             match present {
                 None => changes.created.add(key),
                 Some(present) if present.value_hash != value_hash => changes.replaced.add(key),
-                Some(present) if present.expires != lifetime.is_some() => changes.retimed.add(key),
+                Some(present) if present.expires || lifetime.is_some() => changes.retimed.add(key),
                 Some(_) => {
                     changes.unchanged += 1;
                     continue;

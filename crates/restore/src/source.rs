@@ -4,9 +4,9 @@ use crate::error::Error;
 use crate::files::{PARTITIONS_AT_ONCE, check_files, read_final_lines};
 use crate::key_lines::KeyLine;
 use crate::manifest::{self, Manifest};
-use crate::operator::Operator;
+use crate::operator::{Operator, Stage};
 use crate::setup::Setup;
-use archive::{Expiry, Point, Reader, Record, Target, time_text};
+use archive::{Expiry, Fetched, Moment, Point, Reader, Record, Target, time_text};
 use bytes::Bytes;
 use daemon::Failure;
 use futures::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
@@ -17,7 +17,6 @@ use types::{LeaseId, Lifetime, PartitionId, Seq};
 
 /// Lines that are read ahead in each partition.
 const LINES_WAITING_MAX: usize = 16;
-const GAP_MS: u64 = 120_000;
 
 pub enum Backup {
     Files(PathBuf, Box<Manifest>),
@@ -37,10 +36,10 @@ impl Backup {
             return Backup::of_files(directory);
         }
         let reader = Reader::open(target).await.map_err(Error::of_archive(&name))?;
-        if reader.cluster().await.is_some() {
+        if reader.cluster().is_some() {
             return Ok(Backup::Archive(reader.into()));
         }
-        match (reader.findings().await.text(), directory) {
+        match (reader.findings().text(), directory) {
             (Some(findings), _) => Err(Failure::unavailable(format!("{name}: {findings}; use another backup")).into()),
             (None, None) => Err(Failure::usage(format!("there is no backup at {name}; check the prefix")).into()),
             // Its error says what the directory lacks.
@@ -62,7 +61,7 @@ impl Backup {
                 let time_ms = manifest.time_ms();
                 if let Some(wanted_ms) = wanted_ms {
                     let timeless = || Failure::usage("this backup doesn't tell its time; leave out --at");
-                    choose(&[time_ms.ok_or_else(timeless)?], wanted_ms)?;
+                    choose(&[Moment::of_time(time_ms.ok_or_else(timeless)?)], wanted_ms, operator)?;
                 }
                 let cluster = manifest.cluster.clone();
                 Ok(Source { cluster, setup: manifest.setup.clone(), time_ms, kind: Kind::Files(directory, manifest) })
@@ -74,15 +73,15 @@ impl Backup {
 
 async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
     let name = reader.name().to_owned();
-    let moments = reader.times_ms().await;
-    let findings = reader.findings().await.text();
+    let moments = reader.moments();
+    let findings = reader.findings().text();
     let Some(last) = moments.last() else {
         let why = findings.as_deref().unwrap_or("its first copy is unfinished");
         return Err(Failure::unavailable(format!("{name} has no point to restore: {why}")).into());
     };
     let time_ms = match wanted_ms {
-        None => *last,
-        Some(wanted_ms) => choose(&moments, wanted_ms)?,
+        None => last.time_ms,
+        Some(wanted_ms) => choose(&moments, wanted_ms, operator)?,
     };
     let point = reader.point(time_ms).await.map_err(Error::of_archive(&name))?;
     if let Some(findings) = findings {
@@ -90,15 +89,17 @@ async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Op
     }
     let setup = Setup::parse(&point.setup)
         .map_err(|why| Failure::unavailable(format!("{name}: the users of this point can't be read: {why}")))?;
-    let cluster = reader.cluster().await.unwrap_or_default().to_string();
+    let cluster = reader.cluster().unwrap_or_default().to_string();
     Ok(Source { cluster, setup: Some(setup), time_ms: Some(time_ms), kind: Kind::Archive(reader, point) })
 }
 
-fn choose(times_ms: &[u64], wanted_ms: u64) -> Result<u64, Failure> {
-    match times_ms.iter().rfind(|time_ms| **time_ms <= wanted_ms) {
-        Some(before_ms) if wanted_ms - before_ms <= GAP_MS => Ok(*before_ms),
-        _ => Err(Failure::usage(format!("the backup has no point for {}", time_text(wanted_ms)))),
+fn choose(moments: &[Moment], wanted_ms: u64, operator: &dyn Operator) -> Result<u64, Failure> {
+    let choice = archive::choose(moments, wanted_ms).map_err(Failure::usage)?;
+    for rival in choice.rivals_ms.into_iter().map(time_text) {
+        operator
+            .note(&format!("warning: the point {rival} is not taken, because it seems to be dated by a wrong clock"));
     }
+    Ok(choice.time_ms)
 }
 
 pub struct Source {
@@ -112,10 +113,6 @@ pub struct Source {
 enum Kind {
     Files(PathBuf, Box<Manifest>),
     Archive(Box<Reader>, Point),
-}
-
-pub(crate) enum Selection {
-    Prefix(Bytes),
 }
 
 impl Source {
@@ -168,21 +165,19 @@ impl Source {
     }
 
     /// Reads and verifies all that the keys with a prefix need.
-    pub(crate) async fn fetch(&self, selection: Selection, operator: &dyn Operator) -> Result<Keys<'_>, Error> {
-        let Selection::Prefix(prefix) = selection;
+    pub(crate) async fn fetch(&self, prefix: Bytes, operator: &dyn Operator) -> Result<Keys<'_>, Error> {
         let stored = match &self.kind {
             Kind::Files(directory, manifest) => {
                 check_files(directory, manifest, operator).await?;
                 Stored::Files(directory, manifest)
             }
             Kind::Archive(reader, point) => {
-                for id in 0..point.partitions() as u32 {
-                    reader
-                        .collect(point, PartitionId(id), |_| false)
-                        .await
-                        .map_err(Error::of_archive(reader.name()))?;
-                }
-                Stored::Archive(reader, point)
+                let begin = |bytes| {
+                    let meter = operator.begin(Stage::Reading { bytes });
+                    move |bytes| meter(bytes)
+                };
+                let fetched = reader.fetch(point, &prefix, begin).await.map_err(Error::of_archive(reader.name()))?;
+                Stored::Archive(reader.name(), point.time_ms, Box::new(fetched))
             }
         };
         Ok(Keys { source: self, stored, prefix })
@@ -198,7 +193,8 @@ pub(crate) struct Keys<'a> {
 
 enum Stored<'a> {
     Files(&'a Path, &'a Manifest),
-    Archive(&'a Reader, &'a Point),
+    /// With its name, and the time of the point.
+    Archive(&'a str, u64, Box<Fetched>),
 }
 
 type Lines<'a> = LocalBoxStream<'a, Result<KeyLine, Error>>;
@@ -208,10 +204,10 @@ impl Keys<'_> {
     pub(crate) fn lines(&self, index: usize) -> Lines<'_> {
         let lines = match &self.stored {
             Stored::Files(directory, manifest) => lines_of_file(directory, &manifest.partitions[index]),
-            Stored::Archive(reader, point) => {
-                let records = reader.records(point, PartitionId(index as u32));
-                let lines = records.map_ok(|record| line_of(record, point.time_ms));
-                lines.map_err(Error::of_archive(reader.name())).boxed_local()
+            Stored::Archive(name, point_ms, fetched) => {
+                let blocks = stream::iter(fetched.records(PartitionId(index as u32))).map_err(Error::of_archive(name));
+                let records = blocks.map_ok(|records| stream::iter(records).map(Ok)).try_flatten();
+                records.map_ok(|record| line_of(record, *point_ms)).boxed_local()
             }
         };
         lines.try_filter(|line| std::future::ready(line.key.starts_with(&self.prefix))).boxed_local()
@@ -268,6 +264,6 @@ impl Restore<'_> {
 
     /// P45 (a restore can be finished): the error names the point, because `10m ago` means another one later.
     pub(crate) fn unfinished(&self, cause: Error, what: String) -> Error {
-        Error::Unfinished { cause: cause.into(), what, point_ms: None }
+        Error::Unfinished { cause: cause.into(), what, point_ms: self.source.point_ms() }
     }
 }

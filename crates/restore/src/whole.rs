@@ -17,7 +17,7 @@ use crate::files::PARTITIONS_AT_ONCE;
 use crate::journal::Journal;
 use crate::key_writer::{Existing, KeyWriter};
 use crate::operator::{Meter, Stage};
-use crate::source::{Keys, Restore, Selection};
+use crate::source::{Keys, Restore};
 use bytes::Bytes;
 use client::ScanOptions;
 use daemon::{Exit, Failure};
@@ -65,7 +65,7 @@ impl Restore<'_> {
     pub async fn whole(&self, keys_only: bool) -> Result<RestoredCluster, Error> {
         // Reading may take long. So a used cluster is refused before, and again in case that it has been used meanwhile.
         self.open_journal().await?;
-        let keys = self.source.fetch(Selection::Prefix(Bytes::new()), self.operator).await?;
+        let keys = self.source.fetch(Bytes::new(), self.operator).await?;
         let journal = self.open_journal().await?;
         if journal.is_continued {
             self.operator.note("continuing an unfinished restore; keys that exist stay as they are");

@@ -46,6 +46,22 @@ counter!(
     /// How many times a node has been started. The count is on disk before the node registers.
     Incarnation, "i"
 );
+
+impl Incarnation {
+    /// No node is started this often.
+    const STALE_COPY_STEP: u64 = 1_000_000_000;
+
+    /// P32 (stale copies): where the count continues if an operator accepts a stale copy. So the view shows that it has happened.
+    #[must_use]
+    pub fn after_stale_copy(self) -> Incarnation {
+        Incarnation((self.stale_copies() + 1).saturating_mul(Incarnation::STALE_COPY_STEP))
+    }
+
+    /// How many stale copies the node has been started on.
+    pub fn stale_copies(self) -> u64 {
+        self.0 / Incarnation::STALE_COPY_STEP
+    }
+}
 counter!(
     /// A random number drawn at each start. It distinguishes two processes that run on copies of one data directory.
     BootNonce, "b"

@@ -169,10 +169,13 @@ impl ClusterState {
         &self.recoveries
     }
 
-    /// P41 (continuous backup): it changes whenever partitions may have lost writes, by a recovery or by a jump of the epochs.
+    /// P42 (one history): it changes whenever partitions may have lost writes, by a recovery, by a jump of the epochs, or by a node
+    /// that starts on a stale copy.
     pub fn recovered_at(&self) -> Epoch {
-        let jumped_at = Epoch(self.epoch().0 / EPOCHS_LOST_MAX * EPOCHS_LOST_MAX);
-        self.recoveries.last().map_or(jumped_at, |last| last.epoch.max(jumped_at))
+        let jumped_at = self.epoch().0 / EPOCHS_LOST_MAX * EPOCHS_LOST_MAX;
+        let recovered_at = self.recoveries.last().map_or(jumped_at, |last| last.epoch.0.max(jumped_at));
+        let nodes = self.view.iter().flat_map(|view| view.nodes.values());
+        Epoch(nodes.fold(recovered_at, |sum, node| sum.wrapping_add(node.incarnation.stale_copies())))
     }
 
     /// Whether the node's replica of this partition can vote: the node is alive, and the replica is not damaged.

@@ -92,8 +92,9 @@ impl Roster {
 #[derive(Clone, Debug, Default)]
 pub struct Programs {
     heard: BTreeMap<u64, (Program, u64)>,
-    /// When each backup was last known to be current, by the calendar. The roster has that only to a [`BACKUP_NOTE_MS`].
-    backups: BTreeMap<String, u64>,
+    /// The age of each backup, and when it was reported. The roster knows that only by the calendar, which may have jumped, and only
+    /// to a [`BACKUP_NOTE_MS`].
+    backups: BTreeMap<String, (u64, u64)>,
 }
 
 impl Programs {
@@ -107,12 +108,7 @@ impl Programs {
         self.heard.remove(&program.id);
         let mut has_changed = false;
         for task in program.tasks.iter_mut().filter(|task| task.kind == Task::BACKUP) {
-            let reported_ms = task.age_ms.map(|age_ms| calendar_ms.saturating_sub(age_ms));
-            let current_ms = self.backup_current_ms(&task.name, roster).max(reported_ms).filter(|_| !task.is_done);
-            task.note = current_ms.map(|ms| (ms - ms % BACKUP_NOTE_MS).to_string()).unwrap_or_default();
-            self.backups.remove(&task.name);
-            self.backups
-                .extend(current_ms.filter(|_| self.backups.len() < PROGRAMS_MAX).map(|ms| (task.name.clone(), ms)));
+            self.note_backup(task, roster, (now_ms, calendar_ms));
         }
         let staying = self.heard.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
         let shared: BTreeSet<_> = staying.flat_map(|(other, _)| &other.tasks).map(|it| (&it.kind, &it.name)).collect();
@@ -131,9 +127,34 @@ impl Programs {
         has_changed
     }
 
-    fn backup_current_ms(&self, name: &str, roster: &Roster) -> Option<u64> {
-        let noted_ms = roster.get(Task::BACKUP, name).and_then(|entry| entry.note.parse().ok());
-        self.backups.get(name).copied().max(noted_ms)
+    /// Gives the task the note that the roster is to store.
+    fn note_backup(&mut self, task: &mut Task, roster: &Roster, (now_ms, calendar_ms): (u64, u64)) {
+        if task.is_done {
+            self.backups.remove(&task.name);
+            task.note = String::new();
+            return;
+        }
+        let known_ms = self.reported_age_ms(&task.name, now_ms);
+        let Some(age_ms) = task.age_ms.filter(|age_ms| known_ms.is_none_or(|known_ms| *age_ms <= known_ms)) else {
+            task.note = roster.get(Task::BACKUP, &task.name).map(|entry| entry.note.clone()).unwrap_or_default();
+            return;
+        };
+        if known_ms.is_some() || self.backups.len() < PROGRAMS_MAX {
+            self.backups.insert(task.name.clone(), (age_ms, now_ms));
+        }
+        let current_ms = calendar_ms.saturating_sub(age_ms);
+        task.note = (current_ms - current_ms % BACKUP_NOTE_MS).to_string();
+    }
+
+    fn reported_age_ms(&self, name: &str, now_ms: u64) -> Option<u64> {
+        self.backups.get(name).map(|(age_ms, heard_ms)| age_ms.saturating_add(now_ms.saturating_sub(*heard_ms)))
+    }
+
+    /// P46 (trouble is seen): a note from a calendar that was ahead must not make a backup look current until that date.
+    fn backup_age_ms(&self, name: &str, note: &str, (now_ms, calendar_ms): (u64, u64)) -> Option<u64> {
+        // Without a note, the backup was forgotten, perhaps through another member.
+        let by_note_ms = calendar_ms.abs_diff(note.parse().ok()?);
+        Some(self.reported_age_ms(name, now_ms).map_or(by_note_ms, |age_ms| age_ms.min(by_note_ms)))
     }
 
     /// By kind and address.
@@ -158,8 +179,7 @@ impl Programs {
         let task = |(kind, name, entry): (&String, &String, &Entry)| {
             let reports = reports.get(&(kind.as_str(), name.as_str()));
             let usage = reports.into_iter().flatten().filter_map(|(_, task)| task.usage).reduce(Usage::and);
-            let current_ms = self.backup_current_ms(name, roster).filter(|_| kind == Task::BACKUP);
-            let age_ms = current_ms.map(|current_ms| calendar_ms.saturating_sub(current_ms));
+            let age_ms = self.backup_age_ms(name, &entry.note, (now_ms, calendar_ms)).filter(|_| kind == Task::BACKUP);
             let trouble = match (kind.as_str(), reports) {
                 (Task::BACKUP, _) => backup_trouble(name, age_ms, reports).filter(|_| has_listened),
                 (Task::RESTORE, _) => None,
@@ -188,11 +208,19 @@ fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
     })
 }
 
-/// Short troubles are normal for a backup, so only its age counts.
+/// Short troubles are normal for a backup. Its follower reports them as warnings, which count only if it is behind, and lasting ones
+/// as failures.
 fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'_>>>) -> Option<Trouble> {
-    let reported = reports.into_iter().flatten().find_map(|(_, task)| task.trouble.as_ref());
+    let troubles = || reports.into_iter().flatten().filter_map(|(_, task)| task.trouble.as_ref());
+    let notice = troubles().find(|trouble| trouble.severity == Severity::Notice);
+    let reported =
+        troubles().filter(|trouble| trouble.severity > Severity::Notice).max_by_key(|trouble| trouble.severity);
+    let is_lasting = reported.is_some_and(|trouble| trouble.severity >= Severity::Failure);
     let state = match age_ms {
-        Some(..=BACKUP_AGE_MAX_MS) => return None,
+        Some(..=BACKUP_AGE_MAX_MS) if is_lasting => "is in trouble".to_owned(),
+        Some(..=BACKUP_AGE_MAX_MS) => {
+            return notice.map(|notice| Severity::Notice.because(format!("the backup {name}: {}", notice.what)));
+        }
         Some(age_ms) => format!("was last current {} min ago", age_ms / 60_000),
         None if reports.is_some() && reported.is_none() => {
             return Some(Severity::Notice.because(format!("the backup {name} is making its first copy")));

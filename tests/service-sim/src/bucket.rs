@@ -14,6 +14,8 @@ pub(crate) const NAME: &str = "s3://bucket/prod";
 pub(crate) const REFUSED: &str = "the bucket answers AccessDenied";
 pub(crate) const FULL: &str = "the bucket answers QuotaExceeded";
 pub(crate) const LISTING_LAG_MAX: Duration = Duration::from_secs(40);
+/// How long after its beginning a `restore --check` may report what it has seen.
+pub(crate) const CHECK_MAX_MS: u64 = 300_000;
 const DELAY_MAX: Duration = Duration::from_millis(30);
 const SLOW_DELAY_MAX: Duration = Duration::from_secs(4);
 
@@ -39,6 +41,8 @@ pub(crate) struct Bucket {
     /// The latest changes: when each was, its object, and the size before.
     changes: VecDeque<(u64, String, Option<u64>)>,
     pub(crate) listing_lag_ms: u64,
+    /// Listings show the changes before this time. It never goes back.
+    listed_ms: u64,
     /// A verb is here once for each fault that refuses it.
     pub(crate) refused: Vec<Verb>,
     pub(crate) capacity_bytes: Option<u64>,
@@ -49,6 +53,13 @@ pub(crate) struct Bucket {
     pub(crate) fresh_bytes: u64,
     /// An object that was written is lost or damaged.
     pub(crate) has_lost_something: bool,
+    /// The last write has failed. A follower can't tell whether that is for lack of room.
+    is_blocked: bool,
+    /// The operator has shortened `--keep`, and the archive doesn't say so yet.
+    pub(crate) awaits_room: bool,
+    /// Readers may miss objects until this time: while the volume is gone, and if packs had to go before the archive could say that
+    /// their points have expired (P44, history is kept).
+    pub(crate) incomplete_until_ms: u64,
     /// Who has last written a pack, and when.
     last_writer: (u64, u64),
 }
@@ -56,6 +67,11 @@ pub(crate) struct Bucket {
 impl Bucket {
     pub(crate) fn bytes(&self) -> u64 {
         self.objects.values().map(|bytes| bytes.len() as u64).sum()
+    }
+
+    /// Whether a reader is right if it misses an object.
+    pub(crate) fn may_lack_objects(&self, now_ms: u64) -> bool {
+        self.has_lost_something || self.other_disk.is_some() || now_ms < self.incomplete_until_ms
     }
 
     fn reached(&mut self) -> &mut Contents {
@@ -78,7 +94,8 @@ impl Bucket {
     fn list(&mut self, now_ms: u64) -> BTreeMap<String, u64> {
         let mut sizes: BTreeMap<_, _> =
             self.reached().iter().map(|(name, it)| (name.clone(), it.len() as u64)).collect();
-        let unseen = self.changes.iter().rev().take_while(|(at_ms, ..)| at_ms + self.listing_lag_ms > now_ms);
+        self.listed_ms = self.listed_ms.max(now_ms + 1 - self.listing_lag_ms);
+        let unseen = self.changes.iter().rev().take_while(|(at_ms, ..)| *at_ms >= self.listed_ms);
         for (_, name, before) in unseen.filter(|_| self.other_disk.is_none()) {
             match before {
                 Some(bytes) => sizes.insert(name.clone(), *bytes),
@@ -158,6 +175,7 @@ impl Objects for Access {
             if name.contains('+') {
                 world.count(Moment::PacksMerged);
             } else if name.ends_with(".pack") && !bucket.reached().contains_key(&name) {
+                bucket.incomplete_until_ms = bucket.incomplete_until_ms.min(world.now_ms() + CHECK_MAX_MS);
                 bucket.fresh_bytes += bytes.len() as u64;
                 let (other, other_ms) = std::mem::replace(&mut bucket.last_writer, (program, world.now_ms()));
                 if other != program && other_ms + 1_000 > world.now_ms() {
@@ -167,13 +185,18 @@ impl Objects for Access {
             bucket.set(&name, Some(bytes), world.now_ms());
             Ok(())
         };
-        self.request(Verb::Write, write).await
+        let outcome = self.request(Verb::Write, write).await;
+        self.bucket.lock().is_blocked = outcome.is_err();
+        outcome
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {
         let name = name.to_owned();
         let delete = move |bucket: &mut Bucket, world: &World| {
             world.trace(format_args!("  bucket: delete {name}"));
+            if bucket.is_blocked && bucket.awaits_room && name.ends_with(".pack") {
+                bucket.incomplete_until_ms = u64::MAX;
+            }
             bucket.set(&name, None, world.now_ms());
             Ok(())
         };

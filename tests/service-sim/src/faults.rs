@@ -1,6 +1,6 @@
 //! Each fault begins, lasts for a random time, and ends. They overlap freely.
 
-use crate::bucket::{LISTING_LAG_MAX, Verb};
+use crate::bucket::{CHECK_MAX_MS, LISTING_LAG_MAX, Verb};
 use crate::clients;
 use crate::judge::Scene;
 use crate::operator::Followers;
@@ -12,6 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const LENGTH_MAX: Duration = Duration::from_secs(240);
 const OUTAGE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// P43 (true times) leaves out a calendar that returns before a follower's next look at it.
+const WRONG_CALENDAR_MIN: Duration = Duration::from_secs(15);
 const YEAR_MS: u64 = 365 * 86_400_000;
 
 pub(crate) struct Faults<'a> {
@@ -74,7 +76,7 @@ impl Faults<'_> {
                         self.followers.machine(host).lock().calendar_error_ms += i64::from(step) * error_ms;
                     }
                 };
-                lasting(length, set).await;
+                lasting(length.max(WRONG_CALENDAR_MIN), set).await;
             }
             Fault::HostCalendar => {
                 let error_ms = self.calendar_error_ms();
@@ -161,6 +163,7 @@ impl Faults<'_> {
         bucket.lock().other_disk = Some(Default::default());
         meanwhile.await;
         let bucket = &mut *bucket.lock();
+        bucket.incomplete_until_ms = bucket.incomplete_until_ms.max(world.now_ms() + CHECK_MAX_MS);
         let strays = bucket.other_disk.take().unwrap_or_default().into_keys().filter(|name| name.ends_with(".pack"));
         // A write may have been under way, at each follower and at its upkeep.
         match strays.count() {

@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &[Layer])] = &[
         Layer { entry: "api.rs", may_import: &[], never: &[] },
         Layer { entry: "refusal.rs", may_import: &[], never: &[] },
         Layer { entry: "blocking.rs", may_import: &[], never: &[] },
-        Layer { entry: "machine/", may_import: &["api.rs", "refusal.rs"], never: &["tokio", "tonic", "client", "getrandom", "std::time"] },
+        Layer { entry: "machine/", may_import: &["api.rs", "refusal.rs"], never: &["tokio", "tonic", "client", "store", "getrandom", "std::time"] },
         Layer { entry: "storage/", may_import: &["blocking.rs", "machine/"], never: &["tonic", "hyper"] },
         Layer { entry: "namespace/", may_import: &["refusal.rs", "blocking.rs", "machine/", "storage/"], never: &["tonic", "hyper"] },
         Layer { entry: "server/", may_import: &["api.rs", "refusal.rs", "blocking.rs", "machine/", "storage/", "namespace/"], never: &[] },

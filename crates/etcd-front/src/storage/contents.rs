@@ -108,7 +108,11 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Exists`], [`Error::Store`]. The namespace is then still empty.
     pub async fn fill(&self, name: &Name, Contents(mut state): Contents, settings: Settings) -> Result<Summary, Error> {
-        self.ensure(name).await?;
+        // With its settings, in case that this is interrupted: a second run may rewind it, which keeps those that it has.
+        match self.create(name, settings).await {
+            Ok(_) | Err(Error::Exists(_)) => {}
+            Err(error) => return Err(error),
+        }
         let head = self.log(name).head().await?;
         if head.revision > 1 {
             // P36 (etcd namespaces): no revision is used twice.

@@ -97,3 +97,22 @@ fn a_backup_is_judged_by_its_age() {
     assert_eq!(at(&programs, &roster, 700_000), (Some(90_000), Some(Severity::Warning)));
     assert_eq!(at(&Programs::default(), &roster, 700_000), (Some(100_000), Some(Severity::Warning)));
 }
+
+/// Guards against a dead follower that looks current until the date of a wrong calendar, and against a lasting trouble that the
+/// backup's age hides.
+#[test]
+fn neither_a_wrong_calendar_nor_new_points_hide_the_trouble_of_a_backup() {
+    const DAY_MS: u64 = 86_400_000;
+    let severity_after = |reported: Option<Severity>, later_ms: u64| {
+        let (mut programs, mut roster) = (Programs::default(), Roster::default());
+        let trouble = reported.map(|severity| severity.because("deletes are refused"));
+        let tasks = vec![Task { age_ms: Some(0), trouble, ..Task::new(Task::BACKUP, "/b") }];
+        programs.report(Program { tasks, ..Program::default() }, &mut roster, 0, 3 * DAY_MS);
+        programs.tasks(&roster, (later_ms, DAY_MS + later_ms), true).remove(0).trouble.map(|trouble| trouble.severity)
+    };
+    assert_eq!(severity_after(None, 1_000), None);
+    assert_eq!(severity_after(None, 61_000), Some(Severity::Warning));
+    assert_eq!(severity_after(Some(Severity::Warning), 1_000), None);
+    assert_eq!(severity_after(Some(Severity::Failure), 1_000), Some(Severity::Warning));
+    assert_eq!(severity_after(Some(Severity::Notice), 1_000), Some(Severity::Notice));
+}

@@ -240,6 +240,8 @@ impl BackupWorkload {
         reader.check().await.map_err(failed)?.text().map_or(Ok(()), Err)?;
         let mut points = Vec::from_iter(self.records().points.clone());
         let (last, restorable) = (points.pop(), reader.restorable().await.map_err(failed)?);
+        let restorable: BTreeMap<u64, bool> =
+            restorable.into_iter().map(|(moment, is_whole)| (moment.time_ms, is_whole)).collect();
         let newest_ms = restorable.keys().next_back().copied().unwrap_or_default();
         points.retain(|(time_ms, _)| time_ms + KEEP.as_millis() as u64 >= newest_ms);
         if let Some((time_ms, _)) = points.iter().find(|(time_ms, _)| restorable.get(time_ms) != Some(&true)) {
@@ -249,8 +251,9 @@ impl BackupWorkload {
         let chosen = Vec::from_iter(last.iter().chain(&points).take(POINTS_RESTORED));
         for (time_ms, at) in &chosen {
             let (point, mut halves) = (reader.point(*time_ms).await.map_err(failed)?, HashMap::new());
-            for partition in (0..point.partitions() as u32).map(PartitionId) {
-                let records = reader.collect(&point, partition, |key| self.pair_of(key).is_some()).await;
+            let fetched = reader.fetch(&point, self.prefix.as_bytes(), |_| drop).await.map_err(failed)?;
+            for records in (0..point.partitions() as u32).flat_map(|partition| fetched.records(PartitionId(partition)))
+            {
                 for pair in records.map_err(failed)?.iter().filter_map(|record| self.pair_of(&record.key)) {
                     *halves.entry(pair).or_default() += 1;
                 }

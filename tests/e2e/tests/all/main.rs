@@ -7,6 +7,7 @@ mod configuration_page;
 mod console;
 mod crashes;
 mod disasters;
+mod double_of_the_store;
 mod encryption;
 mod engines;
 mod etcd;

@@ -86,9 +86,12 @@ async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Resu
     await_condition("it wants a confirmation", asks)?;
     let accepted = json(&leaders, &format!("{recover} --yes"))?;
     ensure!(accepted["kept"].as_array().is_some_and(|kept| kept.len() == 4), "{accepted}");
+    let before = insist(|| client.leaders().lineage()).await?;
     let reverted = start(&nodes[0], &copy, &leaders)?;
     let _behind = start(&nodes[2], &nodes[2].data_dir, &leaders)?;
     ensure_values(&client, "old").await?;
+    let after = insist(|| client.leaders().lineage()).await?;
+    ensure!(after.recovered_at != before.recovered_at, "a backup can't tell that positions are used again");
 
     // The node with the lost writes must not keep them, or the replicas would differ for good.
     write(&client, "newest").await?;

@@ -6,7 +6,7 @@ use e2e::browser::Browser;
 use e2e::dhtctl_commands::exit_code::{DENIED, NOT_FOUND, UNAVAILABLE, USAGE};
 use e2e::dhtctl_commands::{command, feed, json, run, run_refused};
 use e2e::http_client::ask;
-use e2e::playground::await_condition;
+use e2e::playground::{await_condition, signal};
 use e2e::status::{ALL_RIGHT, await_status, await_verdict, status};
 use e2e::{Playground, Process, Role, Server};
 use std::path::PathBuf;
@@ -68,7 +68,7 @@ fn contents(leaders: &[String], prefix: &str) -> Result<String> {
 
 fn objects(target: &str) -> Result<Vec<PathBuf>> {
     let mut paths: Vec<_> = std::fs::read_dir(target)?.map(|file| Ok(file?.path())).collect::<Result<_>>()?;
-    paths.retain(|path| !path.to_string_lossy().contains('#'));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "pack"));
     paths.sort();
     Ok(paths)
 }
@@ -159,6 +159,7 @@ fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
         (format!("restore {encrypted} --prefix k/ --yes --key-file {short}"), USAGE, "cannot use the key"),
         (format!("backup --follow {encrypted} --key-file {wrong}"), USAGE, "another key"),
         (format!("backup --follow {home}"), USAGE, "not empty"),
+        ("backup s3:/bucket/prod".to_owned(), USAGE, "s3://BUCKET/PREFIX"),
         ("backup --follow ftp://host/path".to_owned(), USAGE, "s3://BUCKET/PREFIX"),
     ] {
         run_refused(&leaders, &line, code, &[words])?;
@@ -255,6 +256,80 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
         change(&leaders, &[&format!("restore {target} --at {at} --prefix k/ --delete --yes")])?;
         ensure!(contents(&leaders, "k/")? == expected);
     }
+    Ok(())
+}
+
+/// Guards against points that mix the history before a cold copy was put back with the one after it.
+#[test]
+fn a_backup_goes_on_after_a_cold_copy_was_put_back() -> Result<()> {
+    let (playground, leaders, target) = cluster()?;
+    let servers = [playground.kill_all(Role::Storaged)?.remove(0), playground.kill_all(Role::Viewleader)?.remove(0)];
+    let copies = servers.clone().map(|server| Process { data_dir: server.data_dir.with_extension("copy"), ..server });
+    for (server, copy) in servers.iter().zip(&copies) {
+        ensure!(Command::new("cp").arg("-a").args([&server.data_dir, &copy.data_dir]).status()?.success());
+    }
+    let start = |[node, leader]: &[Process; 2], line: &str| {
+        let running = [Server::start(leader, &[], &[])?, Server::start(node, &leaders, &[])?];
+        await_condition("it is written", || Ok(command(&leaders, line).output()?.status.success()))?;
+        Ok::<_, anyhow::Error>(running)
+    };
+    let (running, follower) = (start(&servers, "setr k/undone 1")?, Follower::start(&leaders, &target)?);
+    point(&leaders, &target)?;
+    drop((follower, running));
+
+    // Its positions and its epoch pass those that the archive has.
+    drop(start(&copies, "setr k/new 1")?);
+    let _running = start(&copies, "range_insert 2000")?;
+    let _follower = Follower::start(&leaders, &target)?;
+    change(&leaders, &[&format!("restore {target} --at {} --prefix k/ --delete --yes", point(&leaders, &target)?)])?;
+    ensure!(contents(&leaders, "k/")? == "k/new=1");
+    Ok(())
+}
+
+#[test]
+fn a_follower_writes_a_last_point_when_it_is_stopped() -> Result<()> {
+    let (_playground, leaders, target) = cluster()?;
+    let line = format!("backup --follow --every 30s {target}");
+    let mut follower = Follower(command(&leaders, &line).stderr(Stdio::null()).spawn()?);
+    await_status(&leaders, "the backup is current", |it| it["backups"][0]["age_ms"].is_u64())?;
+    change(&leaders, &["setr k/last 1"])?;
+    signal(follower.0.id(), "TERM")?;
+    ensure!(follower.0.wait()?.success());
+    change(&leaders, &["delr k/last", &format!("restore {target} --prefix k/ --yes")])?;
+    ensure!(contents(&leaders, "k/")? == "k/last=1");
+    let warning = String::from_utf8(run(&leaders, &format!("restore {target} --prefix typo/"), 0)?.stderr)?;
+    ensure!(warning.contains("no key began with"), "{warning}");
+    Ok(())
+}
+
+/// Guards against an error whose advice takes another point, because `--at` counts from now.
+#[test]
+fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
+    let (playground, leaders, target) = cluster()?;
+    let _follower = Follower::start(&leaders, &target)?;
+    change(&leaders, &["setr k/a good", "setr k/b good"])?;
+    point(&leaders, &target)?;
+    let add_user = |flags: &str, name: &str, allowed: &str| {
+        let path = playground.directory().join(name);
+        std::fs::write(
+            &path,
+            run(&leaders, &format!("{flags} user add {name} --allow {allowed} --output raw"), 0)?.stdout,
+        )?;
+        Ok::<_, anyhow::Error>(format!("--token-file {}", path.display()))
+    };
+    // From now on, the follower is refused. So the archive stays as it is.
+    let admin = add_user("", "admin", "read,write,watch,lock,operate")?;
+    let reader = add_user(&admin, "reader", "read")?;
+    change(&leaders, &[&format!("{admin} delr --prefix k/")])?;
+
+    let line = format!("{reader} restore {target} --at now --prefix k/ --yes");
+    let error = String::from_utf8(run(&leaders, &line, DENIED)?.stderr)?;
+    let (_, advice) = error.split_once("to finish it, run: ").context(error.clone())?;
+    let (_program, arguments) = advice.trim().split_once(' ').context("no arguments")?;
+    let (_, printed_point) =
+        error.lines().next().and_then(|line| line.split_once("the point is ")).context("no point")?;
+    ensure!(arguments.ends_with(&format!("--prefix k/ --yes --at {printed_point}")), "{error}");
+    ensure!(json(&leaders, &arguments.replace(&reader, &admin))?["restored"] == 2);
     Ok(())
 }
 

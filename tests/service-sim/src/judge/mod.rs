@@ -47,7 +47,7 @@ impl Scene {
     /// Judges a message about the archive, from any program.
     pub(crate) fn hear(&self, message: &str) {
         let is_alarm = message.contains("is missing") || message.contains("is damaged");
-        if is_alarm && !self.bucket.lock().has_lost_something {
+        if is_alarm && !self.bucket.lock().may_lack_objects(self.world.now_ms()) {
             self.world.violate("P46: no false alarm", message);
         }
     }

@@ -66,8 +66,9 @@ impl Points {
 async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, Error> {
     let point = reader.point(time_ms).await?;
     let mut keys = Restored::new();
-    for partition in (0..point.partitions() as u32).map(PartitionId) {
-        for record in reader.collect(&point, partition, |_| true).await? {
+    let fetched = reader.fetch(&point, b"", |_| drop).await?;
+    for records in (0..point.partitions() as u32).flat_map(|partition| fetched.records(PartitionId(partition))) {
+        for record in records? {
             let lifetime = match record.expiry {
                 Expiry::Never => None,
                 Expiry::At(deadline_ms) => Some(Lifetime::Milliseconds(deadline_ms.saturating_sub(time_ms))),
@@ -158,6 +159,7 @@ fn judge_absences(scene: &Scene, restorable: &BTreeMap<u64, bool>) {
         }
         point.is_gone = is_gone;
     }
+    let may_lack = scene.bucket.lock().may_lack_objects(world.now_ms());
     if let Some((time_ms, _)) = restorable.iter().find(|(_, is_whole)| !**is_whole).filter(|_| !may_lack) {
         world.violate(
             "P41: a point has all that it needs",
@@ -172,14 +174,16 @@ pub(crate) async fn audit(scene: &Scene) {
     tokio::task::coop::unconstrained(Box::pin(async {
         let opened = async {
             let reader = Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await?;
-            let restorable = reader.restorable().await?;
+            let restorable = reader.restorable().await?.into_iter();
+            let restorable: BTreeMap<u64, bool> =
+                restorable.map(|(moment, is_whole)| (moment.time_ms, is_whole)).collect();
             Ok::<_, Error>((reader, restorable))
         };
         let (reader, restorable) = match opened.await {
             Ok(opened) => opened,
             Err(error) => return scene.world.violate("P41: the archive can be read", error),
         };
-        if let Some(findings) = reader.findings().await.text() {
+        if let Some(findings) = reader.findings().text() {
             scene.hear(&findings);
         }
         judge_absences(scene, &restorable);

@@ -151,6 +151,12 @@ impl<'a> Followers<'a> {
         let Scene { world, points, .. } = self.scene;
         world.trace(format_args!("operator: --keep {keep:?}"));
         audit(self.scene).await;
+        {
+            let bucket = &mut *self.scene.bucket.lock();
+            // With a longer time, the archive would never say that those points have expired.
+            bucket.has_lost_something |= bucket.incomplete_until_ms == u64::MAX;
+            bucket.awaits_room |= keep < self.keep();
+        }
         let shortest = points.lock().keep.min(keep);
         points.lock().set_keep(shortest, world.now_ms());
         self.keep.set(keep);
@@ -172,6 +178,7 @@ impl<'a> Followers<'a> {
             sleep(bucket::LISTING_LAG_MAX).await;
             audit(self.scene).await;
             self.is_keep_stored.set(true);
+            self.scene.bucket.lock().awaits_room = false;
             points.lock().set_keep(self.keep(), world.now_ms());
         }
         has_point

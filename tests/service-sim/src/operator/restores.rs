@@ -204,7 +204,7 @@ impl Job<'_> {
         let mut names = Vec::new();
         let (moment, why) = match &self.what {
             What::Prefix { prefix, deletes } => {
-                let is_inside = |key: &Bytes| key.starts_with(prefix.as_bytes());
+                let is_inside = |key: &Bytes| key.starts_with(prefix.as_bytes()) && !namespaces::contains(key);
                 let is_meant = |key: &Bytes, entry: Option<&Entry>| {
                     is_inside(key) && !has_lease(entry) && !is_ending(entry) && (*deletes || entry.is_some())
                 };
@@ -298,7 +298,7 @@ async fn check(scene: &Scene) {
     let checked = async {
         let reader = Reader::open(bucket::target(world, bucket, plan, false)).await?;
         let findings = reader.check().await?.text();
-        let lacking = reader.restorable().await?.into_values().any(|is_whole| !is_whole);
+        let lacking = reader.restorable().await?.iter().any(|(_, is_whole)| !is_whole);
         Ok::<_, archive::Error>(findings.or(lacking.then(|| "a block of a point is missing".to_owned())))
     };
     if let Some(message) = checked.await.unwrap_or_else(|error| Some(error.to_string())) {

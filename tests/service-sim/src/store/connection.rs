@@ -108,7 +108,7 @@ impl Connection {
         .await
     }
 
-    /// The next batches of a watch for a backup. Like a socket, they keep the time at which the node has sent them.
+    /// The next batches of a watch for a backup.
     async fn next_batches(&self, cursor: &mut Cursor) -> Vec<Batch> {
         loop {
             self.world.wait_up_to(WATCH_PAUSE_MAX).await;
@@ -126,7 +126,7 @@ impl Connection {
                     batches.push((id, Vec::new(), Some(Seq(partition.position()))));
                     continue;
                 };
-                match partition.changes(after.0, self.world.between(1, 40) as usize, cluster.calendar_ms()) {
+                match partition.changes(after.0, self.world.between(1, 40) as usize) {
                     None => {
                         cursor.positions.remove(&id);
                         batches.push((id, vec![WatchEvent::Restarted { partition: id }], None));

@@ -80,7 +80,7 @@ impl Partition {
     }
 
     /// The changes of up to `count` entries after a position, and the position after them. `None` if they are forgotten.
-    pub(super) fn changes(&self, after: u64, count: usize, now_ms: u64) -> Option<(Vec<WatchEvent>, u64)> {
+    pub(super) fn changes(&self, after: u64, count: usize) -> Option<(Vec<WatchEvent>, u64)> {
         let entries = self.log.iter().skip(after.checked_sub(self.log_start)? as usize).take(count);
         let mut events = Vec::new();
         let mut through = after;
@@ -90,7 +90,7 @@ impl Partition {
                 key: key.clone(),
                 value: entry.as_ref().map(|entry| entry.value.clone()),
                 version: Seq(through),
-                lifetime: entry.as_ref().and_then(|entry| entry.lifetime_at(now_ms)),
+                lifetime: entry.as_ref().and_then(|entry| entry.lifetime),
                 expired: false,
             }));
         }

@@ -20,7 +20,8 @@ fn users(entry: &Entry) -> Vec<ChangedKey> {
         let expired = change.value.is_none() && hidden == Some(&None);
         let lifetime =
             hidden.and_then(Option::as_ref).map(|stored| Expiry::decode(stored).expect("it decodes").lifetime);
-        ChangedKey { seq: entry.id.seq, key: change.key.name, value: change.value, lifetime, expired }
+        let expires_at_ms = if let Some(types::Lifetime::Until(time_ms)) = lifetime { Some(time_ms) } else { None };
+        ChangedKey { seq: entry.id.seq, key: change.key.name, value: change.value, lifetime, expires_at_ms, expired }
     };
     users.map(user).collect()
 }

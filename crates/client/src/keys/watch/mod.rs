@@ -71,7 +71,8 @@ impl Client {
     }
 
     /// Watches all keys for a backup, which reads it with [`Watch::next_batch`]. Neither an unavailable partition nor lost changes
-    /// end this watch. After [`WatchEvent::Restarted`], the partition's next batch tells from where it continues.
+    /// end this watch. After [`WatchEvent::Restarted`], the partition's next batch tells from where it continues. A TTL
+    /// comes as [`Lifetime::Until`](types::Lifetime::Until), which stays true however late it is read, unless the node is of version 0.4.
     ///
     /// # Errors
     /// As [`Client::watch`].

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use types::{ErrorCode, NodeId, PartitionId, Seq, View};
+use types::{ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
 use wire::v1;
 
 /// How many partitions are asked for their position at a time.
@@ -345,11 +345,15 @@ impl Subscriber {
             return Ok(());
         }
         let through = Seq(part.through);
+        let is_backup = self.purpose == Purpose::Backup;
         let changed = |change: v1::WatchedChange| WatchEvent::Changed {
             key: change.key,
             value: change.value,
             version: Seq(change.version),
-            lifetime: wire::lifetimes::lifetime_from_wire(change.ttl_ms, change.lease),
+            lifetime: match change.expires_at_ms {
+                1.. if is_backup => Some(Lifetime::Until(change.expires_at_ms)),
+                _ => wire::lifetimes::lifetime_from_wire(change.ttl_ms, change.lease),
+            },
             expired: change.expired,
         };
         let pages = &partition.initial_pages;

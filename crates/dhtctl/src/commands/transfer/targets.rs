@@ -39,9 +39,13 @@ pub(super) fn failure(target: &str, error: Error) -> Failure {
         | Error::NotEncrypted
         | Error::NewerFormat
         | Error::Foreign(_) => Exit::Usage,
-        Error::Target(_) | Error::Damaged(_) | Error::Missing(_) | Error::Incomplete(_) | Error::Interrupted(_) => {
-            Exit::Unavailable
-        }
+        Error::Target(_)
+        | Error::Vanished(_)
+        | Error::Spool(_)
+        | Error::Damaged(_)
+        | Error::Missing(_)
+        | Error::Incomplete(_)
+        | Error::Interrupted(_) => Exit::Unavailable,
     };
     Failure::new(exit, format!("{target}: {error}"))
 }

@@ -272,6 +272,7 @@ fn to_wire(change: &ChangedKey) -> v1::WatchedChange {
         ttl_ms,
         lease,
         expired: change.expired,
+        expires_at_ms: change.expires_at_ms.unwrap_or_default(),
     }
 }
 

@@ -57,7 +57,7 @@ impl StaleCopy {
             log.submit(records, |_| {});
         }
         log.shutdown()?;
-        let incarnation = self.identity.incarnation.max(Incarnation(last_start.0.saturating_add(1)));
+        let incarnation = self.identity.incarnation.max(last_start).after_stale_copy();
         own_history::accept_losses_before(&self.directory, incarnation)?;
         Identity { incarnation, ..self.identity }.write(&self.directory)
     }

@@ -37,12 +37,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
     It has all keys with their times to live, the users, the settings, and the newest fencing token. It has no certificates of the \
     cluster, leases or locks. Protect it like the cluster. A single backup into a directory has a JSON object per line, unless it is \
     encrypted.\n\n\
-    For a bucket, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL unless it is at Amazon."
+    For a bucket, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL unless it is at Amazon. \
+    AWS_CA_BUNDLE names the certificate of a private authority, and HTTPS_PROXY a proxy."
 )]
 pub(crate) struct BackupFlags {
     /// Where to put the backup: a directory, or s3://BUCKET/PREFIX. It must be empty or new, unless --follow continues it.
     target: PathBuf,
-    /// Keep the backup current until the command is stopped.
+    /// Keep the backup current until the command is stopped. It writes a last point then.
     #[arg(long)]
     follow: bool,
     /// How far back points are kept. The archive remembers it. [default: what it remembers, or 7d]
@@ -54,7 +55,8 @@ pub(crate) struct BackupFlags {
     /// Encrypt it with the key in this file. Without the key, nothing can be restored.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Only tell the cluster that this target is no longer followed, so that dhtctl status doesn't complain.
+    /// Only tell the cluster that this target is no longer followed, so that dhtctl status doesn't complain. After
+    /// that, a follower may begin anew in a target that has lost its points.
     #[arg(long, conflicts_with_all = ["follow", "key_file"])]
     forget: bool,
     #[command(flatten)]
@@ -115,7 +117,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     if !flags.follow {
         let time = archive::time_text(follower.once().await.map_err(failed)?);
         let (partitions, (_, bytes)) =
-            (follower.store.partitions().get(), Reader::open(target).await.map_err(failed)?.size().await);
+            (follower.store.partitions().get(), Reader::open(target).await.map_err(failed)?.size());
         return output::print(
             globals.output,
             || format!("backed up {partitions} partitions to {name}, {}, as of {time}", output::bytes(bytes)),
@@ -128,11 +130,21 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
         daemon::logging::init(Some("warn,archive=info"), daemon::logging::LogFormat::Text)?;
     }
     let follower = Follower { keep: flags.keep, every: flags.every.unwrap_or(EVERY), ..follower };
-    let mut signal = Ok(());
-    follower.follow(async { signal = daemon::shutdown::requested(false).await.map(drop) }).await.map_err(failed)?;
-    signal.map(|()| Exit::Done).map_err(|error| {
-        Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"))
-    })
+    let cannot_catch =
+        |error| Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"));
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    let signals = async {
+        daemon::shutdown::requested(false).await.map_err(cannot_catch)?;
+        let _ended_already = stop.send(());
+        daemon::shutdown::requested(false).await.map_err(cannot_catch)?;
+        Err(Failure::unavailable(format!(
+            "{name}: the follower was stopped again before its last point, so the backup may lack the latest writes"
+        )))
+    };
+    tokio::select! {
+        outcome = signals => outcome,
+        outcome = follower.follow(async { drop(stopped.await) }) => outcome.map(|()| Exit::Done).map_err(failed),
+    }
 }
 
 async fn forget(globals: &GlobalFlags, flags: &BackupFlags) -> Result<Exit, Failure> {

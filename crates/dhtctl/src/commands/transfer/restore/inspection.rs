@@ -2,24 +2,21 @@
 
 use crate::commands::transfer::targets;
 use crate::commands::transfer::terminal_operator::TerminalOperator;
-use archive::time_text;
-use restore::{Backup, check_files};
-const GAP_MS: u64 = 120_000;
 use crate::terminal::output::{self, Format, counted};
+use archive::{GAP_MS, Moment, time_text};
 use daemon::{Exit, Failure};
+use restore::{Backup, check_files};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// Points that follow each other and can be restored: the first, the last, and their number.
-fn ranges(points: &BTreeMap<u64, bool>) -> Vec<(u64, u64, usize)> {
-    let points = Vec::from_iter(points);
-    let runs = points.chunk_by(|(before_ms, was_whole), (time_ms, is_whole)| {
-        was_whole == is_whole && *time_ms - *before_ms <= GAP_MS
+fn ranges(points: &[(Moment, bool)]) -> Vec<(u64, u64, usize)> {
+    let runs = points.chunk_by(|(before, was_whole), (moment, is_whole)| {
+        was_whole == is_whole && (before.time_ms..=before.time_ms + GAP_MS).contains(&moment.time_ms)
     });
-    runs.filter(|run| *run[0].1).map(|run| (*run[0].0, *run[run.len() - 1].0, run.len())).collect()
+    runs.filter(|run| run[0].1).map(|run| (run[0].0.time_ms, run[run.len() - 1].0.time_ms, run.len())).collect()
 }
 
-fn table(points: &BTreeMap<u64, bool>) -> String {
+fn table(points: &[(Moment, bool)]) -> String {
     let row = |(first_ms, last_ms, count): (u64, u64, usize)| {
         vec![time_text(first_ms), time_text(last_ms), count.to_string()]
     };
@@ -30,18 +27,23 @@ fn table(points: &BTreeMap<u64, bool>) -> String {
 }
 
 pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failure> {
-    let points = match backup {
-        Backup::Files(_, manifest) => manifest.time_ms().into_iter().map(|time_ms| (time_ms, true)).collect(),
+    let points: Vec<(Moment, bool)> = match backup {
+        Backup::Files(_, manifest) => {
+            manifest.time_ms().into_iter().map(|time_ms| (Moment::of_time(time_ms), true)).collect()
+        }
         Backup::Archive(reader) => {
             let name = reader.name();
             let points = reader.restorable().await.map_err(|error| targets::failure(name, error))?;
-            reader.findings().await.text().iter().for_each(|findings| output::note(&format!("warning: {findings}")));
+            if let Some(findings) = reader.findings().text() {
+                output::note(&format!("warning: {findings}"));
+            }
             points
         }
     };
     let is_timeless = points.is_empty() && matches!(backup, Backup::Files(..));
-    let times =
-        || points.iter().filter(|(_, is_whole)| **is_whole).map(|(time_ms, _)| time_text(*time_ms)).collect::<Vec<_>>();
+    let times = || {
+        points.iter().filter(|(_, is_whole)| *is_whole).map(|(moment, _)| time_text(moment.time_ms)).collect::<Vec<_>>()
+    };
     let range =
         |(first_ms, last_ms, count)| json!({ "from": time_text(first_ms), "to": time_text(last_ms), "points": count });
     output::print(
@@ -64,7 +66,7 @@ pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failu
             let failed = |error| targets::failure(name, error);
             let (findings, points) =
                 (reader.check().await.map_err(failed)?, reader.restorable().await.map_err(failed)?);
-            let whole = points.values().filter(|is_whole| **is_whole).count();
+            let whole = points.iter().filter(|(_, is_whole)| *is_whole).count();
             let lack = (whole < points.len()).then(|| "an old object is missing".to_owned());
             if let Some(why) =
                 findings.text().or(lack).or(points.is_empty().then(|| "its first copy is unfinished".to_owned()))
@@ -77,7 +79,7 @@ pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failu
                     left.unwrap_or_default()
                 )));
             }
-            let (objects, bytes) = reader.size().await;
+            let (objects, bytes) = reader.size();
             (
                 format!("{} in {}", counted(whole, "point"), counted(objects, "object")),
                 json!({ "points": whole, "objects": objects }),

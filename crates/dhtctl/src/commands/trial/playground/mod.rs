@@ -23,7 +23,10 @@ use ports::Reservation;
 use processes::{Ended, Processes};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 use types::View;
+
+const LAST_POINT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
     let stop = daemon::shutdown::requested(false);
@@ -52,13 +55,20 @@ pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
         None => Connector::default(),
     };
     let mut processes = Processes::start(cluster, flags, &path, identity)?;
+    let (stop_backup, backup_stops) = oneshot::channel();
+    let mut serving = Box::pin(serve(&mut processes, &connector, flags, &path, backup_stops));
     let outcome = tokio::select! {
-        outcome = serve(&mut processes, &connector, flags, &path) => outcome,
-        stopped = &mut stop => match stopped {
-            Ok(_signal) => Ok(Exit::Done),
-            Err(error) => Err(cannot_catch_signals(&error)),
-        },
+        outcome = &mut serving => outcome,
+        stopped = &mut stop => stopped.map(|_signal| Exit::Done).map_err(|error| cannot_catch_signals(&error)),
     };
+    // P47 (a last point).
+    if outcome.is_ok() && flags.backup.is_some() && stop_backup.send(()).is_ok() {
+        let is_written = matches!(tokio::time::timeout(LAST_POINT_WAIT_MAX, &mut serving).await, Ok(Ok(_)));
+        if !is_written {
+            output::note("warning: the backup has no last point, so it may lack the latest writes");
+        }
+    }
+    drop(serving);
     processes.stop().await;
     drop(directory);
     outcome
@@ -68,12 +78,14 @@ fn cannot_catch_signals(error: &std::io::Error) -> Failure {
     Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"))
 }
 
-/// Waits until the cluster is ready, explains how to use it, and reports processes that end.
+/// Waits until the cluster is ready, explains how to use it, and reports processes that end. Succeeds when the backup has
+/// stopped with a last point.
 async fn serve(
     processes: &mut Processes,
     connector: &Connector,
     flags: &PlaygroundFlags,
     directory: &Path,
+    backup_stops: oneshot::Receiver<()>,
 ) -> Result<Exit, Failure> {
     let started = Instant::now();
     let (leaders, storage) = (usize::from(flags.leaders), usize::from(flags.storage));
@@ -108,17 +120,14 @@ async fn serve(
     let sender = processes.token().map_or(client::Sender::Unnamed, client::Sender::Token);
     let leaders = client::Leaders::through(connector.clone(), &cluster.leaders());
     let mut follow = Box::pin(async {
-        if let (Some(backup), Ok(leaders)) = (&backup, leaders)
-            && let Err(failure) = crate::commands::transfer::backup::follow_into(
-                leaders.on_behalf_of(sender),
-                backup,
-                std::future::pending(),
-            )
-            .await
-        {
-            output::note(&format!("the backup has ended: {}", failure.message));
+        if let (Some(backup), Ok(leaders)) = (&backup, leaders) {
+            let stop = async { drop(backup_stops.await) };
+            match crate::commands::transfer::backup::follow_into(leaders.on_behalf_of(sender), backup, stop).await {
+                Ok(()) => return,
+                Err(failure) => output::note(&format!("the backup has ended: {}", failure.message)),
+            }
         }
-        std::future::pending::<std::convert::Infallible>().await
+        std::future::pending().await
     });
     output::line(&format!("Data and logs are in {}.", directory.display()))?;
     output::line(match flags.data_dir {
@@ -128,7 +137,7 @@ async fn serve(
     output::line(&format!("Paste this into another terminal:\n{}", lines_to_paste(&cluster, processes.identity())))?;
     loop {
         tokio::select! {
-            never = &mut follow => match never {},
+            () = &mut follow => return Ok(Exit::Done),
             ended = processes.next_end() => on_end(processes, &ended, &client.view(), flags.restart).await?,
             (addition, file) = additions::next(directory) => {
                 processes.add(addition).unwrap_or_else(|failure| output::note(&failure.message));

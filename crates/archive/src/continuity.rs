@@ -1,0 +1,59 @@
+//! P42 (one history): finds out whether the cluster still has the history that the archive was written from.
+//!
+//! Numbers can't tell, because a cluster that was put back from a cold copy uses all of them again. But such a copy needs all servers
+//! to stop. So a viewleader's process that ran then and still runs is a *witness* that it didn't happen.
+
+use crate::block::Point;
+use crate::error::Error;
+use crate::pack::Origin;
+use client::Lineage;
+use store::Store;
+use types::ErrorCode;
+
+/// A point stores the newest ones. A group has up to five members.
+const WITNESSES_MAX: usize = 10;
+
+/// Neither another cluster nor a copy of this one may write into the archive.
+pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Lineage) -> Result<(), Error> {
+    if origin.cluster != lineage.cluster {
+        return Err(Error::Foreign(format!("another cluster, {}", origin.cluster)));
+    }
+    match last {
+        Some(last) if last.viewleaders.iter().all(|address| !lineage.viewleaders.contains(address)) => Err(
+            Error::Foreign(format!("the cluster at {}, of which this one may be a copy", last.viewleaders.join(","))),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// The random numbers of processes that have run during one history. The newest comes last.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Witnesses(pub(crate) Vec<u64>);
+
+impl Witnesses {
+    /// Processes that were all running at one instant during this call.
+    pub(crate) async fn ask(store: &Store, known: &Witnesses) -> Result<Witnesses, Error> {
+        let mut running = store.viewleader_processes().await;
+        // The answers come one after the other, so a new process may belong to a later history than the others.
+        if running.iter().any(|process| !known.0.contains(process)) {
+            let still_running = store.viewleader_processes().await;
+            running.retain(|process| still_running.contains(process));
+        }
+        if running.is_empty() {
+            let message = "no viewleader answers; see dhtctl status".to_owned();
+            return Err(client::Error::NotDone { code: ErrorCode::Unavailable, message }.into());
+        }
+        Ok(Witnesses(running.into_iter().collect()))
+    }
+
+    pub(crate) fn vouch_for(&self, running: &Witnesses) -> bool {
+        running.0.iter().any(|process| self.0.contains(process))
+    }
+
+    /// They must be of the same history.
+    pub(crate) fn add(&mut self, running: Witnesses) {
+        self.0.retain(|process| !running.0.contains(process));
+        self.0.extend(running.0);
+        self.0.drain(..self.0.len().saturating_sub(WITNESSES_MAX));
+    }
+}

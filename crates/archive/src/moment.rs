@@ -1,0 +1,144 @@
+//! When a point was made, and which point a time of day means. It has no I/O or clock.
+//!
+//! A calendar can be wrong, and can jump. So it only names points. Their order and their age follow from steady clocks.
+
+use chrono::{DateTime, Local, SecondsFormat};
+use serde::{Deserialize, Serialize};
+
+/// A follower writes a point at least once a minute. If there is none for longer, it didn't run.
+pub const GAP_MS: u64 = 120_000;
+/// Calendars that differ by less are both right.
+const CALENDARS_AGREE_MS: i128 = 3_000;
+
+/// P43 (true times). Of two moments, the greater is the later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Moment {
+    /// Orders points and packs. It advances like the calendar, but never goes back, and has no meaning as a date.
+    pub(crate) stamp: u64,
+    /// The cluster's calendar, in milliseconds since 1970. No other point of the archive has the same.
+    pub time_ms: u64,
+    /// Grows only while a follower runs, by its steady clock. So two points are at least as far apart as this says.
+    pub(crate) uptime_ms: u64,
+}
+
+impl Moment {
+    /// For a point that has only a date, as those of version 0.4.
+    pub fn of_time(time_ms: u64) -> Moment {
+        Moment { stamp: time_ms, time_ms, uptime_ms: time_ms }
+    }
+
+    /// It stays the same while a follower runs, and grows while none does. Only a calendar that goes back lowers it.
+    fn offset_ms(self) -> i128 {
+        i128::from(self.time_ms) - i128::from(self.uptime_ms)
+    }
+
+    /// Whether the dates of both can be right.
+    fn fits_before(self, later: Moment) -> bool {
+        self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
+    }
+
+    fn shares_calendar_with(self, other: Moment) -> bool {
+        self.fits_before(other) && other.fits_before(self)
+    }
+}
+
+/// The point that a time of day means.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Choice {
+    pub time_ms: u64,
+    /// The times of other points that claim to be from then, because a calendar was wrong.
+    pub rivals_ms: Vec<u64>,
+}
+
+/// The last point up to a time. `moments` are in their order, and not empty.
+///
+/// # Errors
+/// If no point is that near, or if the archive can't tell which of two has the true date. The error names the points to choose from.
+pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
+    let near = wanted_ms.saturating_sub(GAP_MS)..=wanted_ms;
+    let is_near = |moment: &&Moment| near.contains(&moment.time_ms);
+    let goes_on =
+        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
+    let passes = moments.chunk_by(goes_on).filter(|run| run.iter().any(|moment| is_near(&moment))).count();
+    let Some(latest_ms) = moments.iter().filter(is_near).map(|moment| moment.time_ms).max() else {
+        return Err(format!("the backup has no point for {}; {}", time_text(wanted_ms), nearest(moments, wanted_ms)));
+    };
+    // P45 (a restore can be finished): the exact time of a point always means that point.
+    if passes == 1 || latest_ms == wanted_ms {
+        return Ok(Choice { time_ms: latest_ms, rivals_ms: Vec::new() });
+    }
+    let claims: Vec<Moment> = moments.iter().filter(is_near).copied().collect();
+    choose_among_calendars(&claims, moments[moments.len() - 1]).map_err(|times| {
+        format!(
+            "a clock was set back, so the backup has at least two points for {}; in the order in which they were made: {times}; give \
+             one of these to --at",
+            time_text(wanted_ms)
+        )
+    })
+}
+
+/// The calendar has passed the time of these points more than once. The error lists those that may be right.
+fn choose_among_calendars(claims: &[Moment], newest: Moment) -> Result<Choice, String> {
+    let stretches = claims.chunk_by(|before, after| before.shares_calendar_with(*after));
+    let candidates: Vec<Moment> = stretches.filter_map(|stretch| stretch.last().copied()).collect();
+    // The newest point is believed. It proves that some earlier ones were dated ahead.
+    let mut plausible: Vec<Moment> = candidates.iter().copied().filter(|moment| moment.fits_before(newest)).collect();
+    if plausible.is_empty() {
+        plausible.clone_from(&candidates);
+    }
+    let has_successor = |moment: &Moment| plausible.iter().any(|later| later > moment && moment.fits_before(*later));
+    let best: Vec<Moment> = plausible.iter().copied().filter(|moment| !has_successor(moment)).collect();
+    let [chosen] = best[..] else {
+        return Err(best.iter().map(|moment| time_text(moment.time_ms)).collect::<Vec<_>>().join(", "));
+    };
+    let is_rival = |other: &&Moment| !chosen.min(**other).fits_before(chosen.max(**other));
+    let rivals_ms = candidates.iter().filter(is_rival).map(|rival| rival.time_ms).collect();
+    Ok(Choice { time_ms: chosen.time_ms, rivals_ms })
+}
+
+fn nearest(moments: &[Moment], wanted_ms: u64) -> String {
+    let times_ms = || moments.iter().map(|moment| moment.time_ms);
+    let before = times_ms().filter(|time_ms| *time_ms < wanted_ms).max().map(time_text);
+    let after = times_ms().filter(|time_ms| *time_ms > wanted_ms).min().map(time_text);
+    match (before, after) {
+        (Some(before), Some(after)) => format!("the nearest are {before} and {after}"),
+        (Some(last), None) => format!("its last is {last}"),
+        (None, first) => format!("its first is {}", first.unwrap_or_default()),
+    }
+}
+
+/// In local time. `--at` takes it, and chooses the same point.
+pub fn time_text(time_ms: u64) -> String {
+    let time = DateTime::from_timestamp_millis(time_ms.try_into().unwrap_or(i64::MAX)).unwrap_or_default();
+    time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the calendar is off by `error_s`.
+    fn moments(error_s: i64) -> Vec<Moment> {
+        let moment = |true_s: u64| {
+            let error_s = if (10_300..10_400).contains(&true_s) { error_s } else { 0 };
+            let time_ms = true_s.saturating_add_signed(error_s) * 1000;
+            Moment { stamp: true_s * 1000, time_ms, uptime_ms: (true_s - 10_000) * 1000 }
+        };
+        (10_000..11_000).step_by(10).map(moment).collect()
+    }
+
+    #[test]
+    fn points_that_were_dated_ahead_give_way() {
+        let choice = choose(&moments(303), 10_655_000).unwrap();
+        assert_eq!(choice, Choice { time_ms: 10_650_000, rivals_ms: vec![10_653_000] });
+        assert_eq!(choose(&moments(303), 10_653_000).unwrap().time_ms, 10_653_000);
+    }
+
+    /// The archive can't know whether the calendar was behind from then on, or ahead until then.
+    #[test]
+    fn the_operator_chooses_if_either_date_may_be_true() {
+        let error = choose(&moments(-203), 10_155_000).unwrap_err();
+        assert!(error.contains(&format!("{}, {}", time_text(10_150_000), time_text(10_147_000))), "{error}");
+        assert_eq!(choose(&moments(-203), 10_405_000).unwrap().time_ms, 10_400_000);
+    }
+}

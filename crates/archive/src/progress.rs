@@ -1,0 +1,77 @@
+//! How far a follower is, and what holds it up.
+
+use crate::error::Error;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+use types::health::{Severity, Task};
+
+/// Shorter troubles are normal.
+const LASTING: Duration = Duration::from_secs(30);
+
+/// What a follower does side by side. If several fail, the first one is most likely the cause.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Activity {
+    Beginning,
+    Writing,
+    Upkeep,
+    Reading,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    /// The archive has everything that was acknowledged before.
+    pub current_at: Option<Instant>,
+    /// The time of the newest point that this process has written, and when that was.
+    pub point: Option<(u64, Instant)>,
+    /// The latest error of each activity that fails, and since when it does.
+    troubles: BTreeMap<Activity, (String, Instant)>,
+    /// Objects that are missing or damaged.
+    pub(crate) findings: Option<String>,
+}
+
+impl Progress {
+    /// Why it has not come further.
+    pub fn trouble(&self) -> Option<&str> {
+        self.troubles.values().next().map(|(what, _)| what.as_str())
+    }
+
+    pub(crate) fn is_failing(&self, activity: Activity) -> bool {
+        self.troubles.contains_key(&activity)
+    }
+
+    pub(crate) fn note_failure(&mut self, activity: Activity, error: &Error) {
+        let since = self.troubles.get(&activity).map(|(_, since)| *since);
+        if since.is_none() {
+            tracing::warn!(%error, "the backup is held up");
+        }
+        self.troubles.insert(activity, (error.to_string(), since.unwrap_or_else(Instant::now)));
+    }
+
+    pub(crate) fn note_success(&mut self, activity: Activity) {
+        if self.troubles.remove(&activity).is_some() && self.troubles.is_empty() {
+            tracing::info!("the backup goes on");
+        }
+    }
+
+    /// Another follower may do the work from now on. The cluster remembers how far this one has got.
+    pub(crate) fn end_session(&mut self) {
+        self.current_at = None;
+        self.findings = None;
+        self.troubles.retain(|activity, _| *activity == Activity::Beginning);
+    }
+
+    /// P38 (tasks), P46 (trouble is seen). `dhtctl status` shows a warning only if the backup is behind, and a failure in any case.
+    pub(crate) fn task(&self, target: &str) -> Task {
+        let lasting = self.troubles.values().find(|(_, since)| since.elapsed() >= LASTING);
+        let trouble = match (lasting, self.trouble()) {
+            (Some((what, _)), _) => Some(Severity::Failure.because(what)),
+            (None, Some(what)) => Some(Severity::Warning.because(what)),
+            (None, None) => self.findings.as_ref().map(|findings| {
+                Severity::Notice.because(format!("{findings}; dhtctl restore --list shows the points that are left"))
+            }),
+        };
+        let age_ms = self.current_at.map(|at| at.elapsed().as_millis() as u64);
+        Task { age_ms, trouble, ..Task::new(Task::BACKUP, target) }
+    }
+}

@@ -1,0 +1,38 @@
+//! The work of a follower while it has the lock. Its parts run side by side, and meet in one [`Recording`].
+//!
+//! | Part | Job |
+//! | --- | --- |
+//! | [`copying`] | reads changes and bases from the cluster |
+//! | [`points`] | takes instants, and makes points of them |
+//! | [`writing`] | confirms the cluster's history and calendar, and writes packs |
+//! | [`tidying`] | expires points, and runs the [upkeep](crate::upkeep) |
+//!
+//! While the target is slow, the recording fills up, and the follower stops reading. The cluster never waits for it. If the nodes
+//! forget changes meanwhile, their partitions get new bases, and the points in between are missing.
+
+mod copying;
+mod points;
+mod state;
+mod tidying;
+mod writing;
+
+pub(crate) use state::{Context, Session, Stop};
+
+use crate::error::Error;
+
+impl Session<'_> {
+    /// Returns why the follower has to begin again.
+    pub(crate) async fn run(&self) -> Error {
+        let all = tokio::try_join!(
+            biased;
+            self.watch_cluster(),
+            self.copy_changes(),
+            self.copy_bases(),
+            self.make_points(),
+            self.write_packs(),
+            self.keep_tidying()
+        );
+        let Err(error) = all;
+        error
+    }
+}

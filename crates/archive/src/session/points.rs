@@ -1,0 +1,122 @@
+//! Takes an instant every few seconds, and makes a point of it once the recording has its changes.
+
+use super::state::{NewPoint, RETRY_PAUSE, Session, State, read_positions};
+use crate::block::Point;
+use crate::error::Error;
+use crate::moment::Moment;
+use crate::progress::Activity;
+use crate::recording::{Reach, Recording};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use types::FencingToken;
+
+/// An idle cluster gets a point this often, so that the archive tells how far it reaches.
+const IDLE_POINT_EVERY: Duration = Duration::from_secs(60);
+
+impl State {
+    /// Whether a new point would show the same as the last one.
+    fn is_idle(&self, setup: &str) -> bool {
+        let is_recent = |point: &NewPoint| point.setup == setup && point.at.elapsed() < IDLE_POINT_EVERY;
+        !self.recording.has_news && self.newest_point.as_ref().is_some_and(is_recent)
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn make_points(&self) -> Result<Infallible, Error> {
+        let mut ticks = interval(self.context.every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            if !self.owes_last_point() {
+                let was_stopped = self.context.stop.requested_at().is_some();
+                tokio::select! {
+                    biased;
+                    () = self.context.stop.requested(), if !was_stopped => {}
+                    _ = ticks.tick() => {}
+                }
+            }
+            if !self.note(Activity::Reading, self.make_point().await)? {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                ticks.reset_immediately();
+            }
+        }
+    }
+
+    /// P47 (a last point).
+    fn owes_last_point(&self) -> bool {
+        let newest_at = self.state().newest_point.as_ref().map(|point| point.at);
+        self.context.stop.requested_at().is_some_and(|stopped_at| newest_at < Some(stopped_at))
+    }
+
+    async fn make_point(&self) -> Result<(), Error> {
+        let store = self.context.store;
+        self.until(Recording::has_all_bases).await;
+        self.until_there_is_room().await;
+        let setup = (self.context.setup)(store.clone()).await?;
+        if !self.owes_last_point() && self.confirm_idle(&setup).await? {
+            return Ok(());
+        }
+        let (instant, at) = store.one_instant_now().await?;
+        let positions: Vec<u64> = instant.positions.values().map(|position| position.0).collect();
+        let tokens_issued = store.retire_tokens(FencingToken(0)).await?.0;
+        if !self.reach(&positions).await {
+            return Ok(());
+        }
+        let moment = self.unused_moment(at);
+        self.change(|state| {
+            let point = Point {
+                tokens_issued,
+                setup: setup.clone(),
+                epoch: state.lineage.epoch.0,
+                recovered_at: self.recovered_at,
+                viewleaders: state.lineage.viewleaders.clone(),
+                witnesses: state.witnesses.clone(),
+                ..Point::at(moment)
+            };
+            state.recording.add_point(point, &positions);
+            state.newest_point = Some(NewPoint { moment, at, setup });
+        });
+        Ok(())
+    }
+
+    /// Takes no instant if nothing has changed, so that an idle cluster isn't disturbed. Returns whether that is so.
+    async fn confirm_idle(&self, setup: &str) -> Result<bool, Error> {
+        let began = Instant::now();
+        if !self.state().is_idle(setup) {
+            return Ok(false);
+        }
+        let positions = read_positions(self.context.store).await?;
+        if !self.reach(&positions).await || !self.state().is_idle(setup) {
+            return Ok(false);
+        }
+        self.confirm_history().await?;
+        let state = self.state();
+        if state.newest_point.as_ref().map(|point| point.moment) == state.written_point {
+            self.context.progress.send_modify(|progress| progress.current_at = Some(began));
+        }
+        Ok(true)
+    }
+
+    /// Waits until the changes up to these positions have come. Returns `false` if they can't any more.
+    async fn reach(&self, positions: &[u64]) -> bool {
+        self.until(|recording| recording.reach(positions) != Reach::Behind).await;
+        self.state().recording.reach(positions) == Reach::Reached
+    }
+
+    /// P43 (true times): the date is the calendar's, even if an earlier point has a later one. It only moves by milliseconds, so that
+    /// it names one point.
+    fn unused_moment(&self, at: Instant) -> Moment {
+        let mut moment = self.moment_at(at);
+        let state = self.state();
+        moment.stamp = moment.stamp.max(state.recording.last_stamp + 1);
+        // Two readings of the calendar differ a little.
+        if let Some(before) = &state.newest_point {
+            moment.time_ms = moment.time_ms.max(before.moment.time_ms + 1);
+        }
+        let history = self.context.reader.history();
+        while history.points.contains_key(&moment.time_ms) {
+            moment.time_ms += 1;
+        }
+        moment
+    }
+}

@@ -1,0 +1,234 @@
+//! What the parts of a session share, and how a session begins.
+
+use crate::block::{Chain, Point};
+use crate::calendar::Calendar;
+use crate::continuity::{Witnesses, check_origin};
+use crate::error::Error;
+use crate::moment::Moment;
+use crate::pack::{Label, Origin};
+use crate::progress::{Activity, Progress};
+use crate::reader::Reader;
+use crate::recording::Recording;
+use crate::retention::Retention;
+use client::Lineage;
+use futures::future::LocalBoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::cell::{Cell, Ref, RefCell};
+use std::time::Duration;
+use store::Store;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::Instant;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const POSITIONS_AT_ONCE: usize = 256;
+
+/// Whether the follower was told to stop, and when.
+#[derive(Default)]
+pub(crate) struct Stop {
+    at: Cell<Option<Instant>>,
+    rings: Notify,
+}
+
+impl Stop {
+    pub(crate) fn request(&self) -> Instant {
+        let now = Instant::now();
+        self.at.set(Some(now));
+        self.rings.notify_waiters();
+        now
+    }
+
+    pub(super) fn requested_at(&self) -> Option<Instant> {
+        self.at.get()
+    }
+
+    pub(crate) async fn requested(&self) {
+        if self.at.get().is_none() {
+            self.rings.notified().await;
+        }
+    }
+}
+
+/// What a session gets from its [follower](crate::Follower).
+pub(crate) struct Context<'a> {
+    pub(crate) store: &'a Store,
+    /// Just refreshed.
+    pub(crate) reader: &'a Reader,
+    pub(crate) setup: fn(Store) -> LocalBoxFuture<'static, Result<String, Error>>,
+    pub(crate) progress: &'a watch::Sender<Progress>,
+    pub(crate) stop: &'a Stop,
+    pub(crate) origin: Origin,
+    pub(crate) keep: Option<Duration>,
+    pub(crate) keep_by_default: Duration,
+    pub(crate) every: Duration,
+    pub(crate) does_upkeep: bool,
+}
+
+pub(crate) struct Session<'a> {
+    pub(super) context: Context<'a>,
+    /// When the session began, by the steady clock and in the archive.
+    began: (Instant, Moment),
+    pub(super) recovered_at: u64,
+    state: RefCell<State>,
+    /// Rings after each change of the state.
+    changed: Notify,
+    /// Held during each write of a new pack, and while the upkeep makes room. So the upkeep gets the room that it frees.
+    pub(super) writing: Mutex<()>,
+}
+
+pub(super) struct State {
+    pub(super) recording: Recording,
+    pub(super) calendar: Calendar,
+    /// The latest one.
+    pub(super) lineage: Lineage,
+    pub(super) witnesses: Witnesses,
+    pub(super) newest_point: Option<NewPoint>,
+    /// The newest point that is in the target.
+    pub(super) written_point: Option<Moment>,
+    /// For the next pack.
+    pub(super) horizon: u64,
+    pub(super) retention: Retention,
+}
+
+/// A point of this session.
+pub(super) struct NewPoint {
+    pub(super) moment: Moment,
+    pub(super) at: Instant,
+    pub(super) setup: String,
+}
+
+pub(super) async fn read_lineage(store: &Store) -> Result<(Lineage, Calendar), Error> {
+    let asked = Instant::now();
+    let lineage = store.lineage().await?;
+    let calendar = Calendar::read(lineage.time_ms, asked, store.calendar_ms());
+    Ok((lineage, calendar))
+}
+
+pub(super) async fn read_positions(store: &Store) -> Result<Vec<u64>, Error> {
+    let positions = stream::iter(store.partitions().ids()).map(|id| store.position_of(id)).buffered(POSITIONS_AT_ONCE);
+    Ok(positions.map_ok(|position| position.0).try_collect().await?)
+}
+
+/// P42 (one history): whether the cluster still has all that led to this point.
+fn continues(last: &Point, lineage: &Lineage, running: &Witnesses, positions: &[u64]) -> bool {
+    let has_all_positions = last.positions.iter().zip(positions).all(|(archived, now)| archived.reached <= *now);
+    let is_same_history = last.recovered_at == lineage.recovered_at.0 && last.witnesses.vouch_for(running);
+    is_same_history && has_all_positions && last.epoch <= lineage.epoch.0
+}
+
+/// The moment at which a session begins, after all that the archive has.
+fn first_moment(reader: &Reader, time_ms: u64) -> Moment {
+    let last = reader.moments().last().copied().unwrap_or(Moment::of_time(time_ms));
+    // The calendar keeps the order right even if a late listing hides the newest packs.
+    let by_calendar = last.stamp + time_ms.saturating_sub(last.time_ms);
+    let newest_pack = reader.catalog().packs.values().map(|pack| pack.label.span.1).max().unwrap_or_default();
+    Moment { stamp: by_calendar.max(newest_pack + 1), time_ms, uptime_ms: last.uptime_ms }
+}
+
+impl<'a> Session<'a> {
+    /// Continues after the archive's last point if the cluster still has that history. Otherwise it begins a new chain.
+    pub(crate) async fn begin(context: Context<'a>) -> Result<Session<'a>, Error> {
+        let Context { store, reader, .. } = context;
+        let last = reader.last_point().await?;
+        let running = Witnesses::ask(store, &Witnesses::default()).await?;
+        let (lineage, calendar) = read_lineage(store).await?;
+        check_origin(context.origin, last.as_ref(), &lineage)?;
+        let positions = read_positions(store).await?;
+        let now = Instant::now();
+        let first = first_moment(reader, calendar.time_ms(now));
+
+        let block_bytes = reader.target().block_bytes();
+        let (recording, mut witnesses) = match last.filter(|last| continues(last, &lineage, &running, &positions)) {
+            Some(last) => (Recording::after(&last, &reader.history(), block_bytes), last.witnesses),
+            None => {
+                tracing::info!("copying all keys");
+                let recording = Recording::new(store.random() as Chain, positions.len(), first.stamp - 1, block_bytes);
+                (recording, Witnesses::default())
+            }
+        };
+        witnesses.add(running);
+        let catalog = reader.catalog();
+        let state = State {
+            recording,
+            calendar,
+            witnesses,
+            newest_point: None,
+            written_point: None,
+            horizon: catalog.horizon(),
+            retention: catalog
+                .retention()
+                .unwrap_or_else(|| Retention::assumed(&reader.moments(), context.keep_by_default)),
+            lineage: lineage.clone(),
+        };
+        let session = Session {
+            context,
+            began: (now, first),
+            recovered_at: lineage.recovered_at.0,
+            state: RefCell::new(state),
+            changed: Notify::new(),
+            writing: Mutex::default(),
+        };
+        Ok(session)
+    }
+
+    /// The moment of an instant during this session.
+    pub(super) fn moment_at(&self, at: Instant) -> Moment {
+        let (began, first) = self.began;
+        let elapsed_ms = (at - began).as_millis() as u64;
+        Moment {
+            stamp: first.stamp + elapsed_ms,
+            time_ms: self.state().calendar.time_ms(at),
+            uptime_ms: first.uptime_ms + elapsed_ms,
+        }
+    }
+
+    /// For a new pack with this stamp.
+    pub(super) fn label(&self, stamp: u64) -> Label {
+        let state = self.state();
+        Label::new(self.context.origin, stamp, state.horizon, state.retention)
+    }
+
+    pub(super) fn state(&self) -> Ref<'_, State> {
+        self.state.borrow()
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let outcome = change(&mut self.state.borrow_mut());
+        self.changed.notify_waiters();
+        outcome
+    }
+
+    pub(super) async fn until(&self, holds: impl Fn(&Recording) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state().recording) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub(super) async fn until_there_is_room(&self) {
+        let pack_bytes = self.context.reader.target().pack_bytes();
+        self.until(|recording| recording.waiting_bytes() < pack_bytes).await;
+    }
+
+    /// Tells the progress how an attempt has gone. Returns whether it has succeeded.
+    ///
+    /// # Errors
+    /// Its error, if that ends the session.
+    pub(super) fn note(&self, activity: Activity, outcome: Result<(), Error>) -> Result<bool, Error> {
+        match outcome {
+            Ok(()) => {
+                if self.context.progress.borrow().is_failing(activity) {
+                    self.context.progress.send_modify(|progress| progress.note_success(activity));
+                }
+                Ok(true)
+            }
+            Err(error) if error.is_final() || matches!(error, Error::Interrupted(_)) => Err(error),
+            Err(error) => {
+                self.context.progress.send_modify(|progress| progress.note_failure(activity, &error));
+                Ok(false)
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Writes what the recording has collected, as packs.
+//!
+//! P42 (one history): nothing is written before the cluster has confirmed that it still has the history and the calendar that the
+//! session began with. Otherwise the session ends, and what it has read is dropped.
+
+use super::state::{RETRY_PAUSE, Session, read_lineage};
+use crate::continuity::{Witnesses, check_origin};
+use crate::error::Error;
+use crate::pack::{self, Label};
+use crate::progress::Activity;
+use bytes::Bytes;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A calendar that jumps and returns within this time goes unnoticed.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+fn interrupted(why: &str) -> Result<(), Error> {
+    Err(Error::Interrupted(why.to_owned()))
+}
+
+impl Session<'_> {
+    /// After a loss of writes, a watch waits for a position that is gone. Only this ends such a session.
+    pub(super) async fn watch_cluster(&self) -> Result<Infallible, Error> {
+        loop {
+            sleep(LOOK_EVERY).await;
+            if let Err(error) = self.confirm_history().await {
+                self.note(Activity::Reading, Err(error))?;
+            }
+        }
+    }
+
+    pub(super) async fn confirm_history(&self) -> Result<(), Error> {
+        let store = self.context.store;
+        let (lineage, calendar) = read_lineage(store).await?;
+        check_origin(self.context.origin, None, &lineage)?;
+        if lineage.recovered_at.0 != self.recovered_at {
+            return interrupted("the cluster was recovered, so its history begins anew");
+        }
+        if self.state().calendar.has_jumped_to(calendar) {
+            return interrupted("the cluster's calendar has jumped");
+        }
+        let known = self.state().witnesses.clone();
+        let running = Witnesses::ask(store, &known).await?;
+        if !self.state().witnesses.vouch_for(&running) {
+            return interrupted("all viewleaders have restarted, perhaps from a copy, so all keys are copied again");
+        }
+        self.change(|state| {
+            state.lineage = lineage;
+            state.calendar.update(calendar);
+            state.witnesses.add(running);
+        });
+        Ok(())
+    }
+
+    pub(super) async fn write_packs(&self) -> Result<Infallible, Error> {
+        let reader = self.context.reader;
+        let half_pack_bytes = reader.target().pack_bytes() / 2;
+        let mut previous = reader.catalog().in_order().last().map(|pack| (pack.label.span.1, pack.name().to_owned()));
+        loop {
+            self.until(|recording| recording.has_points() || recording.waiting_bytes() >= half_pack_bytes).await;
+            let (point, blocks) = self.change(|state| {
+                let point = state.newest_point.as_ref().filter(|_| state.recording.has_points());
+                (point.map(|point| (point.moment, point.at)), state.recording.take())
+            });
+            while let Err(error) = self.confirm_history().await {
+                self.note(Activity::Reading, Err(error))?;
+                sleep(RETRY_PAUSE).await;
+            }
+
+            let now = self.moment_at(Instant::now());
+            let stamp = now
+                .stamp
+                .max(self.state().recording.last_stamp)
+                .max(previous.as_ref().map_or(0, |(stamp, _)| stamp + 1));
+            let name = pack::new_name(now.time_ms, self.context.store.random());
+            let follows = Vec::from_iter(previous.replace((stamp, name.clone())));
+            let pack = reader.target().encode(&Label { follows, ..self.label(stamp) }, blocks);
+            while !self.note(Activity::Writing, self.write_pack(&name, &pack).await)? {
+                sleep(RETRY_PAUSE).await;
+            }
+
+            if let Some((moment, at)) = point {
+                if self.change(|state| state.written_point.replace(moment)).is_none() {
+                    tracing::info!("the backup is current");
+                }
+                self.context.progress.send_modify(|progress| {
+                    progress.point = Some((moment.time_ms, at));
+                    progress.current_at = progress.current_at.max(Some(at));
+                });
+            }
+        }
+    }
+
+    async fn write_pack(&self, name: &str, pack: &Bytes) -> Result<(), Error> {
+        let _alone = self.writing.lock().await;
+        if self.context.reader.has_lost_oldest_pack().await {
+            return interrupted("an object that was there is gone");
+        }
+        self.context.reader.write(name, pack).await
+    }
+}

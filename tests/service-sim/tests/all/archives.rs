@@ -1,0 +1,146 @@
+//! Archives of a healthy simulated cluster, in memory.
+
+use archive::{Error, Follower, Key, Objects, Reader, Target};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+use types::{Condition, PartitionId};
+
+/// 2 Mbit/s.
+const BYTES_PER_MILLISECOND: u64 = 250;
+
+#[derive(Default)]
+struct Memory {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    /// The size of each read.
+    reads: Mutex<Vec<u64>>,
+}
+
+#[async_trait]
+impl Objects for Memory {
+    async fn list(&self) -> Result<BTreeMap<String, u64>, String> {
+        Ok(self
+            .objects
+            .lock()
+            .expect("no test panics here")
+            .iter()
+            .map(|(name, it)| (name.clone(), it.len() as u64))
+            .collect())
+    }
+
+    async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, String> {
+        self.reads.lock().expect("no test panics here").push(range.end - range.start);
+        Ok(self.get(name).map(|bytes| bytes[range.start as usize..range.end as usize].to_vec()))
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+        sleep(Duration::from_millis(bytes.len() as u64 / BYTES_PER_MILLISECOND)).await;
+        self.set(name, Some(bytes));
+        Ok(())
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), String> {
+        self.set(name, None);
+        Ok(())
+    }
+}
+
+impl Memory {
+    fn get(&self, name: &str) -> Option<Bytes> {
+        self.objects.lock().expect("no test panics here").get(name).cloned()
+    }
+
+    fn set(&self, name: &str, bytes: Option<Bytes>) {
+        let mut objects = self.objects.lock().expect("no test panics here");
+        objects.remove(name);
+        objects.extend(bytes.map(|bytes| (name.to_owned(), bytes)));
+    }
+
+    fn target(self: &Arc<Memory>, key: Option<u8>) -> Target {
+        Target::of_objects("memory".to_owned(), self.clone(), key.and_then(|key| Key::new(&[key; 32]).ok()), 1 << 20)
+    }
+
+    /// The number of reads since the last call, and their size.
+    fn take_reads(&self) -> (usize, u64) {
+        let reads = std::mem::take(&mut *self.reads.lock().expect("no test panics here"));
+        (reads.len(), reads.iter().sum())
+    }
+}
+
+/// Follows a cluster that gets `keys` values of `bytes` each in every one of `rounds`.
+async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
+    let store = service_sim::healthy_store(partitions);
+    let follower = Follower {
+        store: store.clone(),
+        target,
+        setup: |_| async { Ok(String::new()) }.boxed_local(),
+        keep: None,
+        keep_by_default: Duration::from_secs(86_400),
+        every: Duration::from_secs(5),
+        progress: Default::default(),
+    };
+    let mut progress = follower.progress.subscribe();
+    let write = async {
+        for round in 0..rounds {
+            let put = |key| store.put(format!("{{{key}}}/{round}").into(), vec![7; bytes].into(), Condition::None);
+            futures::future::try_join_all((0..keys).map(put)).await.expect("it is healthy");
+            let written = tokio::time::Instant::now();
+            let has_point = progress.wait_for(|progress| progress.current_at > Some(written));
+            tokio::time::timeout(Duration::from_secs(300), has_point).await.expect("a point comes").expect("it runs");
+        }
+    };
+    Box::pin(follower.follow(write)).await
+}
+
+async fn count_keys(reader: &Reader, time_ms: u64, prefix: &str) -> Result<usize, Error> {
+    let point = reader.point(time_ms).await?;
+    let fetched = reader.fetch(&point, prefix.as_bytes(), |_| drop).await?;
+    let blocks = (0..point.partitions() as u32).flat_map(|partition| fetched.records(PartitionId(partition)));
+    blocks.map(|records| Ok(records?.len())).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_needs_few_requests_and_a_hash_tag_little_more_than_its_share() {
+    let memory = Arc::new(Memory::default());
+    follow(memory.target(None), 64, 20, 200, 2_000).await.unwrap();
+    memory.take_reads();
+    let reader = Reader::open(memory.target(None)).await.unwrap();
+    let ((packs, bytes), last_ms) = (reader.size(), reader.moments().last().unwrap().time_ms);
+    assert_eq!(count_keys(&reader, last_ms, "").await.unwrap(), 20 * 200);
+    let (requests, _) = memory.take_reads();
+    assert!(packs >= 20 && requests <= 2 * packs + 1, "{requests} requests for {packs} packs");
+
+    assert_eq!(count_keys(&reader, last_ms, "{7}/").await.unwrap(), 20);
+    let (_, read_bytes) = memory.take_reads();
+    assert!(read_bytes < bytes / 20, "{read_bytes} of {bytes} bytes");
+}
+
+/// Guards against a time limit that no large pack can meet.
+#[tokio::test(start_paused = true)]
+async fn large_packs_get_through_a_slow_line() {
+    follow(Arc::new(Memory::default()).target(None), 1, 1, 20, 1 << 20).await.unwrap();
+}
+
+/// Guards against damage that goes unnoticed, that is not named, or that costs the points before it.
+#[tokio::test(start_paused = true)]
+async fn a_damaged_or_missing_object_is_named() {
+    let memory = Arc::new(Memory::default());
+    follow(memory.target(Some(7)), 2, 8, 2, 10).await.unwrap();
+    let name = memory.list().await.unwrap().into_keys().filter(|name| name.ends_with(".pack")).nth(4).unwrap();
+    let whole = memory.get(&name).unwrap();
+    let flipped = (0..whole.len()).step_by(7).map(|at| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat());
+    for damaged in flipped.chain([whole[..whole.len() / 2].to_vec(), Vec::new()]).map(Some).chain([None]) {
+        memory.set(&name, damaged.map(Bytes::from));
+        let reader = Reader::open(memory.target(Some(7))).await.unwrap();
+        let findings = reader.check().await.unwrap();
+        assert_eq!(Vec::from_iter(findings.damaged.union(&findings.missing)), [&name]);
+        assert!(count_keys(&reader, reader.moments()[2].time_ms, "").await.unwrap() >= 4);
+    }
+    assert!(matches!(Reader::open(memory.target(None)).await, Err(Error::KeyNeeded)));
+    assert!(matches!(Reader::open(memory.target(Some(8))).await, Err(Error::WrongKey)));
+}
