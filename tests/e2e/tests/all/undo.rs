@@ -293,7 +293,7 @@ fn a_follower_writes_a_last_point_when_it_is_stopped() -> Result<()> {
     let mut follower = Follower(command(&leaders, &line).stderr(Stdio::null()).spawn()?);
     await_status(&leaders, "the backup is current", |it| it["backups"][0]["age_ms"].is_u64())?;
     change(&leaders, &["setr k/last 1"])?;
-    signal(follower.0.id(), "TERM")?;
+    signal(follower.0.id().cast_signed(), "TERM")?;
     ensure!(follower.0.wait()?.success());
     change(&leaders, &["delr k/last", &format!("restore {target} --prefix k/ --yes")])?;
     ensure!(contents(&leaders, "k/")? == "k/last=1");
