@@ -3,28 +3,12 @@
 //! Numbers can't tell, because a cluster that was put back from a cold copy uses all of them again. But such a copy needs all servers
 //! to stop. So a viewleader's process that ran then and still runs is a *witness* that it didn't happen.
 
-use crate::block::Point;
 use crate::error::Error;
-use crate::pack::Origin;
-use client::Lineage;
 use store::Store;
 use types::ErrorCode;
 
 /// A point stores the newest ones. A group has up to five members.
 const WITNESSES_MAX: usize = 10;
-
-/// Neither another cluster nor a copy of this one may write into the archive.
-pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Lineage) -> Result<(), Error> {
-    if origin.cluster != lineage.cluster {
-        return Err(Error::Foreign(format!("another cluster, {}", origin.cluster)));
-    }
-    match last {
-        Some(last) if last.viewleaders.iter().all(|address| !lineage.viewleaders.contains(address)) => Err(
-            Error::Foreign(format!("the cluster at {}, of which this one may be a copy", last.viewleaders.join(","))),
-        ),
-        _ => Ok(()),
-    }
-}
 
 /// The random numbers of processes that have run during one history. The newest comes last.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -129,7 +129,7 @@ impl Reader {
             for block in request {
                 match records_with(prefix, &block, &bytes, start) {
                     Some(records) => {
-                        drop(fetched.blocks.insert(block.entry().fact.clone(), fetched.spool.put(records)?))
+                        drop(fetched.blocks.insert(block.entry().fact.clone(), fetched.spool.put(records)?));
                     }
                     None => damaged.push(block.id()),
                 }

@@ -1,13 +1,12 @@
 //! Keeps an archive current: waits for its lock, runs a session, and begins again whenever that ends.
 
-use crate::continuity::check_origin;
 use crate::error::Error;
 use crate::moment::time_text;
 use crate::pack::{self, Label, Origin};
 use crate::progress::{Activity, Progress};
 use crate::reader::Reader;
 use crate::retention::Retention;
-use crate::session::{Context, Session, Stop};
+use crate::session::{Context, Session, Stop, check_origin};
 use crate::target::Target;
 use futures::future::LocalBoxFuture;
 use std::cell::Cell;

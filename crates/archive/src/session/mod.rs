@@ -16,7 +16,7 @@ mod state;
 mod tidying;
 mod writing;
 
-pub(crate) use state::{Context, Session, Stop};
+pub(crate) use state::{Context, Session, Stop, check_origin};
 
 use crate::error::Error;
 

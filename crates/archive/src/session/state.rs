@@ -2,7 +2,7 @@
 
 use crate::block::{Chain, Point};
 use crate::calendar::Calendar;
-use crate::continuity::{Witnesses, check_origin};
+use crate::continuity::Witnesses;
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::pack::{Label, Origin};
@@ -106,6 +106,19 @@ pub(super) async fn read_lineage(store: &Store) -> Result<(Lineage, Calendar), E
 pub(super) async fn read_positions(store: &Store) -> Result<Vec<u64>, Error> {
     let positions = stream::iter(store.partitions().ids()).map(|id| store.position_of(id)).buffered(POSITIONS_AT_ONCE);
     Ok(positions.map_ok(|position| position.0).try_collect().await?)
+}
+
+/// Neither another cluster nor a copy of this one may write into the archive.
+pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Lineage) -> Result<(), Error> {
+    if origin.cluster != lineage.cluster {
+        return Err(Error::Foreign(format!("another cluster, {}", origin.cluster)));
+    }
+    match last {
+        Some(last) if last.viewleaders.iter().all(|address| !lineage.viewleaders.contains(address)) => Err(
+            Error::Foreign(format!("the cluster at {}, of which this one may be a copy", last.viewleaders.join(","))),
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// P42 (one history): whether the cluster still has all that led to this point.

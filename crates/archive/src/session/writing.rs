@@ -3,8 +3,8 @@
 //! P42 (one history): nothing is written before the cluster has confirmed that it still has the history and the calendar that the
 //! session began with. Otherwise the session ends, and what it has read is dropped.
 
-use super::state::{RETRY_PAUSE, Session, read_lineage};
-use crate::continuity::{Witnesses, check_origin};
+use super::state::{RETRY_PAUSE, Session, check_origin, read_lineage};
+use crate::continuity::Witnesses;
 use crate::error::Error;
 use crate::pack::{self, Label};
 use crate::progress::Activity;

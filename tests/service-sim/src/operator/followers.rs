@@ -78,7 +78,7 @@ impl<'a> Followers<'a> {
         let keep = Some(self.keep()).filter(|_| !may_forget || world.chance(400));
         world.trace(format_args!("follower {host} starts with --keep {keep:?}"));
         let setup = |store: Store| {
-            async move { Ok(Setup::of_cluster(&store, &super::restores::Silent).await?.text()) }.boxed_local()
+            async move { Ok(Setup::of_cluster(&store, &super::silent::Silent).await?.text()) }.boxed_local()
         };
         let follower = Follower {
             store: connect(world, cluster, self.machine(host)),

@@ -2,6 +2,7 @@
 
 mod followers;
 mod restores;
+mod silent;
 mod times;
 
 pub(crate) use followers::{Followers, until_point};

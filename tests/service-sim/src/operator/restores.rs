@@ -1,5 +1,6 @@
 //! Restores into another cluster, while the follower and the faults go on. The operator interrupts them, and does what their errors say.
 
+use super::silent::Silent;
 use super::times;
 use crate::bucket;
 use crate::clients::{PREFIXES, namespace_names};
@@ -8,12 +9,10 @@ use crate::store::{Cluster, Entry, Keys, connect};
 use crate::world::{Moment, Shared, seconds};
 use archive::Reader;
 use bytes::Bytes;
-use daemon::Failure;
 use etcd_front::{Name, Namespaces};
-use restore::{Backup, Error, Meter, Operator, Plan, Restore, Stage};
+use restore::{Backup, Error, Restore};
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use types::{Lifetime, namespaces};
@@ -22,21 +21,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(90);
 /// Of these runs, only the first few meet faults of their own.
 const RUNS_MAX: usize = 12;
 const DISTURBED_RUNS: usize = 3;
-
-/// Agrees to everything.
-pub(super) struct Silent;
-
-impl Operator for Silent {
-    fn note(&self, _: &str) {}
-
-    fn confirm(&self, _: &Plan<'_>) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn begin(&self, _: Stage) -> Meter {
-        Arc::new(|_| {})
-    }
-}
 
 #[derive(Clone, Debug)]
 enum What {

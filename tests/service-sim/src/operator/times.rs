@@ -25,7 +25,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     let is_candidate = |point: &&KnownPoint| (wanted_ms - GAP_MS..=wanted_ms).contains(&point.time_ms);
     let has_rivals = present.iter().filter(is_candidate).any(KnownPoint::is_misdated);
     let opened = Backup::open(bucket::frozen(&scene.bucket, &scene.plan)).await;
-    let chosen = async { opened?.at(Some(wanted_ms), &super::restores::Silent).await }.await;
+    let chosen = async { opened?.at(Some(wanted_ms), &super::silent::Silent).await }.await;
     if has_rivals {
         world.count(Moment::TimeChosenAmongMisdated);
     }

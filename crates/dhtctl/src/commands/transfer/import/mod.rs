@@ -163,7 +163,7 @@ impl Pass {
         self.tally.add(&line.key, unit.map(|unit| (unit, number)));
         match &mut self.target {
             Target::Cluster(writer) if matches!(verdict, Verdict::Write) => {
-                writer.write(number, line).await.map_err(restore_failure)?
+                writer.write(number, line).await.map_err(restore_failure)?;
             }
             Target::Preview(Format::Raw, _) => output::write(line.to_line().as_bytes())?,
             Target::Preview(_, shown) if shown.len() < SHOWN_MAX => {

@@ -127,7 +127,7 @@ async fn serve(
                 Err(failure) => output::note(&format!("the backup has ended: {}", failure.message)),
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     });
     output::line(&format!("Data and logs are in {}.", directory.display()))?;
     output::line(match flags.data_dir {
