@@ -75,7 +75,7 @@ impl Cluster {
         Cluster {
             world: world.clone(),
             id: ClusterId(world.number().into()),
-            count: PartitionCount::try_from(partitions).expect("a plan has a power of two"),
+            count: PartitionCount::try_from(partitions).expect("a plan has a power of two").with_hash_tags(),
             disks,
             processes: (0..viewleaders).map(|_| world.number()).collect(),
             programs: Programs::default(),

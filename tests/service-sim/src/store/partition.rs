@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::WatchEvent;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::{Lifetime, Seq};
+use types::{Lifetime, Seq, namespaces};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Entry {
@@ -86,12 +86,14 @@ impl Partition {
         let mut through = after;
         for (writes, _) in entries {
             through += 1;
-            events.extend(writes.iter().map(|(key, entry)| WatchEvent::Changed {
-                key: key.clone(),
-                value: entry.as_ref().map(|entry| entry.value.clone()),
-                version: Seq(through),
-                lifetime: entry.as_ref().and_then(|entry| entry.lifetime),
-                expired: false,
+            events.extend(writes.iter().filter(|(key, _)| !namespaces::is_secret(key)).map(|(key, entry)| {
+                WatchEvent::Changed {
+                    key: key.clone(),
+                    value: entry.as_ref().map(|entry| entry.value.clone()),
+                    version: Seq(through),
+                    lifetime: entry.as_ref().and_then(|entry| entry.lifetime),
+                    expired: false,
+                }
             }));
         }
         Some((events, through))
