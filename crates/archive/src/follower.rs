@@ -217,7 +217,9 @@ impl Follower {
     /// another disk, and only the operator can know.
     async fn claim_unless_vanished(&self, reader: &Reader) -> Result<Origin, Error> {
         let is_nearly_empty = reader.catalog().packs.len() <= STRAY_PACKS_MAX;
-        if is_nearly_empty && !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole) {
+        // One stray pack may have all keys of a small cluster. But it names the pack before it.
+        let has_gap = !reader.findings().missing.is_empty();
+        if is_nearly_empty && (has_gap || !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole)) {
             let name = self.target.name();
             let has_had_points = |task: &Task| task.kind == Task::BACKUP && task.name == name && task.age_ms.is_some();
             if self.store.tasks().await?.iter().any(has_had_points) {

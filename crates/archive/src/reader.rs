@@ -204,15 +204,22 @@ impl Reader {
             let known = self.known();
             known.absent.contains(pack.name()) || known.own.deleted.contains(pack.name())
         };
-        for pack in self.catalog().in_order().into_iter().filter(|pack| !is_being_deleted(pack)) {
+        let catalog = self.catalog();
+        for pack in catalog.in_order().into_iter().filter(|pack| !is_being_deleted(pack)) {
             match self.target.read(pack.name(), 0..1).await {
                 Err(Error::Missing(_)) if is_being_deleted(&pack) => {}
                 Err(Error::Missing(name)) => return self.known().absent.insert(name),
-                // A target that can't be read may still take writes.
-                _ => return false,
+                Ok(_) => return false,
+                // A target that can be neither read nor listed may still take writes.
+                Err(_) => {
+                    let is_unlisted = self.target.list().await.is_ok_and(|listed| !listed.contains_key(pack.name()));
+                    return is_unlisted && !is_being_deleted(&pack);
+                }
             }
         }
-        false
+        // None is left. After a merge, the catalog may lack the new one.
+        let known = self.known();
+        !catalog.packs.keys().any(|name| known.own.deleted.contains(name))
     }
 
     /// The points of the block that has this one. If that block is gone or damaged, another may have the same point.
