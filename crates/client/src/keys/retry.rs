@@ -1,8 +1,8 @@
 //! Sends one request, again and again, until an answer settles it or its time is up.
 //!
 //! The first attempt goes to the partition's primary. If it gets no answer, the next attempt takes a detour through
-//! another node, which forwards it. After that, primary and detours alternate. A new view ends every pause at once. All
-//! attempts carry the same request ID, so a second attempt gets the answer of the first one instead of taking effect
+//! another node, which forwards it. After that, primary and detours alternate. A primary that is only busy gets no
+//! detour. A new view ends every pause at once. All attempts carry the same request ID, so a second attempt gets the answer of the first one instead of taking effect
 //! again (P28, request IDs).
 
 use crate::error::{Error, Unanswered, UnansweredCause};
@@ -22,6 +22,8 @@ use wire::v1;
 /// How long the first attempt waits for an answer. Each timeout doubles it, so a primary that hangs costs little, and a
 /// slow one gets its chance.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
+/// After this many timeouts, even a primary that serves others may be the wrong one.
+const BUSY_TIMEOUTS_MAX: u32 = 4;
 /// A node reads the pages of a scan one after the other. Asking again too soon would make it read them twice.
 const PAGE_TIME_FACTOR: u32 = 8;
 /// The pause between attempts doubles from the first value to the second. Its actual length is random, at least half of
@@ -164,7 +166,7 @@ impl<'a> RetriedRequest<'a> {
         let (node, stream) = match self.target {
             Target::Primary => to_primary,
             Target::Hinted(node) => routes.stream(node).map_or(to_primary, |stream| (node, stream)),
-            Target::Detour => routes.detour(to_primary.0, u64::from(self.attempts)).unwrap_or(to_primary),
+            Target::Detour => routes.detour(to_primary.0, u64::from(self.attempts.div_ceil(2))).unwrap_or(to_primary),
         };
         let (term, receipt) = match self.operation {
             ClientOperation::Get(_) if self.attempts == 0 => {
@@ -311,6 +313,15 @@ impl<'a> RetriedRequest<'a> {
         Ok(Next::RetryLater)
     }
 
+    /// P53 (recovery): whether it serves other requests. A detour would then only add to its queue, and hold up the stream of a second
+    /// node, which forwards few reads at a time. With many such detours, neither stream ever catches up.
+    fn is_primary_busy(&self) -> bool {
+        let lately = ATTEMPT_TIMEOUT_MIN.saturating_mul(1 << self.timeouts.min(10)) / 2;
+        let serves =
+            self.views.routes().primary(self.partition).is_some_and(|(_, stream)| stream.has_served_within(lately));
+        serves && self.timeouts < BUSY_TIMEOUTS_MAX
+    }
+
     fn handle_no_answer(&mut self, unanswered: &Unanswered) -> Next {
         if unanswered.may_have_arrived && self.operation.changes() {
             self.may_have_happened = true;
@@ -322,7 +333,9 @@ impl<'a> RetriedRequest<'a> {
         }
         self.views.request_refresh();
         // Either node may be the one that can't be reached, so they alternate.
-        self.target = if self.target == Target::Detour { Target::Primary } else { Target::Detour };
+        let stays_direct =
+            self.target == Target::Detour || (unanswered.cause == UnansweredCause::TimedOut && self.is_primary_busy());
+        self.target = if stays_direct { Target::Primary } else { Target::Detour };
         match unanswered.cause {
             UnansweredCause::TimedOut => {
                 self.timeouts += 1;

@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
@@ -94,6 +95,8 @@ struct State {
     pending: PendingRequests,
     pacer: BatchPacer,
     receipts: Receipts,
+    /// When the node last answered with anything but an error.
+    served_at: Option<Instant>,
     /// Wakes the connection when the outbox is no longer empty.
     sender: Option<Waker>,
 }
@@ -172,6 +175,10 @@ impl NodeStream {
         }
         self.shared.context.request_added();
         Some(PendingReceipt { shared: self.shared.clone(), needed })
+    }
+
+    pub(crate) fn has_served_within(&self, time: Duration) -> bool {
+        self.shared.lock().served_at.is_some_and(|at| at.elapsed() <= time)
     }
 
     /// What matters more for the next read from this node.
@@ -296,6 +303,9 @@ impl Shared {
             let (now, mut state) = (Instant::now(), self.lock());
             for response in batch.responses {
                 state.pacer.answered(&response, now);
+                if !matches!(response.result, Some(v1::response::Result::Error(_))) {
+                    state.served_at = Some(now);
+                }
                 // A request that was given up is no longer pending.
                 answered.extend(state.pending.take(response.number).map(|request| (request, response)));
             }

@@ -264,3 +264,30 @@ async fn a_request_for_the_primary_ends_when_its_partition_moves() {
     streams.fail_moved(&view(3, &[(2, &unused_address())]));
     assert_eq!(replied.try_recv().unwrap().unwrap_err().cause, client::UnansweredCause::Moved);
 }
+
+/// Guards against detours that add to the load which has caused them. On a busy machine the primary may really fall silent, so one
+/// round without a detour is enough.
+#[tokio::test]
+async fn a_primary_that_is_only_busy_gets_no_detour() {
+    let is_put = |request: &v1::Request| matches!(request.operation, Some(v1::request::Operation::Put(_)));
+    for _ in 0..20 {
+        let puts = in_turn(vec![|| Act::Silence, || written(5)]);
+        let primary = storage_node(1, move |request| if is_put(request) { puts(request) } else { found(b"v") });
+        let other = storage_node(1, move |request| if is_put(request) { written(5) } else { found(b"v") });
+        let (views, _) = watch::channel(view(1, &[(1, primary.address()), (2, other.address())]));
+        let (client, _leader) = client(&views, LONG).await;
+        let keep_reading = async {
+            loop {
+                client.get("k").await.unwrap();
+            }
+        };
+        tokio::select! {
+            put = client.put("k", "v", Condition::None) => assert!(matches!(put, Ok(PutOutcome::Done(_)))),
+            () = keep_reading => {}
+        }
+        if !other.requests().iter().any(is_put) {
+            return;
+        }
+    }
+    panic!("each put has taken a detour");
+}
