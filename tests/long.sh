@@ -18,8 +18,9 @@ for suite in "${suites[@]}"; do
         sim) # the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
-        service-sim) # the backup and restore on simulated time
-            run cargo run --release -p service-sim -- --seeds 0..1000000 --minutes 20 ;;
+        service-sim) # the backup, restore and the etcd fronts on simulated time
+            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 20
+            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 20 ;;
         model) # every order of events, in all worlds that end within an hour
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network

@@ -7,7 +7,7 @@ use crate::api::kv_client::KvClient;
 use crate::api::lease_client::LeaseClient;
 use crate::api::*;
 use crate::machine::{Change, Kind, State, TTL_MAX_S};
-use crate::storage::{Contents, Error, Name, Namespaces, Settings};
+use crate::storage::{Contents, Error, Name, Namespaces, Recipient, Settings};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeSet;
@@ -59,7 +59,10 @@ pub async fn copy(
     let remote = Remote::connect(source).await.map_err(failed)?;
     let (mut state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
     Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
-    Ok(Copied { revision: namespaces.fill(name, Contents(state), settings).await?.revision, ..copied })
+    Ok(Copied {
+        revision: namespaces.fill(name, Contents::from(state), settings, Recipient::Owner).await?.revision,
+        ..copied
+    })
 }
 
 struct Remote {

@@ -26,5 +26,5 @@ mod storage;
 
 pub use copy::{Copied, Source, copy};
 pub use namespace::MEMORY_BYTES_MIN;
-pub use server::{Config, Front, Port, Tenants};
-pub use storage::{Contents, Credential, Error, Name, Namespaces, Part, Settings, Summary};
+pub use server::{Config, Duties, Front, Interior, Port, Session, Tenants};
+pub use storage::{Contents, Credential, Error, Name, Namespaces, Part, Recipient, Settings, Summary};

@@ -80,6 +80,8 @@ pub(crate) enum Refusal {
         "the front has no memory left for this namespace; compact it, delete keys, or give the fronts more --memory"
     )]
     NoMemory,
+    #[error("this namespace has too many connections at this front; close some, or use another front")]
+    TooManyConnections,
     #[error("{0}; an operator issues certificates with: dhtctl namespace credentials")]
     Uncertified(&'static str),
     #[error("the request is malformed: {0}")]
@@ -103,7 +105,9 @@ impl Refusal {
             | RequestTooLarge | UserEmpty | AuthenticationFailed | RoleEmpty | PermissionNotGiven
             | InvalidManagement | Malformed(_) => Code::InvalidArgument,
             Compacted | FutureRevision | TtlTooLarge => Code::OutOfRange,
-            NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooMuchWork => Code::ResourceExhausted,
+            NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooManyConnections | TooMuchWork => {
+                Code::ResourceExhausted
+            }
             LeaseNotFound => Code::NotFound,
             NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
             | PermissionNotGranted | LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,

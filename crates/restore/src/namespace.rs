@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::operator::Plan;
 use crate::source::Restore;
 use daemon::{Exit, Failure};
-use etcd_front::{Contents, Name, Namespaces, Settings};
+use etcd_front::{Contents, Name, Namespaces, Recipient, Settings};
 use futures::TryStreamExt;
 use std::collections::BTreeMap;
 
@@ -22,13 +22,19 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// [`Error::Unfinished`] if the namespace may have been changed.
-    pub async fn namespace(&self, name: &Name, target: &Name) -> Result<RestoredNamespace, Error> {
+    pub async fn namespace(
+        &self,
+        name: &Name,
+        target: &Name,
+        recipient: Recipient,
+    ) -> Result<RestoredNamespace, Error> {
         self.note_other_cluster();
         let namespaces = Namespaces::new(self.store.clone());
         if target != name {
             namespaces.settings_if_empty(target).await?;
         }
         let (contents, settings) = self.old_contents(&namespaces, name).await?;
+        namespaces.check_recipient(target, &contents, recipient).await?;
         let is_rewound = target == name && namespaces.exists(name).await?;
         let present = if is_rewound { namespaces.contents(name).await? } else { Some(Contents::default()) };
         let changes = differences(present.as_ref().unwrap_or(&Contents::default()), &contents);
@@ -45,9 +51,9 @@ impl Restore<'_> {
 
         let keys = contents.keys().count();
         let outcome = if is_rewound {
-            namespaces.rewind(name, &contents).await
+            namespaces.rewind(name, &contents, recipient).await
         } else {
-            namespaces.fill(target, contents, settings).await
+            namespaces.fill(target, contents, settings, recipient).await
         };
         let outcome = outcome.map_err(Error::from);
         self.audit(&format!("namespace {name} as {target}"), outcome.as_ref().err()).await;

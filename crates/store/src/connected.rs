@@ -3,7 +3,9 @@
 use crate::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Client, Configure, Coordination, Cursor, DeleteOutcome, Error, Found, Lineage, LockRequest, Operation};
+use client::{
+    Client, Configure, Coordination, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, LockRequest, Operation,
+};
 use client::{PutOutcome, Reporter, ScanItem, ScanOptions, Transacted, Watch, WatchEvent, WatchFrom, WatchTarget};
 use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeSet;
@@ -220,6 +222,10 @@ impl Viewleaders for Connected {
 
     async fn audit_command(&self, command: &str, failure: Option<&str>) -> Result<(), Error> {
         self.client.leaders().audit_command(command, failure).await
+    }
+
+    async fn audit_denials(&self, denials: &[Denial]) -> Result<(), Error> {
+        self.client.leaders().audit_denials(denials).await
     }
 }
 

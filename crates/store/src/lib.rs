@@ -12,7 +12,7 @@ mod connected;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Configure, Cursor, DeleteOutcome, Error, Found, Lineage, PutOutcome};
+use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, PutOutcome};
 use client::{ScanItem, ScanOptions, Transacted, WatchEvent};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -145,6 +145,8 @@ pub trait Viewleaders {
     fn fingerprint(&self) -> Option<[u8; 32]>;
 
     async fn audit_command(&self, command: &str, failure: Option<&str>) -> Result<(), Error>;
+
+    async fn audit_denials(&self, denials: &[Denial]) -> Result<(), Error>;
 }
 
 /// The machine that the program runs on. Its steady clock is that of tokio.

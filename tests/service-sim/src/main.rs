@@ -2,7 +2,7 @@
 #![allow(clippy::print_stdout, reason = "a command-line program's output")]
 
 use clap::Parser;
-use service_sim::{Moment, Report, run};
+use service_sim::{Moment, Report, Subject, run};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::ExitCode;
@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 /// A run with fewer seeds may miss a rare moment.
 const SEEDS_FOR_ALL_MOMENTS: u64 = 500;
 
-/// Simulate the backup and restores. The exit code is 1 if a promise was violated.
+/// Simulate the backup and restores, or the etcd fronts. The exit code is 1 if a promise was violated.
 #[derive(Parser)]
 struct Arguments {
+    subject: Subject,
     /// One seed, or a range.
     #[arg(long, value_name = "FIRST..END", default_value = "0..1000", value_parser = seeds)]
     seeds: Range<u64>,
@@ -62,15 +63,15 @@ impl Tally {
     }
 
     /// Returns whether all is well.
-    fn print(&self) -> bool {
+    fn print(&self, subject: Subject) -> bool {
         println!("{} seeds, {} simulated hours", self.seeds, self.simulated.as_secs() / 3600);
-        for moment in Moment::ALL {
-            println!("{:>9} {moment:?}", self.moments.get(&moment).copied().unwrap_or_default());
+        for moment in subject.moments() {
+            println!("{:>9} {moment:?}", self.moments.get(moment).copied().unwrap_or_default());
         }
         for (promise, seeds) in &self.violations {
             println!("{seeds:>9} seeds violated {promise}");
         }
-        let lacks_moment = self.seeds >= SEEDS_FOR_ALL_MOMENTS && self.moments.len() < Moment::ALL.len();
+        let lacks_moment = self.seeds >= SEEDS_FOR_ALL_MOMENTS && self.moments.len() < subject.moments().len();
         if lacks_moment {
             println!("one of these moments never came, so the run has shown less than it should");
         }
@@ -82,14 +83,14 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let end = arguments.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
-    let mut tally = Tally::default();
+    let (subject, mut tally) = (arguments.subject, Tally::default());
     std::thread::scope(|scope| {
         let (sender, reports) = mpsc::channel();
         for job in 0..jobs {
             let (sender, seeds) = (sender.clone(), arguments.seeds.clone().skip(job).step_by(jobs));
             scope.spawn(move || {
                 for seed in seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
-                    let report = std::panic::catch_unwind(|| run(seed));
+                    let report = std::panic::catch_unwind(|| run(subject, seed));
                     let _ending = sender.send((seed, report.unwrap_or_else(|_| panic!("seed {seed} has panicked"))));
                 }
             });
@@ -102,5 +103,5 @@ fn main() -> ExitCode {
             tally.add(seed, report);
         }
     });
-    if tally.print() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if tally.print(subject) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

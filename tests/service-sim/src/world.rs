@@ -32,12 +32,31 @@ pub enum Moment {
     LastPointMissed,
     BegunAnew,
     OtherClusterRefused,
+    ReadJudged,
+    EventJudged,
+    WriteAfterLostWrites,
+    WatchAfterLostWrites,
+    LeaseLasted,
+    LeaseLastedThroughOutage,
+    LeaseEnded,
+    LeaseEndedAfterRestart,
+    LeaseEndedAfterCheckpoint,
+    RevokedRefused,
+    RevokedRefusedAfterLostWrites,
+    ForgeryRefused,
+    OldTokenRefused,
+    OwnRewind,
+    ForeignRewindRefused,
+    ForeignRewindAllowed,
+    MemoryFull,
+    MemoryWarned,
+    NotReady,
 }
 
 impl Moment {
-    pub const ALL: [Moment; 18] = {
+    pub(crate) const OF_BACKUP: &[Moment] = {
         use Moment::*;
-        [
+        &[
             PointJudged,
             PointExpired,
             MisdatedPoint,
@@ -56,6 +75,30 @@ impl Moment {
             LastPointMissed,
             BegunAnew,
             OtherClusterRefused,
+        ]
+    };
+    pub(crate) const OF_FRONTS: &[Moment] = {
+        use Moment::*;
+        &[
+            ReadJudged,
+            EventJudged,
+            WriteAfterLostWrites,
+            WatchAfterLostWrites,
+            LeaseLasted,
+            LeaseLastedThroughOutage,
+            LeaseEnded,
+            LeaseEndedAfterRestart,
+            LeaseEndedAfterCheckpoint,
+            RevokedRefused,
+            RevokedRefusedAfterLostWrites,
+            ForgeryRefused,
+            OldTokenRefused,
+            OwnRewind,
+            ForeignRewindRefused,
+            ForeignRewindAllowed,
+            MemoryFull,
+            MemoryWarned,
+            NotReady,
         ]
     };
 }

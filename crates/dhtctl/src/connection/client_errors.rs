@@ -79,7 +79,7 @@ pub(crate) fn namespace_failure(error: etcd_front::Error) -> Failure {
     use etcd_front::Error;
     let exit = match error {
         Error::Store(error) => return to_failure(error),
-        Error::Missing(_) | Error::Exists(_) | Error::Credentials(_) => Exit::NotFound,
+        Error::Missing(_) | Error::Exists(_) | Error::OtherTenant(_) | Error::Credentials(_) => Exit::NotFound,
         Error::NewerFormat(_) => Exit::Usage,
         Error::Authority(_) | Error::Damaged(..) | Error::Incomplete(_) | Error::TooLarge(_) | Error::Source { .. } => {
             Exit::Unavailable

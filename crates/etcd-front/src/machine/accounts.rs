@@ -38,6 +38,11 @@ impl Accounts {
         self.bytes
     }
 
+    /// It may deny that for equal ones. A count of changes can't tell, because a restore or a loss of writes sets it back.
+    pub(crate) fn is_copy_of(&self, other: &Accounts) -> bool {
+        self.is_enabled == other.is_enabled && self.users.ptr_eq(&other.users) && self.roles.ptr_eq(&other.roles)
+    }
+
     pub(crate) fn status(&self) -> AuthStatusResponse {
         AuthStatusResponse { header: None, enabled: self.is_enabled, auth_revision: self.changes + 1 }
     }

@@ -26,6 +26,9 @@ pub(crate) struct Change {
     revision: i64,
     #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     kind: Option<Kind>,
+    /// Of a lease in a checkpoint: how much of its TTL had passed, at least. Earlier versions ignore it.
+    #[prost(int64, tag = "14")]
+    age_ms: i64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -62,7 +65,7 @@ pub(crate) enum Kind {
 
 impl Change {
     pub(crate) fn new(revision: i64, kind: Kind) -> Change {
-        Change { revision, kind: Some(kind) }
+        Change { revision, kind: Some(kind), age_ms: 0 }
     }
 
     pub(crate) fn append_to(&self, log: &mut Vec<u8>) {
@@ -71,11 +74,15 @@ impl Change {
 
     pub(crate) fn apply(&self, state: &mut State, now_ms: i64) {
         let is_renewal = matches!(&self.kind, Some(Kind::Lease(lease)) if state.leases.get(lease.id).is_some());
+        // P50 (leases): a namespace skips revisions when writes were lost, and renewals may be among them.
+        if matches!(self.kind, Some(Kind::Begin(_))) && self.revision > state.revision {
+            state.restart_leases(now_ms);
+        }
         (state.revision, state.decisions) = (self.revision, state.decisions + u64::from(!is_renewal));
         match &self.kind {
             Some(Kind::Put(put)) => state.put(put),
             Some(Kind::Delete(delete)) => state.delete_range(delete),
-            Some(Kind::Lease(lease)) => state.leases.start(lease.id, lease.ttl, now_ms),
+            Some(Kind::Lease(lease)) => state.leases.start(lease.id, lease.ttl, now_ms - self.age_ms),
             Some(Kind::Revoke(lease)) => state.revoke(*lease),
             Some(Kind::Compact(revision)) => state.keys.compact(*revision),
             Some(Kind::Version(version)) => state.restore(version),
@@ -95,7 +102,9 @@ impl Change {
     fn can_follow(&self, state: &State) -> bool {
         let fits = match &self.kind {
             Some(Kind::Put(_) | Kind::Delete(_)) => self.revision > state.keys.compacted(),
-            Some(Kind::Lease(lease)) => (1..=TTL_MAX_S).contains(&lease.ttl),
+            Some(Kind::Lease(lease)) => {
+                (1..=TTL_MAX_S).contains(&lease.ttl) && (0..=lease.ttl * 1000).contains(&self.age_ms)
+            }
             Some(Kind::Auth(status)) => status.auth_revision <= NUMBER_MAX.cast_unsigned(),
             Some(Kind::Revoke(_) | Kind::User(_) | Kind::UserDeleted(_) | Kind::Role(_) | Kind::RoleDeleted(_)) => true,
             Some(Kind::Compact(revision) | Kind::Begin(revision)) => *revision <= self.revision,
@@ -108,18 +117,20 @@ impl Change {
         fits && (state.revision..=NUMBER_MAX).contains(&self.revision)
     }
 
-    /// The changes that turn a new state into this one.
-    pub(crate) fn checkpoint(state: &State) -> impl Iterator<Item = Change> {
+    /// The changes that turn a new state into this one. With `now_ms`, they tell the ages of its leases.
+    pub(crate) fn checkpoint(state: &State, now_ms: Option<i64>) -> impl Iterator<Item = Change> {
+        let change = |kind| Change::new(state.revision, kind);
         let versions = state.keys.history().map(|version| Kind::Version(KeyValue::clone(version)));
-        let leases = state.leases.iter().map(|(id, lease)| Kind::Lease(LeaseGrantRequest { id, ttl: lease.ttl_s }));
+        let leases = state.leases.iter().map(move |(id, lease)| Change {
+            age_ms: now_ms.map_or(0, |now_ms| lease.age_ms(now_ms)),
+            ..change(Kind::Lease(LeaseGrantRequest { id, ttl: lease.ttl_s }))
+        });
         let accounts = &state.accounts;
-        versions
-            .chain(leases)
-            .chain(accounts.users.values().cloned().map(Kind::User))
+        let rest = (accounts.users.values().cloned().map(Kind::User))
             .chain(accounts.roles.values().cloned().map(Kind::Role))
             .chain((accounts.changes > 0).then(|| Kind::Auth(accounts.status())))
-            .chain([Kind::Begin(state.keys.compacted())])
-            .map(|kind| Change::new(state.revision, kind))
+            .chain([Kind::Begin(state.keys.compacted())]);
+        versions.map(change).chain(leases).chain(rest.map(change))
     }
 }
 

@@ -132,7 +132,11 @@ impl Keys {
     }
 
     pub(super) fn attached_to(&self, lease: i64) -> impl Iterator<Item = &Bytes> {
-        self.attached.range((lease, Bytes::new())..).take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
+        self.attached_from(lease, Bytes::new())
+    }
+
+    pub(super) fn attached_from(&self, lease: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
+        self.attached.range((lease, first)..).take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
     }
 
     /// Recording these versions, and compacting again, gives the same keys.

@@ -1,6 +1,6 @@
 //! The leases of a namespace.
 //!
-//! Deadlines are not in the log. Each front counts a TTL from the moment at which it applies the grant or renewal, so no clock
+//! Deadlines are not in the log. Each front counts a TTL from the moment at which it first knew of the grant or renewal, so no clock
 //! has to agree with another.
 
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
@@ -14,6 +14,13 @@ const LEASE_BYTES: u64 = 200;
 pub(super) struct Lease {
     pub(super) ttl_s: i64,
     pub(super) deadline_ms: i64,
+}
+
+impl Lease {
+    pub(super) fn age_ms(self, now_ms: i64) -> i64 {
+        let ttl_ms = self.ttl_s * 1000;
+        ttl_ms - (self.deadline_ms - now_ms).clamp(0, ttl_ms)
+    }
 }
 
 #[derive(Clone, Debug, Default)]

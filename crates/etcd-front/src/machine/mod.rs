@@ -22,12 +22,13 @@ mod state;
 mod tests;
 mod watchers;
 
+pub(crate) use accounts::Accounts;
 pub(crate) use audience::{Audience, StreamId};
 pub(crate) use change::{Change, Kind, NUMBER_MAX, Replay};
 pub(crate) use draft::Draft;
 pub(crate) use leases::TTL_MAX_S;
 pub(crate) use management::Management;
-pub(crate) use rights::{Claim, Identity, Rights, password_mark};
+pub(crate) use rights::Rights;
 pub(crate) use snapshot::{Snapshot, read_snapshot};
 pub(crate) use state::State;
 pub(crate) use watchers::{Step, Watchers};

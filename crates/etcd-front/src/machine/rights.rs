@@ -1,4 +1,4 @@
-//! What the sender of a request may do. It is decided on the state that answers the request, so a change of a role counts at once.
+//! What the roles of a user allow.
 
 use super::accounts::ROOT;
 use super::state::State;
@@ -7,31 +7,6 @@ use crate::api::request_op::Request;
 use crate::api::{DeleteRangeRequest, PutRequest, TxnRequest, User};
 use crate::refusal::Refusal;
 use bytes::Bytes;
-use std::sync::Arc;
-
-/// What the front knows about a sender.
-#[derive(Clone, Debug)]
-pub(crate) struct Claim {
-    /// It counts while the namespace's own authentication is off.
-    pub(crate) admission: Result<(), Refusal>,
-    /// It counts while that is on.
-    pub(crate) identity: Result<Identity, Refusal>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) enum Identity {
-    /// A user of the cluster who may make this call.
-    ClusterUser,
-    /// A common name. If the namespace has no such user, it may be that of a user of the cluster.
-    Certified { name: Arc<str>, is_cluster_user: bool },
-    /// A token, with the [`password_mark`] at the time of the login.
-    LoggedIn { name: Arc<str>, mark: u32 },
-}
-
-/// It changes with the password, and tells nothing about it.
-pub(crate) fn password_mark(user: &User) -> u32 {
-    crc32c::crc32c(&user.password)
-}
 
 /// Ranges that neither overlap nor touch, in order. An end of `None` lies behind all keys.
 #[derive(Debug)]
@@ -66,6 +41,19 @@ impl Ranges {
         Ranges(ranges)
     }
 
+    /// It skips from the end of one range to the next key, so the number of keys doesn't matter.
+    fn cover_lease(&self, id: i64, state: &State) -> bool {
+        let mut from = Bytes::new();
+        while let Some(key) = state.keys.attached_from(id, from).next() {
+            match self.0[..self.0.partition_point(|(start, _)| start <= key)].last() {
+                Some((_, None)) => break,
+                Some((_, Some(end))) if key < end => from = end.clone(),
+                _ => return false,
+            }
+        }
+        true
+    }
+
     fn cover(&self, key: &Bytes, range_end: &Bytes) -> bool {
         let last = self.0[..self.0.partition_point(|(start, _)| start <= key)].last();
         let has_key = |end: &Option<Bytes>| end.as_ref().is_none_or(|end| key < end);
@@ -85,23 +73,14 @@ struct Limited {
 pub(crate) struct Rights(Option<Box<Limited>>);
 
 impl Rights {
-    pub(crate) fn of(claim: &Claim, state: &State) -> Result<Rights, Refusal> {
-        let users = &state.accounts.users;
-        if !state.accounts.is_enabled {
-            return claim.admission.clone().map(|()| Rights(None));
+    pub(crate) const ALL: Rights = Rights(None);
+
+    pub(crate) fn of(user: &User, state: &State) -> Rights {
+        if user.has_role(ROOT) {
+            return Rights::ALL;
         }
-        let user = match claim.identity.as_ref().map_err(Refusal::clone)? {
-            Identity::ClusterUser => None,
-            Identity::Certified { name, is_cluster_user: true } => users.get(&**name),
-            Identity::Certified { name, .. } => Some(users.get(&**name).ok_or(Refusal::PermissionDenied)?),
-            Identity::LoggedIn { name, mark } => {
-                Some(users.get(&**name).filter(|user| password_mark(user) == *mark).ok_or(Refusal::InvalidToken)?)
-            }
-        };
-        Ok(Rights(user.filter(|user| !user.has_role(ROOT)).map(|user| {
-            let [reads, writes] = [Type::Read, Type::Write].map(|kind| Ranges::of(user, state, kind));
-            Box::new(Limited { user: user.clone(), reads, writes })
-        })))
+        let [reads, writes] = [Type::Read, Type::Write].map(|kind| Ranges::of(user, state, kind));
+        Rights(Some(Box::new(Limited { user: user.clone(), reads, writes })))
     }
 
     fn require(&self, holds: impl FnOnce(&Limited) -> bool) -> Result<(), Refusal> {
@@ -146,13 +125,11 @@ impl Rights {
     }
 
     pub(crate) fn change_lease(&self, id: i64, state: &State) -> Result<(), Refusal> {
-        self.require(|limited| {
-            id == 0 || state.keys.attached_to(id).all(|key| limited.writes.cover(key, &Bytes::new()))
-        })
+        self.require(|limited| id == 0 || limited.writes.cover_lease(id, state))
     }
 
     pub(crate) fn read_lease(&self, id: i64, state: &State) -> Result<(), Refusal> {
-        self.require(|limited| state.keys.attached_to(id).all(|key| limited.reads.cover(key, &Bytes::new())))
+        self.require(|limited| limited.reads.cover_lease(id, state))
     }
 }
 
@@ -184,7 +161,12 @@ mod tests {
             state.accounts.set_role("r", Some(&Role { name: "r".into(), key_permission: key_permission.collect() }));
             let ranges = Ranges::of(&User { roles: vec!["r".into()], ..User::default() }, &state, Type::Read);
             let allowed: Vec<_> = granted.iter().flat_map(keys_in).collect();
-            prop_assert_eq!(ranges.cover(&asked.0, &asked.1), keys_in(&asked).iter().all(|key| allowed.contains(key)));
+            let is_allowed = keys_in(&asked).iter().all(|key| allowed.contains(key));
+            prop_assert_eq!(ranges.cover(&asked.0, &asked.1), is_allowed);
+            for key in keys_in(&asked) {
+                state.put(&PutRequest { key: key.into(), lease: 7, ..PutRequest::default() });
+            }
+            prop_assert_eq!(ranges.cover_lease(7, &state), is_allowed);
         }
     }
 }

@@ -50,11 +50,9 @@ impl State {
         self.leases.iter().map(|(id, lease)| (id, lease.deadline_ms))
     }
 
-    /// Gives each lease the deadline that follows from its ID and its TTL in milliseconds.
-    pub(crate) fn set_deadlines(&mut self, deadline_ms: impl Fn(i64, i64) -> i64) {
+    pub(super) fn restart_leases(&mut self, now_ms: i64) {
         for (id, lease) in self.leases.clone().iter() {
-            let ttl_ms = lease.ttl_s * 1000;
-            self.leases.start(id, lease.ttl_s, deadline_ms(id, ttl_ms) - ttl_ms);
+            self.leases.start(id, lease.ttl_s, now_ms);
         }
     }
 

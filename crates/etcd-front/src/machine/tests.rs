@@ -127,7 +127,7 @@ proptest! {
             draft.state.keys.prune(number as usize);
         }
         let mut checkpoint = Vec::new();
-        Change::checkpoint(&draft.state).for_each(|change| change.append_to(&mut checkpoint));
+        Change::checkpoint(&draft.state, None).for_each(|change| change.append_to(&mut checkpoint));
         prop_assert_eq!(observe(&replayed(&draft.log, piece_bytes)), observe(&draft.state));
         prop_assert_eq!(observe(&replayed(&checkpoint, piece_bytes)), observe(&draft.state));
 

@@ -2,7 +2,7 @@
 
 use super::shared::{Published, Snapshot};
 use crate::machine::{Audience, StreamId, Watchers};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
@@ -17,7 +17,7 @@ struct Inner {
     audience: Audience,
     /// The ID of the namespace whose revisions are announced.
     namespace: Option<u64>,
-    bells: HashMap<StreamId, Arc<Notify>>,
+    bells: BTreeMap<StreamId, Arc<Notify>>,
     last_stream: StreamId,
 }
 
@@ -52,7 +52,7 @@ impl Announcer {
         }
     }
 
-    async fn announce(&self, Snapshot { head, state }: &Snapshot) {
+    async fn announce(&self, Snapshot { head, state, .. }: &Snapshot) {
         let next = self.lock().audience.revision() + 1;
         let mut changes = state.keys.changes_since(next).peekable();
         loop {

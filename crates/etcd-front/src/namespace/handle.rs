@@ -2,24 +2,24 @@
 
 use super::announcer::{Announcer, Listener};
 use super::job::{self, Finished, Job};
-use super::memory::Claim;
 use super::reader;
-use super::renewer::{self, Renewal, Renewed};
-use super::rest::Rest;
-use super::shared::{CALL_TIMEOUT, Published, Shared};
+use super::renewer::{self, Admits, Renewal, Renewed};
+use super::shared::{CALL_TIMEOUT, Lasting, Published, Shared};
 use super::writer::Writer;
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Head, Log, Name};
+use crate::storage::{Credential, Error, Head, Log, Name};
 use futures::FutureExt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// A renewal that the writer hasn't answered by then goes to the renewer, too.
 const RENEWAL_PATIENCE: Duration = Duration::from_millis(200);
+const RECHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The most writes that wait. Those that have timed out count until the writer gets to them.
 const JOBS_MAX: usize = 8192;
 
@@ -31,25 +31,31 @@ pub(crate) struct Namespace {
     reads: mpsc::UnboundedSender<oneshot::Sender<Published>>,
     renewals: mpsc::UnboundedSender<Renewal>,
     announcer: Arc<Announcer>,
+    began: Instant,
     _tasks: JoinSet<()>,
 }
 
 impl Namespace {
-    pub(crate) fn start(log: Log, memory: Claim, rest: Option<Rest>) -> Namespace {
-        let (shared, announcer) = (Arc::new(Shared::new(log, memory)), Arc::<Announcer>::default());
+    pub(crate) fn start(log: Log, lasting: Arc<Lasting>) -> Namespace {
+        let (shared, announcer) = (Arc::new(Shared::new(log, lasting)), Arc::<Announcer>::default());
         let ((jobs, arriving_jobs), (reads, arriving_reads)) = (mpsc::channel(JOBS_MAX), mpsc::unbounded_channel());
         let (renewals, arriving_renewals) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
         tasks.spawn(announcer.clone().run(shared.published.subscribe()));
-        tasks.spawn(Writer::new(shared.clone(), arriving_jobs, rest).run());
+        tasks.spawn(Writer::new(shared.clone(), arriving_jobs).run());
         tasks.spawn(renewer::run(shared.clone(), arriving_renewals));
         tasks.spawn(reader::serve_reads(shared.clone(), arriving_reads));
         tasks.spawn(reader::poll_head(shared.clone()));
-        Namespace { shared, jobs, reads, renewals, announcer, _tasks: tasks }
+        Namespace { shared, jobs, reads, renewals, announcer, began: Instant::now(), _tasks: tasks }
     }
 
     pub(crate) fn name(&self) -> &Name {
         self.shared.log.name()
+    }
+
+    /// When the front began to load it.
+    pub(crate) fn began(&self) -> Instant {
+        self.began
     }
 
     /// For a lease.
@@ -60,12 +66,34 @@ impl Namespace {
     /// The store has reported this version of the head.
     pub(crate) fn note_head(&self, version: u64) {
         self.shared.note_version(version);
-        self.shared.heard.notify_one();
+        *self.shared.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// What to remember when the namespace is dropped.
-    pub(crate) fn rest(&self) -> Option<Rest> {
-        self.published().ok().map(|snapshot| Rest::of(&snapshot, self.shared.clock.now_ms()))
+    /// Whether it is being loaded, or has a lease to end.
+    pub(crate) fn has_work(&self) -> bool {
+        match self.published() {
+            Ok(snapshot) => snapshot.state.next_deadline_ms().is_some_and(|ms| ms <= self.shared.now_ms()),
+            Err(refusal) => refusal == Refusal::NoLeader,
+        }
+    }
+
+    /// P49 (revoked): returns when the store has a head without these credentials, or they have expired.
+    pub(crate) async fn end_of(&self, credential: &Credential) {
+        let mut known = self.shared.credentials.subscribe();
+        let revoked = async {
+            loop {
+                drop(known.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(credential))).await);
+                // They may be newer than what this front knows.
+                match self.shared.log.head().await {
+                    Ok(head) if head.credential(&credential.id).is_none() => return,
+                    Err(Error::Missing(_)) => return,
+                    _ => self.shared.note_version(Shared::UNKNOWN),
+                }
+                tokio::time::sleep(RECHECK_PAUSE).await;
+            }
+        };
+        let left = Duration::from_secs(credential.expires_s.saturating_sub(self.shared.log.calendar_s()));
+        let _expired = tokio::time::timeout(left, revoked).await;
     }
 
     /// Returns when the front has read the namespace, or knows why it can't.
@@ -76,7 +104,7 @@ impl Namespace {
 
     /// Whether the front's memory limits the namespace before its quota does, and four fifths of that are used.
     pub(crate) fn is_short_of_memory(&self) -> bool {
-        let room_bytes = self.shared.memory.room_bytes();
+        let room_bytes = self.shared.lasting.memory.room_bytes();
         let is_short = |head: &Head| room_bytes < head.settings.quota_bytes && head.used_bytes >= room_bytes / 5 * 4;
         self.published().is_ok_and(|snapshot| is_short(&snapshot.head))
     }
@@ -121,17 +149,17 @@ impl Namespace {
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         scans: bool,
-        request: impl FnOnce(&mut Draft) -> Result<T, Refusal> + Send + 'static,
+        request: impl FnOnce(&mut Draft, &Head) -> Result<T, Refusal> + Send + 'static,
     ) -> Finished<T> {
         let snapshot = self.current().await?;
-        let mut draft = self.shared.draft(&snapshot);
-        Ok((blocking::run_if(scans, move || request(&mut draft)).await?, snapshot))
+        let (mut draft, known) = (self.shared.draft(&snapshot), snapshot.clone());
+        Ok((blocking::run_if(scans, move || request(&mut draft, &known.head)).await?, snapshot))
     }
 
     /// Returns when the request's changes are on a majority of disks.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
-        request: impl Fn(&mut Draft) -> Result<T, Refusal> + Send + 'static,
+        request: impl Fn(&mut Draft, &Head) -> Result<T, Refusal> + Send + 'static,
     ) -> Finished<T> {
         let (job, answer) = job::new(request);
         self.jobs.try_send(job).map_err(|_| Refusal::TooManyRequests)?;
@@ -139,20 +167,22 @@ impl Namespace {
     }
 
     /// Renewing twice does no harm, so the first answer counts.
-    pub(crate) async fn renew(&self, ids: Arc<[i64]>) -> Result<Renewed, Refusal> {
-        let (for_writer, (caller, out_of_turn)) = (ids.clone(), oneshot::channel());
+    pub(crate) async fn renew(&self, ids: Arc<[i64]>, admits: Admits) -> Result<Renewed, Refusal> {
+        let (caller, out_of_turn) = oneshot::channel();
+        let renewal = Renewal { ids: ids.clone(), admits: admits.clone(), caller };
         let by_writer = async {
-            match self.write(move |draft| Ok(renewer::renew(draft, &for_writer))).await {
+            match self.write(move |draft, head| admits(head).map(|()| renewer::renew(draft, &ids))).await {
                 Err(Refusal::TooManyRequests) => tokio::time::sleep(CALL_TIMEOUT).map(|()| Err(Refusal::Timeout)).await,
                 written => written.map(|(ttls_s, at)| Renewed { ttls_s, revision: at.head.revision, id: at.head.id }),
             }
         };
         let by_renewer = async {
             tokio::time::sleep(RENEWAL_PATIENCE).await;
-            self.renewals.send((ids, caller)).ok()?;
+            self.renewals.send(renewal).ok()?;
             out_of_turn.await.ok()
         };
         tokio::select! {
+            biased;
             renewed = by_writer => renewed,
             Some(renewed) = by_renewer => renewed,
         }

@@ -3,11 +3,12 @@
 use super::shared::{Published, Snapshot};
 use crate::machine::Draft;
 use crate::refusal::Refusal;
+use crate::storage::Head;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 pub(super) trait Job: Send {
-    fn evaluate(&mut self, draft: &mut Draft);
+    fn evaluate(&mut self, draft: &mut Draft, head: &Head);
     /// Its caller has stopped waiting.
     fn is_abandoned(&self) -> bool;
     /// The last evaluation is committed in this snapshot, or has failed.
@@ -23,15 +24,15 @@ struct Typed<F, T> {
 }
 
 pub(super) fn new<T: Send + 'static>(
-    request: impl Fn(&mut Draft) -> Result<T, Refusal> + Send + 'static,
+    request: impl Fn(&mut Draft, &Head) -> Result<T, Refusal> + Send + 'static,
 ) -> (Box<dyn Job>, oneshot::Receiver<Finished<T>>) {
     let (caller, finished) = oneshot::channel();
     (Box::new(Typed { request, result: Err(Refusal::Timeout), caller }), finished)
 }
 
-impl<F: Fn(&mut Draft) -> Result<T, Refusal> + Send, T: Send> Job for Typed<F, T> {
-    fn evaluate(&mut self, draft: &mut Draft) {
-        self.result = draft.run(&self.request);
+impl<F: Fn(&mut Draft, &Head) -> Result<T, Refusal> + Send, T: Send> Job for Typed<F, T> {
+    fn evaluate(&mut self, draft: &mut Draft, head: &Head) {
+        self.result = draft.run(|draft| (self.request)(draft, head));
     }
 
     fn is_abandoned(&self) -> bool {

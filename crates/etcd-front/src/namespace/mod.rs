@@ -12,20 +12,21 @@
 mod announcer;
 mod handle;
 mod job;
-mod lease_clock;
+mod lease_time;
 mod memory;
 mod reader;
 mod renewer;
 mod replica;
-mod rest;
 mod shared;
 mod upkeep;
+mod uptime;
 mod writer;
 
 pub(crate) use announcer::Listener;
 pub(crate) use handle::Namespace;
+pub(crate) use lease_time::LeaseTime;
 pub use memory::MEMORY_BYTES_MIN;
 pub(crate) use memory::Memory;
-pub(crate) use renewer::Renewed;
-pub(crate) use rest::Rest;
-pub(crate) use shared::{CALL_TIMEOUT, STORE_TIMEOUT, Snapshot};
+pub(crate) use renewer::{Admits, Renewed};
+pub(crate) use shared::{CALL_TIMEOUT, Lasting, STORE_TIMEOUT, Snapshot};
+pub(crate) use uptime::Uptimes;

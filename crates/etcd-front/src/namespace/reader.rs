@@ -1,17 +1,16 @@
 //! Finds out whether other fronts have written, and whether the store still answers.
 
-use super::shared::{Outage, Published, Shared};
+use super::shared::{Outage, Proof, Published, Shared, Snapshot};
 use crate::refusal::Refusal;
 use crate::storage::Head;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How often the head is read if its watch is silent, and if a client wants to hear of an outage.
 const POLL_EVERY: Duration = Duration::from_secs(1);
-/// Otherwise, only one in this many polls is made.
-const IDLE_POLLS: u32 = 5;
+const IDLE_POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Answers each request with a snapshot that has every write that was acknowledged before.
@@ -30,34 +29,43 @@ pub(super) async fn serve_reads(
 }
 
 async fn current(shared: &Shared) -> Published {
-    let mut published = shared.published.subscribe();
-    let known_before = published.borrow().as_ref().map_or(0, |snapshot| snapshot.head.version());
+    let ticket = shared.ticket();
     let head = shared.log.head().await.map_err(|error| Refusal::from(&error))?;
     shared.set_outage(Outage::CutOff, false);
-    let has_head = |published: &Published| match published {
-        Ok(snapshot) => snapshot.head == head || snapshot.head.version() > head.version().max(known_before),
-        Err(refusal) => *refusal != Refusal::NoLeader,
+    let is_current = |snapshot: &Snapshot| {
+        let Proof { ticket: own_ticket, replaced } = snapshot.proof;
+        snapshot.head == head || own_ticket > ticket || replaced == Some((head.version(), head.end))
     };
-    if published.borrow().is_err() || !has_head(&published.borrow()) {
-        // Versions go back only if the store has lost writes.
-        shared.note_version(if head.version() > known_before { head.version() } else { Shared::UNKNOWN });
-    }
-    shared.in_time(async { published.wait_for(has_head).await.ok().map(|published| published.clone()) }).await
+    let catch_up = async {
+        let mut published = shared.published.subscribe();
+        loop {
+            let known = published.borrow_and_update().clone();
+            if known.as_deref().is_ok_and(is_current) {
+                return Some(known);
+            }
+            // The writer may be about to publish this version, and then needn't read it.
+            let is_behind = known.as_ref().map_or(0, |known| known.head.version()) < head.version();
+            shared.note_version(if is_behind { head.version() } else { Shared::UNKNOWN });
+            if known.as_ref().is_err_and(|refusal| *refusal != Refusal::NoLeader) {
+                return Some(known);
+            }
+            drop(known);
+            published.changed().await.ok()?;
+        }
+    };
+    shared.in_time(catch_up).await
 }
 
-/// Reads the head while the store reports no changes of it. The watch may have missed one, or the store may be gone.
+/// Reads the head now and then. The watch may have missed a change, or the store may be gone.
 pub(super) async fn poll_head(shared: Arc<Shared>) {
-    let mut silent_polls = 0;
+    let silence = || shared.heard_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
     loop {
-        match timeout(POLL_EVERY, shared.heard.notified()).await {
-            Ok(()) => {}
-            Err(_) if silent_polls + 1 < IDLE_POLLS && !shared.is_outage_awaited() => {
-                silent_polls += 1;
-                continue;
-            }
-            Err(_) => poll(&shared).await,
+        let began = Instant::now();
+        sleep(POLL_EVERY).await;
+        while began.elapsed() < IDLE_POLL_EVERY && !(shared.is_outage_awaited() && silence() >= POLL_EVERY) {
+            sleep(POLL_EVERY.checked_sub(silence()).unwrap_or(POLL_EVERY).max(RETRY_PAUSE)).await;
         }
-        silent_polls = 0;
+        poll(&shared).await;
     }
 }
 

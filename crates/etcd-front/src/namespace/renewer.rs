@@ -3,7 +3,7 @@
 //! etcd's clients give up a lease if its renewal isn't answered in time. The renewer follows only the leases in the log, which is
 //! quick, and doesn't wait in line. Its commits don't void a long evaluation: see [`Draft::rebase`].
 
-use super::shared::{Shared, Snapshot};
+use super::shared::{Proof, Shared, Snapshot};
 use super::writer::LOSSES_MAX;
 use crate::machine::{Draft, Replay, State};
 use crate::refusal::Refusal;
@@ -25,8 +25,14 @@ pub(crate) struct Renewed {
     pub(crate) id: u64,
 }
 
-/// Lease IDs, and who waits for them.
-pub(super) type Renewal = (Arc<[i64]>, oneshot::Sender<Result<Renewed, Refusal>>);
+/// Whether the sender may still use the namespace.
+pub(crate) type Admits = Arc<dyn Fn(&Head) -> Result<(), Refusal> + Send + Sync>;
+
+pub(super) struct Renewal {
+    pub(super) ids: Arc<[i64]>,
+    pub(super) admits: Admits,
+    pub(super) caller: oneshot::Sender<Result<Renewed, Refusal>>,
+}
 
 /// Returns the TTLs.
 pub(super) fn renew(draft: &mut Draft, ids: &[i64]) -> Vec<i64> {
@@ -50,23 +56,27 @@ pub(super) async fn run(shared: Arc<Shared>, mut arriving: mpsc::UnboundedReceiv
 async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec<Renewal>) -> Result<(), Error> {
     let mut _turn = None;
     for losses in 1.. {
-        waiting.retain(|(_, caller)| !caller.is_closed());
+        waiting.retain(|renewal| !renewal.caller.is_closed());
         if waiting.is_empty() {
             break;
         }
-        let head = shared.log.head().await?;
+        let mut head = shared.log.head().await?;
+        // The writer refuses the others.
+        waiting.retain(|renewal| (renewal.admits)(&head).is_ok());
         let Some(state) = leases_at(shared, known.take(), &head).await? else {
             // The front has to load a checkpoint first, so its clients are better off at another one.
-            waiting.drain(..).for_each(|(_, caller)| drop(caller.send(Err(Refusal::NoLeader))));
+            waiting.drain(..).for_each(|renewal| drop(renewal.caller.send(Err(Refusal::NoLeader))));
             break;
         };
-        let mut draft = shared.draft(known.insert(Snapshot { head: head.clone(), state }));
-        let answers: Vec<_> = waiting.iter().map(|(ids, _)| renew(&mut draft, ids)).collect();
+        let mut draft = shared.draft(known.insert(Snapshot { head: head.clone(), state, proof: Proof::default() }));
+        let answers: Vec<_> = waiting.iter().map(|renewal| renew(&mut draft, &renewal.ids)).collect();
         let (id, revision) = (head.id, head.revision);
+        // It is still that of an earlier commit.
+        head.is_lease_left_vague = true;
         if draft.log.is_empty()
             || matches!(shared.log.swap(head, draft.log.into(), Precedence::First).await?, Swap::Done { .. })
         {
-            for ((_, caller), ttls_s) in waiting.drain(..).zip(answers) {
+            for (Renewal { caller, .. }, ttls_s) in waiting.drain(..).zip(answers) {
                 let _abandoned = caller.send(Ok(Renewed { ttls_s, revision, id }));
             }
         } else if losses == LOSSES_MAX {

@@ -1,7 +1,7 @@
 //! This front's state of a namespace: follows the log, appends to it, and publishes what is committed.
 
-use super::rest::Rest;
-use super::shared::{Outage, Shared, Snapshot};
+use super::lease_time::Sightings;
+use super::shared::{Outage, Proof, Shared, Snapshot};
 use super::upkeep::Upkeep;
 use crate::blocking;
 use crate::machine::{Draft, Replay, State};
@@ -15,6 +15,8 @@ use tokio::time::Instant;
 /// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
 const OUTAGE: Duration = Duration::from_secs(1);
 const RENEWAL_TIME: Duration = Duration::from_secs(2);
+/// The time of leases may stand still just before a deadline.
+const LOOK_PAUSE_MS: i64 = 20;
 /// How long watchers can still get the events before a compaction, unless memory is short.
 const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
 /// How many events are pruned between two commits, at least. That takes about a millisecond.
@@ -31,8 +33,6 @@ pub(super) struct Replica {
     known: Option<Arc<Snapshot>>,
     /// It was known, and is too far behind to be followed. [`Replica::load`] takes it.
     stale: Option<Arc<Snapshot>>,
-    /// What was known before the first load.
-    rest: Option<Rest>,
     /// The namespace's ID, and the last revision that this front has published.
     last: Option<(u64, i64)>,
     /// The log lacks revisions that this front has published.
@@ -53,12 +53,11 @@ pub(super) struct Committed {
 }
 
 impl Replica {
-    pub(super) fn new(shared: Arc<Shared>, rest: Option<Rest>) -> Replica {
+    pub(super) fn new(shared: Arc<Shared>) -> Replica {
         Replica {
             shared,
             known: None,
             stale: None,
-            rest,
             last: None,
             has_diverged: false,
             expires_after: Instant::now(),
@@ -85,8 +84,9 @@ impl Replica {
     /// When the next lease may be ended.
     pub(super) fn expires_at(&self) -> Instant {
         let deadline_ms = self.known.as_ref().and_then(|known| known.state.next_deadline_ms());
-        let left_ms = deadline_ms.map_or(i64::MAX, |ms| ms - self.shared.clock.now_ms());
-        (Instant::now() + Duration::from_millis(left_ms.clamp(0, 3_600_000).unsigned_abs())).max(self.expires_after)
+        let left_ms = deadline_ms.map_or(i64::MAX, |ms| ms - self.shared.now_ms());
+        let left_ms = if left_ms > 0 { left_ms.clamp(LOOK_PAUSE_MS, 3_600_000) } else { 0 };
+        (Instant::now() + Duration::from_millis(left_ms.unsigned_abs())).max(self.expires_after)
     }
 
     pub(super) fn note_failure(&mut self) {
@@ -100,7 +100,7 @@ impl Replica {
         let is_busy = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
         let is_busy = is_busy && self.shared.published.borrow().is_ok();
         let compaction = self.known.as_ref().and_then(|known| known.head.compactions(&known.state).next());
-        let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(tls::now_s()).min(3600));
+        let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(self.shared.log.calendar_s()).min(3600));
         let compacts_at = (Instant::now() + Duration::from_secs(compacts_in_s.unwrap_or(0))).max(self.expires_after);
         let newer_head = self.newer_head();
         tokio::select! {
@@ -144,23 +144,27 @@ impl Replica {
         precedence: Precedence,
     ) -> Result<Option<Committed>, Error> {
         let (shared, mut head, state) = (self.shared.clone(), before.clone(), draft.state.clone());
-        head.describe(&state, shared.clock.now_ms());
+        let (now_ms, (is_vague, note_commit)) = (shared.now_ms(), shared.lasting.leases.is_vague(&state));
+        head.describe(&state, now_ms);
+        head.is_lease_left_vague = is_vague;
         head.cluster = shared.log.cluster();
         head.checkpoint = self.upkeep.offer(before).unwrap_or(before.checkpoint);
+        let proof = Proof { ticket: shared.ticket(), replaced: Some((before.version(), before.end)) };
         let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
         let Swap::Done { head, is_contended } = self.call(swap).await? else {
             shared.note_version(Shared::UNKNOWN);
             return Ok(None);
         };
         shared.set_outage(Outage::CutOff, false);
-        let snapshot = self.publish(*head, state);
-        self.upkeep.committed(&shared.log, &snapshot.head, &snapshot.state, before);
+        note_commit();
+        let snapshot = self.publish(*head, state, proof);
+        self.upkeep.committed(&shared.log, &snapshot, before, now_ms);
         Ok(Some(Committed { snapshot, is_contended }))
     }
 
     async fn call<T>(&mut self, call: impl Future<Output = T>) -> T {
         let began = Instant::now();
-        let outcome = self.shared.clock.skip(call).await;
+        let outcome = self.shared.lasting.leases.skip(call).await;
         if began.elapsed() > OUTAGE {
             self.expires_after = Instant::now() + RENEWAL_TIME;
         }
@@ -179,18 +183,30 @@ impl Replica {
         self.tell_outcome(caught_up)
     }
 
+    async fn read_head(&mut self) -> Result<(Head, Proof), Error> {
+        let shared = self.shared.clone();
+        shared.seen.send_replace(0);
+        let (ticket, head) = (shared.ticket(), self.call(shared.log.head()).await);
+        if matches!(head, Ok(_) | Err(Error::Missing(_))) {
+            let valid = head.as_ref().ok().and_then(|head| head.credentials.as_deref()).unwrap_or_default();
+            if shared.credentials.borrow().as_deref() != Some(valid) {
+                shared.credentials.send_replace(Some(valid.to_vec()));
+            }
+        }
+        Ok((head?, Proof { ticket, replaced: None }))
+    }
+
     async fn follow_log(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
         let (shared, Some(known)) = (self.shared.clone(), self.known.clone()) else { return Ok(None) };
-        shared.seen.send_replace(0);
-        let head = self.call(shared.log.head()).await?;
+        let (head, proof) = self.read_head().await?;
         let is_same = head.id == known.head.id && !self.is_restored(&head);
         let is_near = head.end.bytes_after(known.head.end) <= SHORT_LAG_BYTES.max(head.used_bytes / 2);
-        let fits = head.used_bytes <= known.head.used_bytes.max(shared.memory.bytes_max());
+        let fits = head.used_bytes <= known.head.used_bytes.max(shared.lasting.memory.bytes_max());
         if !(is_same && is_near && fits) {
             return Ok(None);
         }
-        let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, &head, shared.clock.now_ms());
-        Ok(self.call(replay).await?.ok().map(|state| self.publish(head, state)))
+        let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, &head, shared.now_ms());
+        Ok(self.call(replay).await?.ok().map(|state| self.publish(head, state, proof)))
     }
 
     /// Reads the namespace while no state is published.
@@ -199,7 +215,7 @@ impl Replica {
         let loaded = shared.or_outage(Outage::Behind, Box::pin(self.read_head_and_state())).await;
         if loaded.is_err() {
             self.drop_stale().await;
-            shared.memory.set(0);
+            shared.lasting.memory.unload();
         }
         shared.is_reloading.send_if_modified(std::mem::take);
         self.tell_outcome(loaded)
@@ -229,14 +245,19 @@ impl Replica {
         let (shared, mut incomplete) = (self.shared.clone(), None);
         let damaged = |why| Error::Damaged(shared.log.name().clone(), why);
         loop {
-            shared.seen.send_replace(0);
-            let head = self.call(shared.log.head()).await?;
-            if head.used_bytes > shared.memory.bytes_max() {
+            let sightings = shared.lasting.leases.sightings();
+            let (head, proof) = self.read_head().await?;
+            let mut sightings = sightings.up_to(&head);
+            if head.used_bytes > shared.lasting.memory.bytes_max() {
                 return Err(Error::TooLarge(shared.log.name().clone()));
             }
-            shared.memory.set(head.used_bytes);
-            let mut state = match self.read_state(&head).await? {
-                Ok(state) => state,
+            shared.lasting.memory.set(head.used_bytes);
+            let state = match self.read_state(&head, &mut sightings).await? {
+                Ok(state) if shared.lasting.leases.confirm(&sightings) => state,
+                Ok(misdated) => {
+                    blocking::run(move || drop(misdated)).await;
+                    continue;
+                }
                 // A newer checkpoint may have replaced this one meanwhile.
                 Err(Gap::Missing) if incomplete.replace(head.checkpoint) != Some(head.checkpoint) => continue,
                 Err(Gap::Missing) => return Err(damaged("a part is missing")),
@@ -244,10 +265,7 @@ impl Replica {
             };
             self.has_diverged |= self.last.is_some_and(|(id, revision)| id == head.id && state.revision < revision);
             if !self.is_restored(&head) && !self.has_diverged {
-                if let Some(rest) = self.rest.take().filter(|rest| rest.is_at(&head)) {
-                    rest.age(&mut state, shared.clock.now_ms());
-                }
-                self.publish(head, state);
+                self.publish(head, state, proof);
                 return Ok(());
             }
             if self.jump(&head, state).await? {
@@ -256,7 +274,7 @@ impl Replica {
         }
     }
 
-    async fn read_state(&mut self, head: &Head) -> Result<Result<State, Gap>, Error> {
+    async fn read_state(&mut self, head: &Head, sightings: &mut Sightings) -> Result<Result<State, Gap>, Error> {
         let (shared, is_same) = (self.shared.clone(), self.last.is_some_and(|(id, _)| id == head.id));
         if !is_same {
             (self.has_diverged, self.forgets) = (false, None);
@@ -264,7 +282,7 @@ impl Replica {
         let stale = self.stale.as_ref().filter(|_| is_same).map(|it| (Replay::pruning(it.state.clone()), it.head.end));
         self.drop_stale().await;
         if let Some((replay, from)) = stale {
-            match self.call(shared.log.replay(replay, from, head, shared.clock.now_ms())).await? {
+            match self.call(shared.log.replay(replay, from, head, shared.now_ms())).await? {
                 Ok(state) => return Ok(Ok(state)),
                 Err(gap) => self.has_diverged |= gap == Gap::Mismatch,
             }
@@ -273,7 +291,8 @@ impl Replica {
             tracing::warn!(namespace = %shared.log.name(), "has fallen behind a checkpoint, and loads the namespace again");
             shared.is_reloading.send_replace(true);
         }
-        self.call(shared.log.load(head, shared.clock.now_ms())).await
+        let now_ms = shared.now_ms();
+        self.call(shared.log.load(head, |place| sightings.date(place).unwrap_or(now_ms))).await
     }
 
     /// P36 (etcd namespaces): after a restore or a loss of data, clients know revisions that the log lacks. None may be used again.
@@ -281,7 +300,7 @@ impl Replica {
     async fn jump(&mut self, head: &Head, state: State) -> Result<bool, Error> {
         let published = self.last.map_or(0, |(_, revision)| revision);
         let revision = self.shared.log.unused_revision_after(state.revision.max(head.revision).max(published));
-        let mut draft = Draft::new(state, head.settings.quota_bytes, 0);
+        let mut draft = Draft::new(state, head.settings.quota_bytes, self.shared.now_ms());
         draft.jump_to(revision);
         let jumped = self.commit(head, &draft, Precedence::First).await?;
         if jumped.is_some() {
@@ -291,17 +310,18 @@ impl Replica {
         Ok(jumped.is_some())
     }
 
-    fn publish(&mut self, head: Head, state: State) -> Arc<Snapshot> {
+    fn publish(&mut self, head: Head, state: State, proof: Proof) -> Arc<Snapshot> {
+        self.shared.lasting.leases.publish(&head, &state);
         self.last = Some((head.id, state.revision));
-        self.shared.memory.set(state.bytes());
+        self.shared.lasting.memory.set(state.bytes());
         let lingering_bytes = state.keys.lingering_bytes();
-        if lingering_bytes > 0 && state.bytes() + lingering_bytes > self.shared.memory.room_bytes() {
+        if lingering_bytes > 0 && state.bytes() + lingering_bytes > self.shared.lasting.memory.room_bytes() {
             self.forgets = Some((Instant::now(), state.keys.compacted()));
         } else if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
             self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
         }
         self.upkeep.follow(&self.shared.log, &head);
-        let snapshot = Arc::new(Snapshot { head, state });
+        let snapshot = Arc::new(Snapshot { head, state, proof });
         if let Some(old) = self.known.replace(snapshot.clone())
             && old.state.keys.serial().abs_diff(snapshot.state.keys.serial()) > QUICKLY_FREED_VERSIONS
         {
@@ -322,7 +342,7 @@ impl Replica {
         if due.is_none() && !known.state.keys.needs_pruning() {
             return;
         }
-        let (head, mut state) = (known.head.clone(), known.state.clone());
+        let (head, mut state, proof) = (known.head.clone(), known.state.clone(), known.proof);
         let events_max = (PRUNED_EVENTS_MIN + 2 * written).min(64 * PRUNED_EVENTS_MIN);
         let prune = move || {
             due.into_iter().for_each(|(_, revision)| state.keys.forget_events(revision));
@@ -330,6 +350,6 @@ impl Replica {
             state
         };
         let state = blocking::run(prune).await;
-        self.publish(head, state);
+        self.publish(head, state, proof);
     }
 }

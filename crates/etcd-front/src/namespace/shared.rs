@@ -1,15 +1,16 @@
 //! What the tasks of a namespace share.
 
-use super::lease_clock::LeaseClock;
+use super::lease_time::LeaseTime;
 use super::memory::Claim;
 use crate::machine::{Draft, State};
 use crate::refusal::Refusal;
-use crate::storage::{Error, Head, Log};
+use crate::storage::{Credential, Error, Head, Log, Position};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 use types::ErrorCode;
 
 /// How long a request may wait. It is the same in etcd.
@@ -28,6 +29,23 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(3);
 pub(crate) struct Snapshot {
     pub(crate) head: Head,
     pub(crate) state: State,
+    pub(super) proof: Proof,
+}
+
+/// P49 (revoked): shows how new a snapshot is. A higher version doesn't, because it may belong to writes that the store has lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Proof {
+    /// The [`Shared::ticket`] from before the call that has read or written its head.
+    pub(super) ticket: u64,
+    /// If this front has committed it: the version and the end of the head that it has replaced.
+    pub(super) replaced: Option<(u64, Position)>,
+}
+
+/// What a front keeps of a namespace while that is not in its memory.
+#[derive(Debug)]
+pub(crate) struct Lasting {
+    pub(crate) memory: Claim,
+    pub(crate) leases: LeaseTime,
 }
 
 /// The newest snapshot, or why the front can't follow the log. That is [`Refusal::NoLeader`] only while it loads it.
@@ -45,13 +63,15 @@ pub(super) enum Outage {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) log: Log,
-    pub(super) memory: Claim,
-    pub(super) clock: LeaseClock,
+    pub(super) lasting: Arc<Lasting>,
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
     pub(super) seen: watch::Sender<u64>,
-    /// Rings when the store reports a head.
-    pub(super) heard: Notify,
+    /// When the store has last reported a head.
+    pub(super) heard_at: Mutex<Instant>,
+    /// Those in the last head that the writer has read.
+    pub(super) credentials: watch::Sender<Option<Vec<Credential>>>,
+    tickets: AtomicU64,
     /// The front has fallen behind a checkpoint, and the namespace is large.
     pub(super) is_reloading: watch::Sender<bool>,
     /// One bit for each kind.
@@ -62,10 +82,20 @@ impl Shared {
     /// As a version that was seen: it makes the writer read the head in any case.
     pub(super) const UNKNOWN: u64 = u64::MAX;
 
-    pub(super) fn new(log: Log, memory: Claim) -> Shared {
+    pub(super) fn new(log: Log, lasting: Arc<Lasting>) -> Shared {
         let (published, seen) = (watch::Sender::new(Err(Refusal::NoLeader)), watch::Sender::new(Shared::UNKNOWN));
         let (is_reloading, outages) = (watch::Sender::new(false), watch::Sender::new(0));
-        Shared { log, memory, clock: LeaseClock::new(), published, seen, heard: Notify::new(), is_reloading, outages }
+        let (heard_at, credentials, tickets) = (Instant::now().into(), watch::Sender::new(None), AtomicU64::new(1));
+        Shared { log, lasting, published, seen, heard_at, credentials, tickets, is_reloading, outages }
+    }
+
+    /// Each one is higher than all before.
+    pub(super) fn ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, SeqCst)
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        self.lasting.leases.now_ms()
     }
 
     pub(super) fn note_version(&self, version: u64) {
@@ -73,8 +103,8 @@ impl Shared {
     }
 
     pub(super) fn draft(&self, snapshot: &Snapshot) -> Draft {
-        let room_bytes = snapshot.head.settings.quota_bytes.min(self.memory.room_bytes());
-        Draft::new(snapshot.state.clone(), room_bytes, self.clock.now_ms())
+        let room_bytes = snapshot.head.settings.quota_bytes.min(self.lasting.memory.room_bytes());
+        Draft::new(snapshot.state.clone(), room_bytes, self.now_ms())
     }
 
     pub(super) fn set_outage(&self, outage: Outage, holds: bool) {

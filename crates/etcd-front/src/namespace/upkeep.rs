@@ -1,6 +1,6 @@
 //! Keeps a namespace's log short: writes checkpoints, and deletes what they replace.
 
-use crate::machine::State;
+use super::shared::Snapshot;
 use crate::storage::{Checkpoint, Head, Log};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -47,12 +47,18 @@ impl Upkeep {
 
     /// Call it after an own commit. Only the front whose commit has made the log too long writes a checkpoint. If it fails, the
     /// next attempt comes when the log has grown by as much again.
-    pub(super) fn committed(&mut self, log: &Log, head: &Head, state: &State, before: &Head) {
+    pub(super) fn committed(
+        &mut self,
+        log: &Log,
+        Snapshot { head, state, .. }: &Snapshot,
+        before: &Head,
+        began_ms: i64,
+    ) {
         let excess_before = if before.checkpoint == head.checkpoint { before.excess() } else { 0 };
         if head.excess() > excess_before && self.saving.is_empty() && self.saved.is_none() {
             let (log, id, at, state) = (log.clone(), head.id, head.end, state.clone());
             self.saving.spawn(async move {
-                let saved = log.save(id, at, state).await;
+                let saved = log.save(id, at, state, Some(began_ms)).await;
                 saved
                     .inspect_err(|error| tracing::warn!(namespace = %log.name(), %error, "a checkpoint has failed"))
                     .ok()

@@ -5,12 +5,11 @@
 
 use super::job::Job;
 use super::replica::{Committed, Replica};
-use super::rest::Rest;
 use super::shared::{Published, Shared, Snapshot};
 use crate::blocking;
 use crate::machine::Draft;
 use crate::refusal::Refusal;
-use crate::storage::{Error, Precedence};
+use crate::storage::{Error, Head, Precedence};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -46,8 +45,8 @@ struct Batch {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>, rest: Option<Rest>) -> Writer {
-        let replica = Replica::new(shared.clone(), rest);
+    pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>) -> Writer {
+        let replica = Replica::new(shared.clone());
         Writer { shared, replica, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
     }
 
@@ -151,7 +150,8 @@ impl Writer {
     /// Returns the new state if a writer that doesn't wait in line has made the evaluation void. The jobs also stay if
     /// the namespace has to be loaded again.
     async fn attempt_in_turn(&mut self, mut known: Arc<Snapshot>) -> Result<Option<Arc<Snapshot>>, Error> {
-        let settings = known.head.settings;
+        let terms = |head: &Head| (head.settings, head.credentials.clone());
+        let judged_by = terms(&known.head);
         let evaluation = self.evaluate(&known, self.shared.draft(&known));
         let (Batch { mut draft, count }, jobs) = self.replica.follow_during(evaluation).await;
         self.jobs = jobs;
@@ -166,7 +166,7 @@ impl Writer {
             };
             let Some(newest) = newest else { return Ok(None) };
             known = newest;
-            if known.head.settings != settings || !draft.rebase(&known.state, self.shared.clock.now_ms()) {
+            if terms(&known.head) != judged_by || !draft.rebase(&known.state, self.shared.now_ms()) {
                 return Ok(Some(known));
             }
             if let Some(committed) = self.replica.commit(&known.head, &draft, Precedence::First).await? {
@@ -179,18 +179,18 @@ impl Writer {
     /// Takes the jobs to another thread, and gives them back with the batch.
     fn evaluate(
         &mut self,
-        known: &Snapshot,
+        known: &Arc<Snapshot>,
         mut draft: Draft,
     ) -> impl Future<Output = (Batch, Vec<Box<dyn Job>>)> + use<> {
         self.jobs.retain(|job| !job.is_abandoned());
         let (mut jobs, kept) = (std::mem::take(&mut self.jobs), known.head.settings.keep_revisions);
-        let now_s = tls::now_s();
+        let (known, now_s) = (known.clone(), self.shared.log.calendar_s());
         let aged = known.head.compactions(&known.state).filter(|(due_s, _)| *due_s <= now_s).last();
         let expires = self.replica.expires_at() <= Instant::now();
         blocking::run_if(expires || !jobs.is_empty(), move || {
             let mut count = 0;
             while count < jobs.len() && !draft.is_complete() {
-                jobs[count].evaluate(&mut draft);
+                jobs[count].evaluate(&mut draft, &known.head);
                 count += usize::from(!draft.has_met_long_work());
             }
             if expires {

@@ -1,40 +1,29 @@
 //! A whole front: its ports, and the namespaces behind them.
 
-use super::access::Access;
-use super::files::Files;
-use super::hosted::Hosted;
-use super::logins::Logins;
-use super::members::Members;
-use super::service::{Common, Service};
-use super::talk::HANDSHAKE_MAX;
-use super::tenants::TenantsPort;
-use super::{json, metrics, port, report};
-use crate::namespace::{Memory, STORE_TIMEOUT};
-use crate::storage::{Error, Name, Namespaces};
+use super::hosting::interior::{Duties, Interior, insist};
+use super::hosting::report;
+use super::limits::files::Files;
+use super::services::members::Members;
+use super::transport::tenants::TenantsPort;
+use super::transport::{operators, port};
+use crate::namespace::STORE_TIMEOUT;
+use crate::storage::Name;
 use client::{Client, Leaders, Options, Reporter};
-use daemon::{Exit, Failure};
+use daemon::Failure;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::{CertificateFiles, FileAcceptor};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use types::ErrorCode;
 use types::health::{Program, Task};
 
 /// How long the end waits for the viewleaders to take the last report.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
-const SCRAPES_MAX: usize = 16;
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Where a namespace is served.
 #[derive(Clone, Debug)]
@@ -80,7 +69,7 @@ pub struct Front {
     advertise: Vec<String>,
     own_files: Option<(PathBuf, PathBuf)>,
     tls: Option<Arc<FileAcceptor>>,
-    memory: Memory,
+    memory_bytes: Option<u64>,
 }
 
 impl Front {
@@ -114,8 +103,15 @@ impl Front {
         if let Some(address) = config.metrics {
             metrics = Some(daemon::listen::bind(&address, "--metrics", true).await?.0);
         }
-        let memory = Memory::new(config.memory_bytes, listeners.len(), tenants.is_some());
-        Ok(Front { listeners, tenants, metrics, advertise: config.advertise, own_files, tls, memory })
+        Ok(Front {
+            listeners,
+            tenants,
+            metrics,
+            advertise: config.advertise,
+            own_files,
+            tls,
+            memory_bytes: config.memory_bytes,
+        })
     }
 
     /// Where the namespaces are served, in the order of [`Config::ports`].
@@ -136,8 +132,13 @@ impl Front {
     /// # Errors
     /// If the cluster refuses the front.
     pub async fn serve(self, leaders: Leaders, stop: impl Future<Output = ()>) -> Result<(), Failure> {
-        let (reporter, hosted) = (self.reporter(leaders.clone()), Arc::new(OnceLock::new()));
-        let files = Files::new(daemon::connections::files_max(), self.listeners.len(), self.tenants.is_some());
+        let (reporter, interior) = (self.reporter(leaders.clone()), Arc::new(OnceLock::new()));
+        let files = Files::new(
+            daemon::connections::files_max(),
+            self.memory_bytes,
+            self.listeners.len(),
+            self.tenants.is_some(),
+        );
         let (mut ports, mut names, mut opens) = (JoinSet::new(), Vec::new(), Vec::new());
         for (namespace, listener, address) in self.listeners {
             tracing::info!(%namespace, %address, "listening");
@@ -149,50 +150,39 @@ impl Front {
             );
         }
         if let Some(listener) = self.metrics {
-            ports.spawn(serve_operators(listener, hosted.clone()));
+            ports.spawn(operators::serve(listener, interior.clone()));
         }
-        let ((access, follow_users), logins) = (Access::new(leaders.clone()), Arc::new(Logins::new()));
         let run = async {
             let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
-            let namespaces = Namespaces::new(insist(connect).await?);
-            let common = Common::new(self.memory, access.clone(), logins.clone());
             let unload_after = self.tenants.as_ref().map(|(port, ..)| port.unload_after);
-            let hosted = hosted.get_or_init(|| Arc::new(Hosted::new(namespaces.clone(), common, unload_after)));
+            let duties = Duties { with_ports: names.clone(), unload_after, memory_bytes: self.memory_bytes };
+            let (new, upkeep) = Interior::new(insist(connect).await?.into(), duties);
+            let interior = interior.get_or_init(|| new);
             let starts = names.iter().zip(&opens).map(async |(name, open)| {
-                let service = load(&namespaces, hosted, name).await?;
-                access.knows_users().await;
-                open.send_replace(Some(service));
+                open.send_replace(Some(interior.open(name).await?));
                 Ok::<_, Failure>(())
             });
             let serve_tenants = async {
                 let Some((Tenants { advertise, .. }, listener, address)) = self.tenants else { return Ok(()) };
                 tracing::info!(%address, "listening for tenants");
                 let (members, hosts) = (Arc::new(Members::new(&advertise, address)), hosts(&advertise, address));
-                let port = TenantsPort {
-                    hosted: hosted.clone(),
-                    access: access.clone(),
-                    files,
-                    members,
-                    own: self.own_files,
-                    hosts,
-                };
-                Err::<(), _>(port.serve(listener, logins.subscribe()).await)
+                let port = TenantsPort { interior: interior.clone(), files, members, own: self.own_files, hosts };
+                Err::<(), _>(port.serve(listener, interior.logins.subscribe()).await)
             };
-            let upkeep = async {
-                Ok(tokio::join!(
-                    hosted.follow(&names),
-                    hosted.look_after_tenants(),
-                    logins.follow_authority(&namespaces)
-                ))
-            };
+            let upkeep = async { Err::<(), _>(upkeep.await) };
             tokio::try_join!(starts.collect::<FuturesUnordered<_>>().try_collect::<()>(), serve_tenants, upkeep)
         };
         let tasks = || -> Vec<Task> {
-            let mut tasks = hosted.get().map(|hosted| hosted.tasks()).unwrap_or_default();
+            let mut tasks = interior.get().map(|interior| interior.tasks()).unwrap_or_default();
             let waiting =
                 names.iter().map(report::loading).filter(|new| tasks.iter().all(|task| task.name != new.name));
             tasks.extend(waiting.collect::<Vec<_>>());
             tasks
+        };
+        let troubles = || {
+            let mut troubles = daemon::logging::troubles();
+            troubles.extend(interior.get().into_iter().flat_map(|interior| interior.troubles()));
+            troubles
         };
         tokio::select! {
             () = stop => {
@@ -200,10 +190,7 @@ impl Front {
                 let _unheard = tokio::time::timeout(LEAVING_MAX, reporter.clone().leave(tasks())).await;
                 Ok(())
             }
-            never = reporter.keep_reporting(|| (tasks(), daemon::logging::troubles())) => match never {},
-            why = follow_users => {
-                Err(Failure::new(Exit::Denied, format!("the cluster no longer accepts this front: {why}; start it with a valid token")))
-            }
+            never = reporter.keep_reporting(|| (tasks(), troubles())) => match never {},
             Err(failure) = Box::pin(run) => Err(failure),
             Some(ended) = ports.join_next() => ended.map_err(|error| Failure::bug(error.to_string())),
         }
@@ -225,56 +212,4 @@ fn hosts(advertised: &[String], address: SocketAddr) -> Vec<String> {
     let own = [public_address(advertised, address), "localhost".to_owned(), "127.0.0.1".to_owned()];
     let all = advertised.iter().chain(&own).map(|entry| Members::host_of(entry).to_owned());
     all.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
-}
-
-async fn serve_operators(listener: TcpListener, hosted: Arc<OnceLock<Arc<Hosted>>>) {
-    let mut open = std::collections::VecDeque::<tokio::task::JoinHandle<_>>::new();
-    loop {
-        let (socket, hosted) = (port::accept(&listener).await, hosted.clone());
-        let answer = service_fn(move |request| {
-            let metrics = hosted.get().map(|hosted| || metrics::render(&hosted.shown()));
-            std::future::ready(Ok::<_, Infallible>(json::for_operator(request, metrics)))
-        });
-        let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
-        open.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE_MAX, serving)));
-        open.retain(|connection| !connection.is_finished());
-        open.drain(..open.len().saturating_sub(SCRAPES_MAX)).for_each(|oldest| oldest.abort());
-    }
-}
-
-async fn load(namespaces: &Namespaces, hosted: &Hosted, name: &Name) -> Result<Arc<Service>, Failure> {
-    let create = || async {
-        match namespaces.ensure(name).await {
-            Err(Error::Store(error)) => Err(error),
-            // A namespace that can't be read tells its clients why.
-            created => Ok(created.unwrap_or(false)),
-        }
-    };
-    if insist(create).await? {
-        tracing::info!(namespace = %name, "created the namespace");
-    }
-    let service = hosted.pin(name);
-    service.namespace.loaded().await;
-    Ok(service)
-}
-
-/// Repeats a call until the cluster answers.
-async fn insist<T, F: Future<Output = Result<T, client::Error>>>(call: impl Fn() -> F) -> Result<T, Failure> {
-    let mut has_warned = false;
-    loop {
-        match call().await {
-            Ok(answer) => return Ok(answer),
-            Err(error @ client::Error::NotDone { code: ErrorCode::Refused, .. }) => {
-                return Err(Failure::new(Exit::Denied, error.to_string()));
-            }
-            Err(error @ (client::Error::Usage(_) | client::Error::NotAServer { .. })) => {
-                return Err(Failure::usage(error.to_string()));
-            }
-            Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::warn!(%error, "waiting for the cluster");
-            }
-            Err(_) => {}
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
 }

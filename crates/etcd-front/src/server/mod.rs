@@ -1,35 +1,21 @@
-//! The ports of a front, with gRPC and JSON. A port serves one namespace, or all tenants.
+//! The ports of a front, with gRPC and JSON. A port serves one namespace, or all tenants. Each folder uses only those below it.
 //!
 //! ```text
-//! front ──► port ─────┬──► talk ──► grpc ──┬──► service ──► namespace
-//!       ├──► tenants ──┘        └──► json ──┘       ├── access, logins, users
-//!       └──► hosted: which namespaces are in memory └── limits, throttle, counters, pieces, watch_stream
+//! front        the process
+//! transport    sockets, TLS, gRPC and JSON
+//! hosting      which namespaces are in memory
+//! services     carries out the calls of one namespace
+//! admission    who may do what
+//! limits       what one namespace may take of the front
 //! ```
 
-mod access;
-mod authority;
-mod call;
-mod connection;
-mod counters;
-mod files;
+mod admission;
 mod front;
-mod grpc;
-mod hosted;
-mod json;
-mod json_requests;
+mod hosting;
 mod limits;
-mod logins;
-mod members;
-mod metrics;
-mod pieces;
-mod port;
-mod report;
-mod service;
-mod snapshots;
-mod talk;
-mod tenants;
-mod throttle;
-mod users;
-mod watch_stream;
+mod services;
+mod transport;
 
 pub use front::{Config, Front, Port, Tenants};
+pub use hosting::interior::{Duties, Interior};
+pub use transport::in_process::Session;

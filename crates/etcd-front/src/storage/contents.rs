@@ -18,7 +18,26 @@ use types::Seq;
 
 /// Keys with their history, leases, users and roles.
 #[derive(Clone, Debug, Default)]
-pub struct Contents(pub(crate) State);
+pub struct Contents {
+    state: State,
+    /// If they come from a backup: their namespace, and its [`Head::owner`].
+    source: Option<(Name, u64)>,
+}
+
+/// P48 (owners): who may get the contents of a backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recipient {
+    /// The tenant that they come from, or a namespace that is nobody's yet.
+    Owner,
+    /// The operator has allowed that.
+    AnyTenant,
+}
+
+impl From<State> for Contents {
+    fn from(state: State) -> Contents {
+        Contents { state, source: None }
+    }
+}
 
 impl Contents {
     /// Reads a file that `etcdctl snapshot save` has written.
@@ -29,26 +48,51 @@ impl Contents {
         let opened =
             File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))).map_err(|error| error.to_string());
         let state = opened.and_then(|(bytes, file)| read_snapshot(&file, bytes, quota_bytes));
-        state.map(Contents).map_err(|why| Error::Source { url: path.display().to_string(), why })
+        state.map(Contents::from).map_err(|why| Error::Source { url: path.display().to_string(), why })
     }
 
     /// The keys that exist, with their values, in order.
     pub fn keys(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        self.0.present().map(|version| (&version.key, &version.value))
+        self.state.present().map(|version| (&version.key, &version.value))
     }
 
     pub fn leases(&self) -> usize {
-        self.0.deadlines_ms().count()
+        self.state.deadlines_ms().count()
     }
 
     /// Whether both have the same users and roles.
     pub fn has_accounts_of(&self, other: &Contents) -> bool {
-        let (own, other) = (&self.0.accounts, &other.0.accounts);
+        let (own, other) = (&self.state.accounts, &other.state.accounts);
         (own.is_enabled, &own.users, &own.roles) == (other.is_enabled, &other.users, &other.roles)
+    }
+
+    /// A copy under another name is a namespace of its own.
+    fn owner_as(&self, name: &Name) -> Option<u64> {
+        self.source.as_ref().filter(|(source, _)| source == name).map(|(_, owner)| *owner)
+    }
+
+    fn check_recipient(&self, name: &Name, head: &Head, recipient: Recipient) -> Result<(), Error> {
+        let is_foreign = self.source.is_some() && self.owner_as(name) != Some(head.owner()) && !is_vacant(head);
+        if is_foreign && recipient == Recipient::Owner { Err(Error::OtherTenant(name.clone())) } else { Ok(()) }
     }
 }
 
+fn is_vacant(head: &Head) -> bool {
+    head.used_bytes == 0 && head.credentials.is_none()
+}
+
 impl Namespaces {
+    /// Tells beforehand whether [`Namespaces::fill`] or [`Namespaces::rewind`] would refuse the recipient.
+    ///
+    /// # Errors
+    /// [`Error::OtherTenant`], and those of its head.
+    pub async fn check_recipient(&self, name: &Name, contents: &Contents, recipient: Recipient) -> Result<(), Error> {
+        match self.log(name).head().await {
+            Err(Error::Missing(_)) => Ok(()),
+            head => contents.check_recipient(name, &head?, recipient),
+        }
+    }
+
     /// A namespace and its settings, from the keys that a backup has of it. `None` if it didn't exist then.
     ///
     /// # Errors
@@ -73,7 +117,7 @@ impl Namespaces {
             },
         );
         let state = state.ok_or_else(|| Error::Damaged(name.clone(), "the backup lacks a part of it"))?;
-        Ok(Some((Contents(state), head.settings)))
+        Ok(Some((Contents { state, source: Some((name.clone(), head.owner())) }, head.settings)))
     }
 
     /// What a namespace contains now. `None` if its log can't be read.
@@ -84,8 +128,8 @@ impl Namespaces {
         let log = self.log(name);
         // A new checkpoint may replace the first one meanwhile.
         for _ in 0..3 {
-            if let Ok(state) = log.load(&log.head().await?, 0).await? {
-                return Ok(Some(Contents(state)));
+            if let Ok(state) = log.load(&log.head().await?, |_| 0).await? {
+                return Ok(Some(state.into()));
             }
         }
         Ok(None)
@@ -106,34 +150,45 @@ impl Namespaces {
     /// Gives a new or empty namespace these contents. They keep their revisions, unless the name has had some already.
     ///
     /// # Errors
-    /// [`Error::Exists`], [`Error::Store`]. The namespace is then still empty.
-    pub async fn fill(&self, name: &Name, Contents(mut state): Contents, settings: Settings) -> Result<Summary, Error> {
+    /// [`Error::Exists`], [`Error::OtherTenant`], [`Error::Store`]. The namespace is then still empty.
+    pub async fn fill(
+        &self,
+        name: &Name,
+        mut contents: Contents,
+        settings: Settings,
+        recipient: Recipient,
+    ) -> Result<Summary, Error> {
         // With its settings, in case that this is interrupted: a second run may rewind it, which keeps those that it has.
-        match self.create(name, settings).await {
+        match self.create_for(name, settings, contents.owner_as(name)).await {
             Ok(_) | Err(Error::Exists(_)) => {}
             Err(error) => return Err(error),
         }
         let head = self.log(name).head().await?;
         if head.revision > 1 {
             // P36 (etcd namespaces): no revision is used twice.
-            let after = self.log(name).unused_revision_after(head.revision.max(state.revision));
-            state = blocking::run(move || state.rewritten_after(after)).await;
+            let after = self.log(name).unused_revision_after(head.revision.max(contents.state.revision));
+            contents.state = blocking::run(move || contents.state.rewritten_after(after)).await;
         }
         let is_unchanged = |now: &Head| now.used_bytes == 0 && now.end == head.end;
-        self.install(name, &head, state, Some(settings), is_unchanged).await?.ok_or_else(|| Error::Exists(name.clone()))
+        self.install(name, &head, (&contents, recipient), Some(settings), is_unchanged)
+            .await?
+            .ok_or_else(|| Error::Exists(name.clone()))
     }
 
     /// Replaces the contents of a namespace, while fronts serve it. It keeps its ID, its settings and its credentials. All keys get
     /// revisions that are later than any before, so clients list again, and take each for new.
     ///
     /// # Errors
-    /// [`Error::Missing`], and those of its head.
-    pub async fn rewind(&self, name: &Name, contents: &Contents) -> Result<Summary, Error> {
+    /// [`Error::Missing`], [`Error::OtherTenant`], and those of its head.
+    pub async fn rewind(&self, name: &Name, contents: &Contents, recipient: Recipient) -> Result<Summary, Error> {
         loop {
-            let (head, state) = (self.log(name).head().await?, contents.0.clone());
+            let (head, state) = (self.log(name).head().await?, contents.state.clone());
             let after = self.log(name).unused_revision_after(head.revision.max(state.revision));
             let state = blocking::run(move || state.rewritten_after(after)).await;
-            if let Some(summary) = self.install(name, &head, state, None, |now| now.revision < after).await? {
+            let rewritten = Contents { state, source: contents.source.clone() };
+            if let Some(summary) =
+                self.install(name, &head, (&rewritten, recipient), None, |now| now.revision < after).await?
+            {
                 return Ok(summary);
             }
         }
@@ -144,23 +199,28 @@ impl Namespaces {
         &self,
         name: &Name,
         before: &Head,
-        state: State,
+        (contents, recipient): (&Contents, Recipient),
         settings: Option<Settings>,
         acceptable: impl Fn(&Head) -> bool,
     ) -> Result<Option<Summary>, Error> {
         let log = self.log(name);
+        contents.check_recipient(name, before, recipient)?;
         if !acceptable(before) {
             return Ok(None);
         }
-        let checkpoint = log.save(before.id, before.end.far_after(), state.clone()).await?;
+        let checkpoint = log.save(before.id, before.end.far_after(), contents.state.clone(), None).await?;
         loop {
             let mut head = log.head().await?;
             if head.id != before.id || head.end.slot >= checkpoint.at.slot || !acceptable(&head) {
                 return Ok(None);
             }
+            contents.check_recipient(name, &head, recipient)?;
+            if is_vacant(&head) {
+                head.continues = contents.owner_as(name).or(head.continues);
+            }
             (head.end, head.checkpoint, head.cluster) = (checkpoint.at, checkpoint, log.cluster());
             head.settings = settings.unwrap_or(head.settings);
-            head.describe(&state, 0);
+            head.describe(&contents.state, 0);
             if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
                 let _until_the_next_checkpoint = log.collect_garbage(&head).await;
                 return Ok(Some(Summary::of(name, &head)));

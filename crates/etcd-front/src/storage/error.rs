@@ -23,6 +23,10 @@ pub enum Error {
         "the namespace {0} doesn't fit into this front's memory; give the front more --memory, or compact the namespace at another one"
     )]
     TooLarge(Name),
+    #[error(
+        "the namespace {0} belongs to another tenant than the one in the backup, and is unchanged; choose a new name with --as, or add --give-to-another-tenant"
+    )]
+    OtherTenant(Name),
     #[error("{0}")]
     Credentials(String),
     #[error("the tenants' authority can't be used: {0}; restore a backup, or see docs/tenants.md")]

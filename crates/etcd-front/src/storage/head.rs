@@ -123,7 +123,14 @@ pub(crate) struct Head {
     ages: Ages,
     /// How long the first lease had left. It only tells fronts when to load an idle namespace, so version 0.3 may drop it.
     #[serde(default)]
-    pub(crate) lease_left_s: u64,
+    lease_left_s: u64,
+    /// P50 (leases): a lease may have had less left. Earlier versions may drop this, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_lease_left_vague: bool,
+    /// P48 (owners): the ID of the namespace that this one continues, after it was removed and restored. If an earlier version drops
+    /// this, a rewind to that time needs the operator's word.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) continues: Option<u64>,
     /// The key as it was read or written.
     #[serde(skip)]
     pub(super) stored: Option<Found>,
@@ -144,6 +151,8 @@ impl Head {
             credentials: None,
             ages: Ages::default(),
             lease_left_s: NO_LEASE_S,
+            is_lease_left_vague: false,
+            continues: None,
             stored: None,
         }
     }
@@ -176,11 +185,21 @@ impl Head {
     /// Makes it the head of this state. `now_ms` is the time of its leases.
     pub(crate) fn describe(&mut self, state: &State, now_ms: i64) {
         (self.revision, self.used_bytes) = (state.revision, state.bytes());
-        let left_s = |deadline_ms: i64| ((deadline_ms - now_ms).max(0) / 1000).cast_unsigned().min(NO_LEASE_S);
+        let left_s = |deadline_ms: i64| ((deadline_ms - now_ms).max(0) / 1000).cast_unsigned().min(NO_LEASE_S - 1);
         self.lease_left_s = state.next_deadline_ms().map_or(NO_LEASE_S, left_s);
         if state.accounts.changes > 0 {
             self.format = FORMAT;
         }
+    }
+
+    /// `None` if it has no lease.
+    pub(crate) fn lease_left_ms(&self) -> Option<i64> {
+        (self.lease_left_s < NO_LEASE_S).then(|| self.lease_left_s.cast_signed() * 1000)
+    }
+
+    /// It is the same for all namespaces that one tenant has had under this name.
+    pub(super) fn owner(&self) -> u64 {
+        self.continues.unwrap_or(self.id)
     }
 
     /// The last step before it is stored.
@@ -206,7 +225,7 @@ impl Head {
         serde_json::to_vec(self).expect("a head has only numbers and text").into()
     }
 
-    /// The store's version of the key. It grows with every change.
+    /// The store's version of the key. P49 (revoked): it is only a hint, because a store that has lost writes uses versions again.
     pub(crate) fn version(&self) -> u64 {
         self.stored.as_ref().map_or(0, |stored| stored.version.0)
     }

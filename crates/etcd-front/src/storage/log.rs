@@ -5,15 +5,15 @@ use super::head::{Checkpoint, Head, Position};
 use super::name::{CONTENDED, HEAD, Name, TURNS};
 use super::revisions;
 use super::turns::Turn;
+use crate::blocking::FreedElsewhere;
 use crate::machine::{Change, Replay, State};
 use bytes::Bytes;
 use client::{Found, ScanOptions, WatchEvent};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::pin::pin;
 use store::{Items, Store};
-use tokio::sync::mpsc;
 use types::limits::VALUE_BYTES_MAX;
-use types::{Condition, OperationResult, Transaction, TransactionOperation};
+use types::{Condition, ErrorCode, OperationResult, PartitionId, Transaction, TransactionOperation};
 
 /// How many slots are read at once, and about how many bytes.
 const READS_MAX: u64 = 32;
@@ -72,6 +72,11 @@ impl Log {
         self.store.cluster().to_string()
     }
 
+    /// Seconds since 1970, by this machine.
+    pub(crate) fn calendar_s(&self) -> u64 {
+        self.store.calendar_ms() / 1000
+    }
+
     /// A number from 1 to 2^63 - 1, which fits every kind of ID.
     pub(crate) fn new_id(&self) -> u64 {
         (self.store.random() >> 1).max(1)
@@ -96,6 +101,19 @@ impl Log {
 
     pub(super) async fn stored_head(&self) -> Result<Option<Found>, Error> {
         Ok(self.store.get(self.key(HEAD).into()).await?)
+    }
+
+    /// The one that has its head.
+    pub(crate) fn partition(&self) -> PartitionId {
+        self.store.partitions().partition_of(self.key(HEAD).as_bytes())
+    }
+
+    /// Whether a majority of that partition answers, even if with a refusal.
+    pub(crate) async fn is_reachable(&self) -> bool {
+        matches!(
+            self.stored_head().await,
+            Ok(_) | Err(Error::Store(client::Error::NotDone { code: ErrorCode::Refused, .. }))
+        )
     }
 
     /// Also that of a removed namespace.
@@ -142,7 +160,7 @@ impl Log {
             head.end = head.end.after(piece);
             slots.push(put(self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
         }
-        head.complete(self.store.calendar_ms() / 1000);
+        head.complete(self.calendar_s());
         let value = head.encode();
         swap.then.push(put(self.key(HEAD), value.clone()));
         swap.then.push(TransactionOperation::Delete { key: self.key(CONTENDED).into() });
@@ -159,15 +177,19 @@ impl Log {
         }
     }
 
-    /// The state at the head, from its checkpoint and the log.
-    pub(crate) async fn load(&self, head: &Head, now_ms: i64) -> Result<Result<State, Gap>, Error> {
-        let prefix = self.checkpoint_prefix(head.id, &head.checkpoint);
+    /// The state at the head, from its checkpoint and the log. `date` gets each place, and tells when it was written at the latest.
+    pub(crate) async fn load(
+        &self,
+        head: &Head,
+        mut date: impl FnMut(Position) -> i64,
+    ) -> Result<Result<State, Gap>, Error> {
+        let Checkpoint { at, end: last_chunk, .. } = head.checkpoint;
+        let (prefix, saved_ms) = (self.checkpoint_prefix(head.id, &head.checkpoint), date(at));
         let chunks = |chunk| format!("{prefix}{chunk:08x}");
-        match self
-            .apply(Replay::new(State::default()), Position::default(), head.checkpoint.end, chunks, now_ms)
-            .await?
-        {
-            Ok(state) => self.replay(Replay::pruning(state), head.checkpoint.at, head, now_ms).await,
+        match self.apply(Replay::new(State::default()), Position::default(), last_chunk, chunks, |_| saved_ms).await? {
+            Ok(state) => {
+                self.apply(Replay::pruning(state), at, head.end, |slot| self.slot_key(head.id, slot), date).await
+            }
             gap => Ok(gap),
         }
     }
@@ -190,7 +212,7 @@ impl Log {
         head: &Head,
         now_ms: i64,
     ) -> Result<Result<State, Gap>, Error> {
-        self.apply(replay, from, head.end, |slot| self.slot_key(head.id, slot), now_ms).await
+        self.apply(replay, from, head.end, |slot| self.slot_key(head.id, slot), |_| now_ms).await
     }
 
     async fn apply(
@@ -199,7 +221,7 @@ impl Log {
         mut position: Position,
         end: Position,
         key_of: impl Fn(u64) -> String,
-        now_ms: i64,
+        mut date: impl FnMut(Position) -> i64,
     ) -> Result<Result<State, Gap>, Error> {
         let reads = stream::iter(position.slot + 1..=end.slot).map(|slot| self.store.get(key_of(slot).into()));
         let slot_bytes = end.bytes_after(position) / end.slot.saturating_sub(position.slot).max(1);
@@ -210,30 +232,36 @@ impl Log {
                 crate::blocking::run(move || drop(replay)).await;
                 return Ok(Err(Gap::Missing));
             };
-            position = pieces.iter().fold(position, |position, piece| position.after(&piece.value));
-            let feed = move || pieces.iter().try_for_each(|piece| replay.feed(&piece.value, now_ms)).map(|()| replay);
+            let mut dated = Vec::with_capacity(pieces.len());
+            for piece in pieces {
+                position = position.after(&piece.value);
+                dated.push((piece.value, date(position)));
+            }
+            let feed = move || dated.iter().try_for_each(|(piece, ms)| replay.feed(piece, *ms)).map(|()| replay);
             let Ok(fed) = crate::blocking::run(feed).await else { return Ok(Err(Gap::Mismatch)) };
             replay = fed;
         }
         Ok(replay.finish().filter(|_| position == end).ok_or(Gap::Mismatch))
     }
 
-    /// Stores the state at a place in the log. It counts once a head names it.
-    pub(crate) async fn save(&self, id: u64, at: Position, state: State) -> Result<Checkpoint, Error> {
-        let (sender, mut encoded) = mpsc::channel(1);
-        tokio::task::spawn_blocking(move || {
-            let (mut changes, mut bytes) = (Change::checkpoint(&state).peekable(), Vec::new());
-            while let Some(change) = changes.next() {
-                change.append_to(&mut bytes);
-                let is_ready = bytes.len() >= CHUNK_BYTES || changes.peek().is_none();
-                if is_ready && sender.blocking_send(std::mem::take(&mut bytes)).is_err() {
-                    break;
-                }
-            }
-        });
+    /// Stores the state at a place in the log. It counts once a head names it. Without `now_ms`, its leases begin again.
+    pub(crate) async fn save(
+        &self,
+        id: u64,
+        at: Position,
+        state: State,
+        now_ms: Option<i64>,
+    ) -> Result<Checkpoint, Error> {
         let mut checkpoint = Checkpoint { at, nonce: self.new_id(), end: Position::default() };
         let prefix = self.checkpoint_prefix(id, &checkpoint);
-        while let Some(bytes) = encoded.recv().await.map(Bytes::from) {
+        let state = FreedElsewhere::new(state);
+        let mut changes = Change::checkpoint(&state, now_ms).peekable();
+        while changes.peek().is_some() {
+            let mut bytes = Vec::new();
+            while let Some(change) = changes.next_if(|_| bytes.len() < CHUNK_BYTES) {
+                change.append_to(&mut bytes);
+            }
+            let bytes = Bytes::from(bytes);
             for chunk in bytes.chunks(VALUE_BYTES_MAX) {
                 checkpoint.end = checkpoint.end.after(chunk);
                 let key = format!("{prefix}{:08x}", checkpoint.end.slot);

@@ -19,7 +19,7 @@ mod namespaces;
 mod revisions;
 mod turns;
 
-pub use contents::Contents;
+pub use contents::{Contents, Recipient};
 pub use error::Error;
 pub(crate) use head::{Checkpoint, Head, Position};
 pub use head::{Credential, Settings};

@@ -59,8 +59,19 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Exists`], [`Error::Store`].
     pub async fn create(&self, name: &Name, settings: Settings) -> Result<Summary, Error> {
+        self.create_for(name, settings, None).await
+    }
+
+    /// `owner` is that of a namespace which this one continues.
+    pub(super) async fn create_for(
+        &self,
+        name: &Name,
+        settings: Settings,
+        owner: Option<u64>,
+    ) -> Result<Summary, Error> {
         let log = self.log(name);
         let (mut head, mut changes) = (Head::new(log.new_id(), log.cluster(), settings), Vec::new());
+        head.continues = owner;
         if let Some(removed) = self.vacancy(name).await? {
             log.erase(removed.stored.as_ref()).await?;
             // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
@@ -185,7 +196,7 @@ impl Namespaces {
     /// [`Error::Incomplete`], and then its keys are deleted; [`Error::Damaged`], [`Error::NewerFormat`], and those of a restore.
     pub async fn import(&self, name: &Name, head: Bytes) -> Result<bool, Error> {
         let (log, decoded) = (self.log(name), decode(name, head.clone())?);
-        if !decoded.is_removed && log.load(&decoded, 0).await?.is_err() {
+        if !decoded.is_removed && log.load(&decoded, |_| 0).await?.is_err() {
             log.erase(self.vacancy(name).await?.and_then(|removed| removed.stored).as_ref()).await?;
             return Err(Error::Incomplete(name.clone()));
         }

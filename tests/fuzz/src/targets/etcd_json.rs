@@ -1,6 +1,6 @@
 //! Calls to the JSON gateway of an etcd front, up to their effect. The first byte chooses the method.
 
-#[path = "../../../../crates/etcd-front/src/server/json_requests.rs"]
+#[path = "../../../../crates/etcd-front/src/server/transport/json_requests.rs"]
 mod json_requests;
 
 use super::etcd_logs::sample;

@@ -31,7 +31,7 @@ fn seeds() -> Vec<Vec<u8>> {
 
 fn checkpoint(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Change::checkpoint(state).for_each(|change| change.append_to(&mut bytes));
+    Change::checkpoint(state, None).for_each(|change| change.append_to(&mut bytes));
     bytes
 }
 

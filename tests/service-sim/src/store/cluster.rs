@@ -3,10 +3,11 @@
 use super::partition::{Entry, Keys, Partition, Writes};
 use crate::world::World;
 use bytes::Bytes;
-use client::{Cursor, Lineage, Transacted};
+use client::{Cursor, Lineage, Transacted, WatchEvent};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Settings;
+use types::access::{User, Users};
 use types::health::{Program, Task};
 use types::{ClusterId, Condition, Edit, Epoch, Excerpt, Lifetime, NewLifetime, OperationResult, PartitionCount};
 use types::{NodeId, PartitionId, Record, Seq, Term, Transaction, TransactionOperation};
@@ -21,6 +22,7 @@ pub(crate) struct Disks {
     pub(super) tokens_issued: u64,
     pub(super) settings: Settings,
     roster: Roster,
+    pub(super) users: Users,
 }
 
 /// The keys at an instant that a program has asked for.
@@ -48,6 +50,8 @@ pub(crate) struct Cluster {
     /// The random number of each viewleader's process.
     pub(super) processes: Vec<u64>,
     programs: Programs,
+    /// What a deposed viewleader still believes.
+    pub(crate) stale_users: Option<Users>,
     /// Its holder, and when that has last renewed it.
     pub(super) lock: Option<(u64, u64)>,
     /// How far the agreed time is ahead.
@@ -71,6 +75,7 @@ impl Cluster {
             tokens_issued: 0,
             settings: Settings::default(),
             roster: Roster::default(),
+            users: Users::default(),
         };
         Cluster {
             world: world.clone(),
@@ -79,6 +84,7 @@ impl Cluster {
             disks,
             processes: (0..viewleaders).map(|_| world.number()).collect(),
             programs: Programs::default(),
+            stale_users: None,
             lock: None,
             calendar_error_ms: 0,
             expires_keys: true,
@@ -109,12 +115,28 @@ impl Cluster {
         &self.disks.partitions[id.0 as usize]
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.partition(self.count.partition_of(key)).keys.get(key)
     }
 
     pub(crate) fn keys(&self) -> Keys {
         self.disks.partitions.iter().flat_map(|partition| Keys::clone(&partition.keys)).collect()
+    }
+
+    pub(crate) fn values_with(&self, prefix: &str) -> BTreeMap<Bytes, Bytes> {
+        let keys = self.disks.partitions.iter().flat_map(|partition| partition.keys.iter());
+        keys.filter(|(key, _)| key.starts_with(prefix.as_bytes()))
+            .map(|(key, it)| (key.clone(), it.value.clone()))
+            .collect()
+    }
+
+    pub(crate) fn users(&self) -> &Users {
+        &self.disks.users
+    }
+
+    pub(crate) fn set_users(&mut self, users: Vec<User>) {
+        self.disks.epoch += self.world.between(1, 20);
+        self.disks.users = Users::new(Epoch(self.disks.epoch), users).expect("the names differ");
     }
 
     /// P31 (expired keys).
@@ -219,6 +241,36 @@ impl Cluster {
         }
     }
 
+    /// Moves a watch on. One that is ahead of a partition waits.
+    pub(super) fn events_after(
+        &self,
+        positions: &mut BTreeMap<PartitionId, u64>,
+        watched: impl Fn(&Bytes) -> bool,
+    ) -> Vec<WatchEvent> {
+        let mut events = Vec::new();
+        for id in self.count.ids() {
+            let partition = self.partition(id);
+            if let Some((changes, through)) = positions.get(&id).and_then(|after| partition.changes(*after, usize::MAX))
+            {
+                events.extend(
+                    changes.into_iter().filter(|it| matches!(it, WatchEvent::Changed { key, .. } if watched(key))),
+                );
+                positions.insert(id, through);
+                continue;
+            }
+            events.extend(positions.insert(id, partition.position()).map(|_| WatchEvent::Restarted { partition: id }));
+            events.extend(partition.keys.iter().filter(|(key, _)| watched(key)).map(|(key, entry)| {
+                WatchEvent::Present {
+                    key: key.clone(),
+                    value: entry.value.clone(),
+                    version: Seq(entry.version),
+                    lifetime: None,
+                }
+            }));
+        }
+        events
+    }
+
     pub(super) fn take_snapshot(&mut self) -> Cursor {
         let partitions = self.disks.partitions.iter().map(|partition| partition.keys.clone()).collect();
         let (true_ms, calendar_ms) = (self.world.now_ms(), self.calendar_ms());
@@ -271,7 +323,7 @@ impl Cluster {
 
     pub(crate) fn restart_everything(&mut self) {
         self.processes.fill_with(|| self.world.number());
-        self.programs = Programs::default();
+        (self.programs, self.stale_users) = (Programs::default(), None);
         self.disks.epoch += self.world.between(1, 6);
     }
 

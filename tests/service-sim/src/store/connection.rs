@@ -6,10 +6,10 @@ use crate::process::Machine;
 use crate::world::{Shared, World};
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Configure, Cursor, DeleteOutcome, Error, Found, Lineage, PutOutcome};
+use client::{Configure, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, PutOutcome};
 use client::{ScanItem, ScanOptions, Transacted, WatchEvent, Written};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 use store::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
@@ -53,6 +53,10 @@ fn written(version: u64, replaced: bool) -> Written {
 
 fn found(entry: &Entry) -> Found {
     Found { value: entry.value.clone(), version: Seq(entry.version) }
+}
+
+fn is_head(key: &Bytes) -> bool {
+    namespaces::contains(key) && key.ends_with(namespaces::HEAD.as_bytes())
 }
 
 impl Connection {
@@ -145,6 +149,21 @@ impl Connection {
         }
     }
 
+    /// The values of the keys that are `watched`, and then their changes. It outlasts outages, and begins again in a partition that has
+    /// forgotten changes.
+    fn watch(&self, watched: impl Fn(&Bytes) -> bool + Send + Sync + 'static) -> Items<WatchEvent> {
+        let next = |(this, mut positions, watched): (Connection, BTreeMap<PartitionId, u64>, _)| async move {
+            this.world.wait_up_to(WATCH_PAUSE_MAX / 2).await;
+            let events = if this.is_reachable() {
+                this.cluster.lock().events_after(&mut positions, &watched)
+            } else {
+                Vec::new()
+            };
+            Some((stream::iter(events).map(Ok), (this, positions, watched)))
+        };
+        stream::unfold((self.clone(), BTreeMap::new(), watched), next).flatten().boxed()
+    }
+
     async fn send(&self, task: Task, is_leaving: bool) -> Result<(), Error> {
         let program =
             Program { id: self.program, kind: task.kind.clone(), tasks: vec![task], is_leaving, ..Program::default() };
@@ -223,18 +242,17 @@ impl Nodes for Connection {
         stream::once(async move { this.read(list).await.map(stream::iter) }).try_flatten().boxed()
     }
 
-    fn watch_key(&self, _: Bytes) -> Items<WatchEvent> {
-        panic!("only fronts watch a key, and no simulation has any")
+    fn watch_key(&self, key: Bytes) -> Items<WatchEvent> {
+        self.watch(move |other| *other == key)
     }
 
     async fn namespace_heads(&self) -> Result<Vec<(Bytes, Found)>, Error> {
-        let is_head = |key: &Bytes| namespaces::contains(key) && key.ends_with(namespaces::HEAD.as_bytes());
         let keys = self.read(|cluster| cluster.keys()).await?;
         Ok(keys.iter().filter(|(key, _)| is_head(key)).map(|(key, entry)| (key.clone(), found(entry))).collect())
     }
 
     fn watch_namespace_heads(&self) -> Items<WatchEvent> {
-        panic!("only fronts watch the heads, and no simulation has any")
+        self.watch(is_head)
     }
 
     async fn position_of(&self, partition: PartitionId) -> Result<Seq, Error> {
@@ -367,7 +385,10 @@ impl Viewleaders for Connection {
     }
 
     async fn users(&self) -> Result<Users, Error> {
-        self.read(|_| Users::default()).await
+        self.read(|cluster| {
+            cluster.stale_users.clone().filter(|_| self.world.chance(500)).unwrap_or_else(|| cluster.users().clone())
+        })
+        .await
     }
 
     async fn users_for_backup(&self) -> Result<Option<Users>, Error> {
@@ -375,7 +396,7 @@ impl Viewleaders for Connection {
     }
 
     async fn restore_users(&self, _: &Users) -> Result<(), Error> {
-        panic!("a simulated cluster has no users, so its backup has none")
+        panic!("a cluster that is backed up has no users")
     }
 
     fn fingerprint(&self) -> Option<[u8; 32]> {
@@ -383,6 +404,10 @@ impl Viewleaders for Connection {
     }
 
     async fn audit_command(&self, _: &str, _: Option<&str>) -> Result<(), Error> {
+        self.read(|_| ()).await
+    }
+
+    async fn audit_denials(&self, _: &[Denial]) -> Result<(), Error> {
         self.read(|_| ()).await
     }
 }

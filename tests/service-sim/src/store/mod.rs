@@ -6,7 +6,7 @@ mod cluster;
 mod connection;
 mod partition;
 
-pub(crate) use cluster::{Cluster, Snapshot};
+pub(crate) use cluster::{Cluster, Disks, Snapshot};
 pub(crate) use connection::connect;
 pub(crate) use partition::{Entry, Keys};
 

@@ -1,10 +1,10 @@
 //! The first seeds. `tests/long.sh service-sim` runs many more.
 
-use service_sim::run;
+use service_sim::{Subject, run};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-fn assert_no_violation(seeds: &Range<u64>) {
+fn assert_no_violation(subject: Subject, seeds: &Range<u64>) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let has_failed = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -13,11 +13,12 @@ fn assert_no_violation(seeds: &Range<u64>) {
                 for seed in
                     seeds.clone().skip(thread).step_by(threads).take_while(|_| !has_failed.load(Ordering::Relaxed))
                 {
-                    let violations = run(seed).violations;
+                    let violations = run(subject, seed).violations;
                     has_failed.fetch_or(!violations.is_empty(), Ordering::Relaxed);
                     assert!(
                         violations.is_empty(),
-                        "{violations:#?}\ncargo run -p service-sim -- --seeds {seed} --trace"
+                        "{violations:#?}\ncargo run -p service-sim -- {} --seeds {seed} --trace",
+                        format!("{subject:?}").to_lowercase()
                     );
                 }
             });
@@ -27,22 +28,30 @@ fn assert_no_violation(seeds: &Range<u64>) {
 
 #[test]
 fn a_few_seeds_keep_all_promises() {
-    assert_no_violation(&(0..16));
+    assert_no_violation(Subject::Backup, &(0..16));
+    assert_no_violation(Subject::Fronts, &(0..8));
 }
 
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]
 fn random_seeds_keep_all_promises() {
-    assert_no_violation(&(16..300));
+    assert_no_violation(Subject::Backup, &(16..300));
+}
+
+/// And on this one.
+#[test]
+#[ignore = "slow"]
+fn random_seeds_of_fronts_keep_all_promises() {
+    assert_no_violation(Subject::Fronts, &(8..200));
 }
 
 /// Guards against a clock, a random number or a thread that the simulator doesn't control.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for seed in 0..3 {
-        let (first, second) = (run(seed), run(seed));
+    for (subject, seed) in (0..3).flat_map(|seed| [(Subject::Backup, seed), (Subject::Fronts, seed)]) {
+        let (first, second) = (run(subject, seed), run(subject, seed));
         let difference = first.trace.lines().zip(second.trace.lines()).find(|(first, second)| first != second);
-        assert!(first == second, "seed {seed}: {difference:?}");
+        assert!(first == second, "{subject:?}, seed {seed}: {difference:?}");
     }
 }

@@ -7,7 +7,7 @@ use crate::terminal::output::{self, Format, counted, print};
 use clap::{Args, Subcommand};
 use client::Reporter;
 use daemon::{Exit, Failure, input};
-use etcd_front::{Contents, Copied, Name, Namespaces, Settings, Source, Summary};
+use etcd_front::{Contents, Copied, Name, Namespaces, Recipient, Settings, Source, Summary};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -219,7 +219,7 @@ async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Resu
         let contents =
             Contents::of_snapshot(path, settings.quota_bytes).map_err(|error| Failure::usage(error.to_string()))?;
         let (keys, leases) = (contents.keys().count() as u64, contents.leases());
-        let revision = namespaces.fill(name, contents, settings).await.map_err(failure)?.revision;
+        let revision = namespaces.fill(name, contents, settings, Recipient::Owner).await.map_err(failure)?.revision;
         return show_copy(format, name, Copied { keys, leases, revision, revisions_missed: 0 });
     }
     let password = flags.password_file.map(|path| {

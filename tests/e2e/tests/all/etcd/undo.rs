@@ -74,6 +74,18 @@ async fn a_namespace_is_opened_at_an_earlier_time_and_rewound_under_its_clients(
     run(&leaders, &format!("{line} --yes"), 0)?;
     let again = Etcd::of_tenant(&ports[0], &issue(&playground, "shop", "")?.1).await?;
     ensure!(again.range(all_keys()).await?.kvs.iter().filter(|kv| kv.mod_revision > newest).count() == 3);
+    run(&leaders, &format!("{line} --yes"), 0)?;
+
+    run(&leaders, "namespace remove shop --yes", 0)?;
+    let next = Etcd::of_tenant(&ports[0], &create(&playground, "shop", "")?).await?;
+    create(&playground, "empty", "")?;
+    for flags in ["--yes", "--as empty --yes"] {
+        let said = String::from_utf8(run(&leaders, &format!("{line} {flags}"), NOT_FOUND)?.stderr)?;
+        ensure!(said.contains("--give-to-another-tenant"), "{said}");
+    }
+    ensure!(contents(&next).await?.is_empty());
+    run(&leaders, &format!("{line} --yes --give-to-another-tenant"), 0)?;
+    ensure!(contents(&next).await? == "changed=1 deleted=1 leased=");
     Ok(())
 }
 

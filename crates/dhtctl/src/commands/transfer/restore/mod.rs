@@ -12,7 +12,7 @@ use archive::time_text;
 use clap::{ArgGroup, Args};
 use client::Reporter;
 use daemon::{Exit, Failure};
-use etcd_front::Name;
+use etcd_front::{Name, Recipient};
 use restore::{Backup, Changes, Error, Restore, RestoredCluster, RestoredNamespace};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -48,6 +48,9 @@ pub(crate) struct RestoreFlags {
     /// Leave the namespace as it is, and open its old state under this new name.
     #[arg(long = "as", value_name = "NAME", requires = "namespace", conflicts_with_all = ["prefix", "list", "check", "keys_only"])]
     new_name: Option<Name>,
+    /// Go on although the namespace has another tenant now, who will then read the old one's data.
+    #[arg(long, requires = "namespace", conflicts_with_all = ["prefix", "list", "check", "keys_only"])]
+    give_to_another_tenant: bool,
     /// Don't ask.
     #[arg(long)]
     yes: bool,
@@ -97,7 +100,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
         }
         (None, Some(name)) => {
             let target = flags.new_name.as_ref().unwrap_or(name);
-            let restored = Box::pin(restore.namespace(name, target)).await.map_err(failure)?;
+            let recipient = if flags.give_to_another_tenant { Recipient::AnyTenant } else { Recipient::Owner };
+            let restored = Box::pin(restore.namespace(name, target, recipient)).await.map_err(failure)?;
             print_namespace(globals.output, target, &restored, point.as_deref())
         }
         (None, None) => {

@@ -1,0 +1,188 @@
+//! P50 (leases): what a front knows about the time of one namespace's leases, whether it has the namespace in memory or not.
+//!
+//! The log says where each lease was last renewed, but not when. So the front notes when it first saw each head. A renewal is at least
+//! as old as the first head that includes it.
+
+use super::uptime::{COUNTED_WAIT, Running, Uptime, Uptimes};
+use crate::machine::State;
+use crate::storage::{Head, Log, Position};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Time for a front that has the namespace in memory to end a lease itself.
+const COURTESY_MS: i64 = 3_000;
+/// Heads that follow each other faster share a sighting.
+const RESOLUTION_MS: i64 = 250;
+
+#[derive(Debug)]
+pub(crate) struct LeaseTime {
+    uptime: Arc<Uptime>,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    skipped_ms: i64,
+    sightings: Sightings,
+    /// The namespace's ID and the end of its log, as the watch has last reported them.
+    heard: Option<(u64, Position)>,
+    /// When a front that doesn't have the namespace in memory must load it.
+    wakes_at_ms: Option<i64>,
+    has_leases_in_memory: bool,
+    running: Option<Running>,
+    /// [`Uptime::lapses`] at the last commit. `None`: the front has not seen its leases begin.
+    lapses: Option<u64>,
+    /// Until then, a lease may be older than this front thinks.
+    vague_until_ms: i64,
+}
+
+/// When a front first knew places of a log, by their slots.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sightings {
+    id: Option<u64>,
+    first_ms: BTreeMap<u64, (Position, i64)>,
+    /// The time of the last one that the log has turned out not to contain.
+    refuted_ms: Option<i64>,
+}
+
+impl Sightings {
+    fn add(&mut self, head: &Head, now_ms: i64) {
+        if self.id.replace(head.id) != Some(head.id) {
+            self.first_ms.clear();
+        }
+        // A checkpoint tells the ages of its leases.
+        let needed = if head.lease_left_ms().is_some() { head.checkpoint.at.slot } else { head.end.slot };
+        while self.first_ms.first_key_value().is_some_and(|(slot, _)| *slot < needed) {
+            self.first_ms.pop_first();
+        }
+        let mut earlier = self.first_ms.range(..head.end.slot).rev();
+        if let (Some((&last, _)), Some((_, (_, before_ms)))) = (earlier.next(), earlier.next())
+            && now_ms - before_ms < RESOLUTION_MS
+        {
+            self.first_ms.remove(&last);
+        }
+        if self.first_ms.get(&head.end.slot).is_none_or(|(position, _)| *position != head.end) {
+            self.first_ms.insert(head.end.slot, (head.end, now_ms));
+        }
+    }
+
+    /// Prepares them for a load. The head must have been read after the last sighting.
+    pub(super) fn up_to(mut self, head: &Head) -> Sightings {
+        if self.id != Some(head.id) {
+            return Sightings::default();
+        }
+        self.refuted_ms = self.first_ms.split_off(&(head.end.slot + 1)).into_values().map(|(_, ms)| ms).max();
+        self
+    }
+
+    /// Call it with each place of the log. The times count only if [`LeaseTime::confirm`] agrees afterwards.
+    pub(super) fn date(&mut self, place: Position) -> Option<i64> {
+        let (_, &(position, ms)) = self.first_ms.range(place.slot..).next()?;
+        if position.slot == place.slot && position != place {
+            self.refuted_ms = self.refuted_ms.max(Some(ms));
+        }
+        Some(ms)
+    }
+}
+
+impl LeaseTime {
+    pub(crate) fn new(log: &Log, uptimes: &Uptimes) -> LeaseTime {
+        LeaseTime { uptime: uptimes.of(log), known: Mutex::default() }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Known, i64)) {
+        let mut known = self.known();
+        let now_ms = self.uptime.now_ms() - known.skipped_ms;
+        change(&mut known, now_ms);
+        let is_needed = known.wakes_at_ms.is_some() || known.has_leases_in_memory;
+        known.running = is_needed.then(|| known.running.take().unwrap_or_else(|| self.uptime.run()));
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        self.uptime.now_ms() - self.known().skipped_ms
+    }
+
+    /// Waits for the store. A long wait hardly counts, so that no lease ends while its grant is being committed. Only the writer may
+    /// call this, or the time would be skipped twice.
+    pub(super) async fn skip<T>(&self, call: impl Future<Output = T>) -> T {
+        let began_ms = self.uptime.now_ms();
+        let outcome = call.await;
+        let skipped_ms = self.uptime.now_ms() - began_ms - COUNTED_WAIT.as_millis() as i64;
+        if skipped_ms > 0 {
+            self.change(|known, _| (known.skipped_ms, known.lapses) = (known.skipped_ms + skipped_ms, None));
+        }
+        outcome
+    }
+
+    /// The watch has reported this head.
+    pub(crate) fn hear(&self, head: &Head) {
+        self.change(|known, now_ms| {
+            if known.heard.replace((head.id, head.end)) == Some((head.id, head.end)) {
+                return;
+            }
+            self.sight(known, head, now_ms);
+            let told_ms = head.lease_left_ms().map(|left_ms| now_ms + left_ms + COURTESY_MS);
+            let own_ms = known.wakes_at_ms.filter(|_| head.is_lease_left_vague);
+            known.wakes_at_ms = told_ms.into_iter().chain(own_ms).min();
+        });
+    }
+
+    fn sight(&self, known: &mut Known, head: &Head, now_ms: i64) {
+        known.sightings.add(head, now_ms);
+        if head.lease_left_ms().is_none() {
+            (known.lapses, known.vague_until_ms) = (Some(self.uptime.lapses()), i64::MIN);
+        }
+    }
+
+    /// The front has this state in memory now.
+    pub(super) fn publish(&self, head: &Head, state: &State) {
+        self.change(|known, now_ms| {
+            self.sight(known, head, now_ms);
+            known.has_leases_in_memory = state.next_deadline_ms().is_some();
+        });
+    }
+
+    /// The front lets go of this state.
+    pub(crate) fn rest(&self, head: &Head, state: &State) {
+        self.change(|known, _| {
+            let of_other_head = known.wakes_at_ms.filter(|_| known.heard != Some((head.id, head.end)));
+            known.wakes_at_ms = state.next_deadline_ms().into_iter().chain(of_other_head).min();
+            known.has_leases_in_memory = false;
+        });
+    }
+
+    /// Whether a lease should have ended while the namespace rests.
+    pub(crate) fn is_due(&self) -> bool {
+        let now_ms = self.now_ms();
+        self.known().wakes_at_ms.is_some_and(|ms| ms <= now_ms)
+    }
+
+    pub(super) fn sightings(&self) -> Sightings {
+        self.known().sightings.clone()
+    }
+
+    /// Returns `false` if the store has lost writes. Renewals may be among them, so all earlier sightings are forgotten.
+    pub(super) fn confirm(&self, used: &Sightings) -> bool {
+        let Some(refuted_ms) = used.refuted_ms else { return true };
+        self.change(|known, _| {
+            known.sightings.first_ms.retain(|_, (_, ms)| *ms > refuted_ms);
+            known.lapses = None;
+        });
+        false
+    }
+
+    /// For a commit of this state: whether another front may know better when its leases end. That is so after this one has started,
+    /// or was cut off. Returns a function to call when the commit has won.
+    pub(super) fn is_vague(&self, state: &State) -> (bool, impl FnOnce() + use<'_>) {
+        let (lapses, now_ms, known) = (Some(self.uptime.lapses()), self.now_ms(), self.known());
+        let until_ms = match known.lapses == lapses {
+            true => known.vague_until_ms,
+            false => state.deadlines_ms().map(|(_, ms)| ms).max().unwrap_or(i64::MIN),
+        };
+        (now_ms < until_ms, move || self.change(|known, _| (known.lapses, known.vague_until_ms) = (lapses, until_ms)))
+    }
+}

@@ -1,0 +1,147 @@
+//! P50 (leases): clocks that run only while the store answers. Nobody can renew a lease while it doesn't.
+//!
+//! Each partition has its own, because one may be down alone. A front probes only those in which it knows of a lease.
+
+use crate::storage::Log;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use types::PartitionId;
+
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// Of a pause that takes longer, only this much counts: the front itself has stood still.
+const COUNTED_PAUSE: Duration = Duration::from_millis(700);
+/// Of a wait for the store, only this much counts.
+pub(super) const COUNTED_WAIT: Duration = Duration::from_millis(250);
+/// After an answer that takes this long, the front may have missed something.
+const LAPSE: Duration = Duration::from_secs(1);
+/// Without any answer for this long, a front is cut off.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
+
+/// Whether a front reaches the store at all.
+#[derive(Debug)]
+pub(crate) struct Contact {
+    answered_at: Mutex<Instant>,
+    lapses: AtomicU64,
+}
+
+impl Contact {
+    /// Returns whether the store has answered.
+    pub(crate) async fn probe(&self, answers: impl Future<Output = bool>) -> bool {
+        let began = Instant::now();
+        let has_answered = answers.await;
+        if has_answered {
+            *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        }
+        self.lapses.fetch_add(u64::from(!has_answered || began.elapsed() > LAPSE), Relaxed);
+        has_answered
+    }
+
+    pub(crate) fn is_alive(&self) -> bool {
+        self.answered_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed() <= SILENCE_MAX
+    }
+}
+
+/// One for the whole front.
+#[derive(Debug)]
+pub(crate) struct Uptimes {
+    pub(crate) contact: Arc<Contact>,
+    probed: Mutex<Probed>,
+}
+
+#[derive(Debug, Default)]
+struct Probed {
+    uptimes: BTreeMap<PartitionId, Arc<Uptime>>,
+    tasks: JoinSet<()>,
+}
+
+impl Uptimes {
+    pub(crate) fn new() -> Uptimes {
+        let contact = Contact { answered_at: Mutex::new(Instant::now()), lapses: AtomicU64::new(0) };
+        Uptimes { contact: contact.into(), probed: Mutex::default() }
+    }
+
+    pub(super) fn of(&self, log: &Log) -> Arc<Uptime> {
+        let Probed { uptimes, tasks } = &mut *self.probed.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || {
+            let count = Count { counted: Duration::ZERO, since: Instant::now(), counts_up_to: Duration::ZERO };
+            let uptime = Uptime {
+                count: count.into(),
+                users: watch::Sender::new(()),
+                wanted: Default::default(),
+                contact: self.contact.clone(),
+            };
+            let uptime = Arc::new(uptime);
+            tasks.spawn(uptime.clone().keep_probing(log.clone()));
+            uptime
+        };
+        uptimes.entry(log.partition()).or_insert_with(new).clone()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Uptime {
+    count: Mutex<Count>,
+    /// It has a receiver for each namespace that needs the clock.
+    users: watch::Sender<()>,
+    wanted: tokio::sync::Notify,
+    contact: Arc<Contact>,
+}
+
+/// The clock runs while one of these exists.
+pub(super) type Running = watch::Receiver<()>;
+
+#[derive(Debug)]
+struct Count {
+    counted: Duration,
+    since: Instant,
+    counts_up_to: Duration,
+}
+
+impl Count {
+    fn now(&self) -> Duration {
+        self.counted + self.since.elapsed().min(self.counts_up_to)
+    }
+
+    fn go_on(&mut self, counts_up_to: Duration) {
+        *self = Count { counted: self.now(), since: Instant::now(), counts_up_to };
+    }
+}
+
+impl Uptime {
+    fn count(&self) -> MutexGuard<'_, Count> {
+        self.count.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        self.count().now().as_millis() as i64
+    }
+
+    /// It grows whenever this front may have counted less time than another one.
+    pub(super) fn lapses(&self) -> u64 {
+        self.contact.lapses.load(Relaxed)
+    }
+
+    pub(super) fn run(&self) -> Running {
+        let running = self.users.subscribe();
+        self.wanted.notify_one();
+        running
+    }
+
+    async fn keep_probing(self: Arc<Self>, log: Log) {
+        let mut is_up = true;
+        loop {
+            while self.users.receiver_count() == 0 {
+                self.wanted.notified().await;
+            }
+            self.count().go_on(if is_up { COUNTED_WAIT } else { Duration::ZERO });
+            is_up = self.contact.probe(log.is_reachable()).await;
+            self.count().go_on(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
+            sleep(PROBE_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! P40 (tenants): the namespaces of a front, and which of them are in its memory.
+//!
+//! One watch reports the heads of all. A namespace with a port of its own is always loaded. A tenant's is loaded when a client
+//! comes or a lease should have ended, and dropped when it has had no client for a while.
+
+use super::report;
+use crate::namespace::{Lasting, LeaseTime, Uptimes};
+use crate::refusal::Refusal;
+use crate::server::admission::gate::REVOKED;
+use crate::server::services::counters::Shown;
+use crate::server::services::service::{Common, Service};
+use crate::storage::{Credential, Error, Head, Name, Namespaces, Part};
+use bytes::Bytes;
+use client::{Found, WatchEvent};
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use store::Items;
+use tls::Holder;
+use tokio::time::{Instant, sleep, timeout};
+use types::ErrorCode;
+use types::health::{Severity, Task, Trouble};
+
+const TICK: Duration = Duration::from_millis(250);
+/// After a restart, all namespaces may have leases that have ended.
+const WAKES_PER_TICK: usize = 8;
+/// How long a removed namespace is reported as done. An earlier report may have overtaken that of its removal.
+const REMOVAL_SHOWN: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// P49 (revoked): a watch that is ahead of its partition is silent, and after a loss of writes it may be. So it begins again this often.
+const WATCH_LASTS: Duration = Duration::from_secs(30);
+const CONTACT_EVERY: Duration = Duration::from_secs(1);
+const READS_AT_ONCE: usize = 8;
+
+pub(crate) struct Hosted {
+    entries: Mutex<BTreeMap<Name, Entry>>,
+    namespaces: Namespaces,
+    common: Common,
+    uptimes: Uptimes,
+    /// `None` without a port for tenants.
+    unload_after: Option<Duration>,
+}
+
+struct Entry {
+    service: Option<Arc<Service>>,
+    lasting: Arc<Lasting>,
+    has_port: bool,
+    used_at: Instant,
+    /// The last one that the store has reported. It is for sizes and reports, and never lets anybody in.
+    head: Option<Head>,
+    heard_at: Instant,
+    /// Why a later one can't be read.
+    trouble: Option<String>,
+}
+
+impl Entry {
+    /// `None` if the store has no head.
+    fn observe(&mut self, head: Option<Head>) {
+        let was_gone = self.is_gone();
+        (self.head, self.heard_at, self.trouble) = (head, Instant::now(), None);
+        if self.is_gone() && !was_gone {
+            self.used_at = Instant::now();
+        }
+    }
+
+    /// It was removed, and may have been created again without credentials.
+    fn is_gone(&self) -> bool {
+        !self.has_port && self.head.as_ref().is_none_or(|head| head.is_removed || head.credentials.is_none())
+    }
+
+    fn unload(&mut self) {
+        let Some(service) = self.service.take() else { return };
+        if let Ok(snapshot) = service.namespace.published() {
+            self.lasting.leases.rest(&snapshot.head, &snapshot.state);
+        }
+        tracing::info!(namespace = %service.namespace.name(), "let go of the namespace");
+        crate::blocking::free_later(service);
+    }
+
+    /// P51 (memory): the claim stays while the namespace rests. Its reserve depends on the number of namespaces.
+    fn renew_claim(&self) {
+        let published = self.service.as_ref().and_then(|service| service.namespace.published().ok());
+        let reported = self.head.as_ref().filter(|_| !self.is_gone());
+        let head = published.as_ref().map(|snapshot| &snapshot.head).or(reported);
+        self.lasting.memory.set_stored(head.map_or(0, |head| head.used_bytes));
+        if self.service.is_none() {
+            self.lasting.memory.unload();
+        }
+    }
+}
+
+impl Hosted {
+    pub(crate) fn new(namespaces: Namespaces, common: Common, unload_after: Option<Duration>) -> Hosted {
+        Hosted { entries: Mutex::default(), namespaces, common, uptimes: Uptimes::new(), unload_after }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Name, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn entry<'a>(&self, entries: &'a mut BTreeMap<Name, Entry>, name: &Name) -> &'a mut Entry {
+        entries.entry(name.clone()).or_insert_with(|| {
+            let leases = LeaseTime::new(&self.namespaces.log(name), &self.uptimes);
+            let (lasting, now) = (Arc::new(Lasting { memory: self.common.memory.claim(), leases }), Instant::now());
+            Entry { service: None, lasting, has_port: false, used_at: now, head: None, heard_at: now, trouble: None }
+        })
+    }
+
+    fn load(&self, name: &Name, entry: &mut Entry) -> Arc<Service> {
+        entry.used_at = Instant::now();
+        let start = || Arc::new(Service::start(self.namespaces.log(name), entry.lasting.clone(), &self.common));
+        entry.service.get_or_insert_with(start).clone()
+    }
+
+    /// Loads a namespace for good.
+    pub(crate) fn pin(&self, name: &Name) -> Arc<Service> {
+        let entries = &mut self.entries();
+        let entry = self.entry(entries, name);
+        entry.has_port = true;
+        self.load(name, entry)
+    }
+
+    /// The authority has signed the holder's certificate. It may just have been issued or revoked, so the store decides. This only keeps
+    /// strangers from loading a namespace: the gate judges each call.
+    pub(crate) async fn admit(&self, holder: &Holder) -> Result<(Arc<Service>, Credential), Refusal> {
+        let name: Name = holder.namespace.parse().map_err(|_| REVOKED)?;
+        let head = match self.namespaces.log(&name).head().await {
+            Err(Error::Missing(_)) => return Err(REVOKED),
+            head => head.map_err(|error| Refusal::from(&error))?,
+        };
+        let credential = head.credential(&holder.id).ok_or(REVOKED)?.clone();
+        let entries = &mut self.entries();
+        let entry = self.entry(entries, &name);
+        entry.observe(Some(head));
+        Ok((self.load(&name, entry), credential))
+    }
+
+    fn observe(&self, name: &Name, head: Result<Head, Error>) {
+        let entries = &mut self.entries();
+        let is_of_tenant = head.as_ref().is_ok_and(|head| head.credentials.is_some() && !head.is_removed);
+        if !is_of_tenant && !entries.contains_key(name) {
+            return;
+        }
+        let entry = self.entry(entries, name);
+        match head {
+            Ok(head) => {
+                entry.lasting.leases.hear(&head);
+                entry.observe(Some(head));
+            }
+            Err(Error::Missing(_)) => entry.observe(None),
+            Err(Error::Store(_)) => {}
+            Err(error) => entry.trouble = Some(error.to_string()),
+        }
+    }
+
+    /// Follows the heads of all tenants and of these namespaces.
+    pub(crate) async fn follow(&self, with_ports: &[Name]) {
+        if self.unload_after.is_some() || with_ports.len() > 1 {
+            let why = self.follow_watch(|| self.namespaces.store().watch_namespace_heads()).await;
+            tracing::warn!(why, "can't watch all namespaces, so only those with a port are followed");
+        }
+        let follow_one = async |name| {
+            loop {
+                self.follow_watch(|| self.namespaces.log(name).watch_head()).await;
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        join_all(with_ports.iter().map(follow_one)).await;
+    }
+
+    /// Returns why the cluster refuses the watch.
+    async fn follow_watch(&self, begin: impl Fn() -> Items<WatchEvent>) -> String {
+        loop {
+            let round = async { futures::join!(self.hear(begin()), self.ask_for_the_silent()).0 };
+            let Ok(ended) = timeout(WATCH_LASTS, round).await else { continue };
+            match ended {
+                Err(Error::Store(client::Error::NotDone { code: ErrorCode::Refused, message })) => return message,
+                Err(error) => tracing::debug!(%error, "watching the heads again"),
+                Ok(()) => {}
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// A cold copy may lack a namespace, and no watch reports that.
+    async fn ask_for_the_silent(&self) {
+        let is_silent =
+            |entry: &Entry| entry.head.is_some() && entry.heard_at.elapsed() > WATCH_LASTS + WATCH_LASTS / 2;
+        let silent: Vec<Name> =
+            self.entries().iter().filter(|(_, it)| is_silent(it)).map(|(name, _)| name.clone()).collect();
+        let ask = |name: Name| async move { self.observe(&name, self.namespaces.log(&name).head().await) };
+        stream::iter(silent).for_each_concurrent(READS_AT_ONCE, ask).await;
+    }
+
+    async fn hear(&self, mut watch: Items<WatchEvent>) -> Result<(), Error> {
+        while let Some(event) = watch.try_next().await? {
+            let (key, value, version) = match event {
+                WatchEvent::Present { key, value, version, .. } => (key, Some(value), version),
+                WatchEvent::Changed { key, value, version, .. } => (key, value, version),
+                WatchEvent::Watching | WatchEvent::Restarted { .. } => continue,
+            };
+            let Some((name, Part::Head)) = Name::of_key(&key) else { continue };
+            if let Some(service) = self.entries().get(&name).and_then(|entry| entry.service.as_ref()) {
+                service.namespace.note_head(version.0);
+            }
+            if self.unload_after.is_some() {
+                let value = Bytes::copy_from_slice(&value.unwrap_or_default());
+                self.observe(&name, Head::decode(&name, Found { value, version }));
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads and drops the namespaces of tenants.
+    pub(crate) async fn look_after_tenants(&self) {
+        let Some(unload_after) = self.unload_after else { return };
+        loop {
+            self.tick(unload_after);
+            sleep(TICK).await;
+        }
+    }
+
+    fn tick(&self, unload_after: Duration) {
+        let (mut entries, mut wakes) = (self.entries(), 0);
+        self.common.memory.set_namespaces(entries.len());
+        for (name, entry) in entries.iter_mut() {
+            match &entry.service {
+                Some(service) if entry.has_port || Arc::strong_count(service) > 1 => entry.used_at = Instant::now(),
+                Some(_) if entry.is_gone() => entry.unload(),
+                Some(service) if entry.used_at.elapsed() >= unload_after && !service.namespace.has_work() => {
+                    entry.unload();
+                }
+                None if !entry.is_gone() && wakes < WAKES_PER_TICK && entry.lasting.leases.is_due() => {
+                    wakes += 1;
+                    self.load(name, entry);
+                }
+                _ => {}
+            }
+            entry.renew_claim();
+        }
+        entries.retain(|_, entry| !entry.is_gone() || entry.used_at.elapsed() < REMOVAL_SHOWN);
+    }
+
+    /// P53 (recovery): asks for one namespace after the other, so a single partition that is down doesn't make all fronts unready.
+    pub(crate) async fn keep_contact(&self) {
+        let ask = |turn: usize| {
+            let entries = self.entries();
+            let log = entries.keys().nth(turn % entries.len().max(1)).map(|name| self.namespaces.log(name));
+            let answers = async move {
+                match log {
+                    Some(log) => log.is_reachable().await,
+                    None => self.unload_after.is_some() && self.namespaces.stored_authority().await.is_ok(),
+                }
+            };
+            self.uptimes.contact.probe(answers).map(drop)
+        };
+        let turns = stream::iter(0..).then(|turn| async move { (sleep(CONTACT_EVERY).await, turn).1 });
+        turns.for_each_concurrent(None, ask).await;
+    }
+
+    pub(crate) fn has_contact(&self) -> bool {
+        self.uptimes.contact.is_alive()
+    }
+
+    pub(crate) fn shortage(&self) -> Option<Trouble> {
+        self.common.memory.shortage().map(report::shortage)
+    }
+
+    /// P38 (tasks): a namespace that is not loaded counts as served.
+    pub(crate) fn tasks(&self) -> Vec<Task> {
+        let task = |(name, entry): (&Name, &Entry)| match (&entry.service, &entry.head, &entry.trouble) {
+            _ if entry.is_gone() => report::loading(name).done(),
+            (Some(service), ..) => report::loaded(name, service),
+            (None, Some(head), None) => report::resting(name, head),
+            (None, _, why) => {
+                Task { trouble: why.clone().map(|it| Severity::Disabling.because(it)), ..report::loading(name) }
+            }
+        };
+        self.entries().iter().map(task).collect()
+    }
+
+    /// For `/metrics`.
+    pub(crate) fn shown(&self) -> Vec<Shown> {
+        let shown = |(name, entry): (&Name, &Entry)| match &entry.service {
+            Some(service) => service.shown(),
+            None => {
+                Shown { name: name.clone(), head: entry.head.clone(), works: entry.trouble.is_none(), counters: None }
+            }
+        };
+        self.entries().iter().filter(|(_, entry)| !entry.is_gone()).map(shown).collect()
+    }
+}

@@ -1,0 +1,5 @@
+//! The namespaces of a front: which are in its memory, and what it reports about them.
+
+pub(super) mod hosted;
+pub(super) mod interior;
+pub(super) mod report;

@@ -1,0 +1,207 @@
+//! What the clients of one namespace may take of a front. Each namespace has its own, so a flood stops no neighbour.
+
+use crate::namespace::CALL_TIMEOUT;
+use crate::refusal::Refusal;
+use crate::storage::Name;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+/// Calls and streams at a time.
+const CALLS_MAX: usize = 16_384;
+/// Calls whose sender is not known to be a user.
+const STRANGERS_MAX: usize = 1024;
+/// Reads of a range of keys, and watchers at a large revision. Each takes a thread, and its answer is not counted before it is complete.
+const SCANS_MAX: usize = 8;
+/// Writes that look at a range of keys. They wait for the writer, and must not hold up reads meanwhile.
+const SCANNING_WRITES_MAX: usize = 64;
+/// Each takes a thread, and keeps its state in memory.
+const SNAPSHOTS_MAX: usize = 2;
+/// What a request takes besides its bytes.
+const REQUEST_OVERHEAD_BYTES: usize = 512;
+/// Small answers never wait. Medium and large ones each have their own room, so that neither can hold up the other.
+const SMALL_ANSWER_BYTES: usize = 8 << 10;
+const MEDIUM_ANSWER_BYTES: usize = 1 << 20;
+/// This much of each kind of memory never comes from the pool, so floods of others can't stop small calls.
+const OWN_BYTES: usize = 32 << 10;
+/// How often an answer that waits for room looks for clients that have stopped reading.
+const PRESS_EVERY: Duration = Duration::from_millis(500);
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// Of the namespace, and of the front.
+pub(crate) type Permit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+/// The memory for the traffic of all namespaces: for requests, for watchers, and for medium and large answers.
+#[derive(Debug)]
+pub(crate) struct Pool([Arc<Semaphore>; 4]);
+
+impl Pool {
+    pub(crate) fn new(traffic_bytes: usize) -> Pool {
+        Pool([2, 1, 1, 1].map(|fifths| Arc::new(Semaphore::new(traffic_bytes / 5 * fifths))))
+    }
+}
+
+/// Logs that a limit is reached, but not for each client that meets it.
+#[derive(Debug)]
+pub(crate) struct Alarm {
+    namespace: Name,
+    what: &'static str,
+    logged_at: Mutex<Option<Instant>>,
+}
+
+impl Alarm {
+    pub(crate) fn new(namespace: &Name, what: &'static str) -> Alarm {
+        Alarm { namespace: namespace.clone(), what, logged_at: Mutex::new(None) }
+    }
+
+    pub(crate) fn raise(&self) {
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(namespace = %self.namespace, "has reached its limit of {}", self.what);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Limit {
+    free: Arc<Semaphore>,
+    count: usize,
+    pool: Option<Arc<Semaphore>>,
+    alarm: Alarm,
+}
+
+impl Limit {
+    /// Call it after taking from the namespace's own limit.
+    fn pool(&self) -> Option<&Arc<Semaphore>> {
+        self.pool.as_ref().filter(|_| self.count - self.free.available_permits() > OWN_BYTES)
+    }
+
+    fn take(&self, count: usize) -> Result<Permit, Refusal> {
+        let take = |free: &Arc<Semaphore>| free.clone().try_acquire_many_owned(u32::try_from(count).ok()?).ok();
+        let permit = take(&self.free).zip(self.pool().map_or(Some(None), |pool| take(pool).map(Some)));
+        permit.ok_or(Refusal::TooManyRequests).inspect_err(|_| self.alarm.raise())
+    }
+
+    async fn wait_for(&self, count: u32) -> Option<Permit> {
+        let own = self.free.clone().acquire_many_owned(count).await.ok()?;
+        let Some(pool) = self.pool().cloned() else { return Some((own, None)) };
+        Some((own, pool.acquire_many_owned(count).await.ok()))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Limits {
+    calls: Limit,
+    strangers: Limit,
+    scans: Limit,
+    snapshots: Limit,
+    scanning_writes: Limit,
+    request_bytes: Limit,
+    watcher_bytes: Limit,
+    medium_answer_bytes: Limit,
+    large_answer_bytes: Limit,
+    /// No answer counts for more, so one client can't take all the room.
+    counted_answer_bytes: usize,
+    pub(crate) waiting_writes: Alarm,
+    pub(crate) connections: Alarm,
+    pub(crate) rates: Alarm,
+    /// Rings while an answer waits for room.
+    pub(crate) pressure: Notify,
+}
+
+impl Limits {
+    /// Requests get two fifths of `traffic_bytes`. Watchers and the two kinds of answers get one each.
+    pub(crate) fn new(namespace: &Name, traffic_bytes: usize, Pool(pool): &Pool) -> Limits {
+        let fifth = traffic_bytes / 5;
+        let limit = |count, what| Limit {
+            free: Arc::new(Semaphore::new(count)),
+            count,
+            pool: None,
+            alarm: Alarm::new(namespace, what),
+        };
+        let pooled = |kind: usize, bytes, what| Limit { pool: Some(pool[kind].clone()), ..limit(bytes, what) };
+        Limits {
+            calls: limit(CALLS_MAX, "calls and streams"),
+            strangers: limit(STRANGERS_MAX, "calls without a known user"),
+            scans: limit(SCANS_MAX, "reads of ranges"),
+            snapshots: limit(SNAPSHOTS_MAX, "snapshots"),
+            scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
+            request_bytes: pooled(0, 2 * fifth, "memory for requests"),
+            watcher_bytes: pooled(1, fifth, "memory for watchers"),
+            medium_answer_bytes: pooled(2, fifth, "memory for unsent answers"),
+            large_answer_bytes: pooled(3, fifth, "memory for large unsent answers"),
+            counted_answer_bytes: fifth / 4,
+            waiting_writes: Alarm::new(namespace, "writes that wait"),
+            connections: Alarm::new(namespace, "connections; raise --memory, or the limit of open files"),
+            rates: Alarm::new(namespace, "requests or bytes per second"),
+            pressure: Notify::new(),
+        }
+    }
+
+    pub(crate) fn call(&self) -> Result<Permit, Refusal> {
+        self.calls.take(1)
+    }
+
+    pub(crate) fn snapshot(&self) -> Result<Permit, Refusal> {
+        self.snapshots.take(1)
+    }
+
+    pub(crate) fn stranger(&self) -> Result<Permit, Refusal> {
+        self.strangers.take(1)
+    }
+
+    /// A watcher would lose its stream by an error, so it waits as long as it takes.
+    pub(crate) async fn scan_patiently(&self) -> Option<Permit> {
+        self.scans.wait_for(1).await
+    }
+
+    pub(crate) async fn scan(&self, scans: bool, writes: bool) -> Result<Option<Permit>, Refusal> {
+        if !scans {
+            return Ok(None);
+        }
+        let limit = if writes { &self.scanning_writes } else { &self.scans };
+        timeout(CALL_TIMEOUT, limit.wait_for(1)).await.or_else(|_| limit.take(1).map(Some))
+    }
+
+    pub(crate) fn request(&self, bytes: usize) -> Result<Permit, Refusal> {
+        self.request_bytes.take(bytes + REQUEST_OVERHEAD_BYTES)
+    }
+
+    pub(crate) fn watchers(&self, bytes: usize) -> Result<Permit, Refusal> {
+        self.watcher_bytes.take(bytes)
+    }
+
+    /// Waits until other answers have been sent, or their connections closed.
+    pub(crate) async fn answer(&self, bytes: usize) -> Option<Permit> {
+        let limit = match bytes {
+            ..=SMALL_ANSWER_BYTES => return None,
+            _ if bytes <= MEDIUM_ANSWER_BYTES => &self.medium_answer_bytes,
+            _ => &self.large_answer_bytes,
+        };
+        let mut room = pin!(limit.wait_for(bytes.min(self.counted_answer_bytes) as u32));
+        loop {
+            if let Ok(room) = timeout(PRESS_EVERY, &mut room).await {
+                return room;
+            }
+            limit.alarm.raise();
+            self.pressure.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a few floods that have all requests of a quiet namespace refused.
+    #[test]
+    fn a_small_request_needs_no_room_in_the_pool() {
+        let pool = Pool::new(20 << 20);
+        let [flooded, quiet] = ["a", "b"].map(|name| Limits::new(&name.parse().unwrap(), 40 << 20, &pool));
+        let _flood: Vec<Permit> = std::iter::from_fn(|| flooded.request(0).ok()).collect();
+        assert!(quiet.request(10 << 10).is_ok() && quiet.request(100 << 10).is_err());
+    }
+}

@@ -1,0 +1,241 @@
+//! A call, whether it has come by gRPC or as JSON.
+
+use super::connection::Connection;
+use super::pieces::{Divisible, Encoding, PIECE_BYTES, Pieces};
+use crate::api::{self, Answer, KeyValue, ResponseHeader};
+use crate::blocking;
+use crate::machine::checks::REQUEST_BYTES_MAX;
+use crate::refusal::Refusal;
+use crate::server::admission::sender::Sender;
+use crate::server::limits::permits::{Limits, Permit};
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::http::uri::Authority;
+use prost::Message;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use std::convert::Infallible;
+use std::sync::{Arc, LazyLock};
+use types::access::Permission;
+
+/// As in etcd, a message may be somewhat larger than a write.
+pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+/// A request that strangers can send.
+const LOGIN_BYTES_MAX: usize = 4096;
+/// Larger messages are converted on another thread.
+pub(crate) const LONG_MESSAGE_BYTES: usize = 128 << 10;
+/// Some clients of the JSON gateway take each HTTP chunk of a stream for a message, so only longer ones are divided.
+const STREAMED_JSON_BYTES_MAX: usize = 4 << 20;
+/// No front has terms. Clients only check that theirs never falls.
+pub(crate) const TERM: u64 = 1;
+
+static SCHEMA: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(api::DESCRIPTORS).expect("the build writes valid descriptors"));
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Method {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+    Compact,
+    Watch,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseKeepAlive,
+    LeaseTimeToLive,
+    LeaseLeases,
+    MemberList,
+    Alarm,
+    Status,
+    Snapshot,
+    Authenticate,
+    AuthEnable,
+    AuthDisable,
+    AuthStatus,
+    UserAdd,
+    UserGet,
+    UserList,
+    UserDelete,
+    UserChangePassword,
+    UserGrantRole,
+    UserRevokeRole,
+    RoleAdd,
+    RoleGet,
+    RoleList,
+    RoleDelete,
+    RoleGrantPermission,
+    RoleRevokePermission,
+}
+
+pub(crate) const READ: &[Permission] = &[Permission::Read];
+/// Writes can return what they replace.
+pub(crate) const WRITE: &[Permission] = &[Permission::Read, Permission::Write];
+/// A watch can begin in the past.
+pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
+
+/// Each method with its gRPC name, its JSON route, and the permissions that it needs at least. Patroni may list the
+/// members before it authenticates.
+pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 32] = [
+    (Method::Range, "KV/Range", "kv/range", READ),
+    (Method::Put, "KV/Put", "kv/put", WRITE),
+    (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
+    (Method::Txn, "KV/Txn", "kv/txn", READ),
+    (Method::Compact, "KV/Compact", "kv/compaction", WRITE),
+    (Method::Watch, "Watch/Watch", "watch", WATCH),
+    (Method::LeaseGrant, "Lease/LeaseGrant", "lease/grant", WRITE),
+    (Method::LeaseRevoke, "Lease/LeaseRevoke", "lease/revoke", WRITE),
+    (Method::LeaseKeepAlive, "Lease/LeaseKeepAlive", "lease/keepalive", WRITE),
+    (Method::LeaseTimeToLive, "Lease/LeaseTimeToLive", "lease/timetolive", READ),
+    (Method::LeaseLeases, "Lease/LeaseLeases", "lease/leases", READ),
+    (Method::MemberList, "Cluster/MemberList", "cluster/member/list", &[]),
+    (Method::Alarm, "Maintenance/Alarm", "maintenance/alarm", READ),
+    (Method::Status, "Maintenance/Status", "maintenance/status", READ),
+    (Method::Snapshot, "Maintenance/Snapshot", "maintenance/snapshot", READ),
+    (Method::Authenticate, "Auth/Authenticate", "auth/authenticate", &[]),
+    (Method::AuthEnable, "Auth/AuthEnable", "auth/enable", WRITE),
+    (Method::AuthDisable, "Auth/AuthDisable", "auth/disable", WRITE),
+    (Method::AuthStatus, "Auth/AuthStatus", "auth/status", READ),
+    (Method::UserAdd, "Auth/UserAdd", "auth/user/add", WRITE),
+    (Method::UserGet, "Auth/UserGet", "auth/user/get", READ),
+    (Method::UserList, "Auth/UserList", "auth/user/list", READ),
+    (Method::UserDelete, "Auth/UserDelete", "auth/user/delete", WRITE),
+    (Method::UserChangePassword, "Auth/UserChangePassword", "auth/user/changepw", WRITE),
+    (Method::UserGrantRole, "Auth/UserGrantRole", "auth/user/grant", WRITE),
+    (Method::UserRevokeRole, "Auth/UserRevokeRole", "auth/user/revoke", WRITE),
+    (Method::RoleAdd, "Auth/RoleAdd", "auth/role/add", WRITE),
+    (Method::RoleGet, "Auth/RoleGet", "auth/role/get", READ),
+    (Method::RoleList, "Auth/RoleList", "auth/role/list", READ),
+    (Method::RoleDelete, "Auth/RoleDelete", "auth/role/delete", WRITE),
+    (Method::RoleGrantPermission, "Auth/RoleGrantPermission", "auth/role/grant", WRITE),
+    (Method::RoleRevokePermission, "Auth/RoleRevokePermission", "auth/role/revoke", WRITE),
+];
+
+impl Method {
+    fn row(self) -> (Method, &'static str, &'static str, &'static [Permission]) {
+        METHODS[self as usize]
+    }
+
+    pub(crate) fn needs(self) -> &'static [Permission] {
+        self.row().3
+    }
+
+    pub(crate) fn message_bytes_max(self) -> usize {
+        if self.needs().is_empty() { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX }
+    }
+
+    /// Of its service, and its own.
+    pub(crate) fn names(self) -> (&'static str, &'static str) {
+        self.row().1.split_once('/').unwrap_or_default()
+    }
+
+    pub(crate) fn is_stream(self) -> bool {
+        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Snapshot)
+    }
+
+    pub(crate) fn descriptor(self) -> MethodDescriptor {
+        let (service, method) = self.names();
+        let service = SCHEMA.get_service_by_name(&format!("etcdserverpb.{service}"));
+        service.and_then(|service| service.methods().find(|it| it.name() == method)).expect("it is in the schema")
+    }
+}
+
+/// A message from the client, in protobuf.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    pub(crate) bytes: Bytes,
+    pub(crate) _room: Permit,
+}
+
+impl Incoming {
+    pub(crate) fn decode<M: Message + Default>(&self) -> Result<M, Refusal> {
+        M::decode(self.bytes.clone()).map_err(Refusal::malformed)
+    }
+}
+
+pub(crate) type Input = BoxStream<'static, Result<Incoming, Refusal>>;
+pub(crate) type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+
+/// An error ends the answers.
+pub(crate) type Output = BoxStream<'static, Result<Encoded, Refusal>>;
+
+/// One answer.
+pub(crate) enum Encoded {
+    Whole(Bytes),
+    Divided(BoxStream<'static, Bytes>),
+}
+
+impl Encoded {
+    pub(crate) fn pieces(self) -> impl Stream<Item = Bytes> {
+        match self {
+            Encoded::Whole(bytes) => stream::iter([bytes]).left_stream(),
+            Encoded::Divided(pieces) => pieces.right_stream(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) method: Method,
+    pub(crate) sender: Arc<Sender>,
+    /// The address that the client has used, if it tells.
+    pub(crate) authority: Option<Authority>,
+    /// The client wants to be refused, and its stream to end, if the front is cut off from the store.
+    pub(crate) requires_leader: bool,
+    pub(crate) connection: Arc<Connection>,
+    encoding: Encoding,
+}
+
+impl Call {
+    pub(crate) fn new(method: Method, encoding: Encoding, token: Option<&str>, connection: Arc<Connection>) -> Call {
+        let sender = Arc::new(connection.sender.with_token(token));
+        Call { method, sender, authority: None, requires_leader: false, connection, encoding }
+    }
+
+    /// Where this client reaches the front.
+    pub(crate) fn address(&self) -> String {
+        self.authority.as_ref().map_or_else(|| self.connection.address.to_string(), Authority::to_string)
+    }
+
+    /// `cluster_id` is the ID of the namespace. Also returns the answer's length in protobuf.
+    pub(crate) async fn encode(
+        &self,
+        mut answer: impl Answer + Divisible,
+        cluster_id: u64,
+        limits: &Limits,
+    ) -> (Encoded, usize) {
+        let (header, member_id) = (answer.header_mut(), self.connection.members.own_id());
+        *header = ResponseHeader { cluster_id, member_id, revision: header.revision, raft_term: TERM };
+        let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
+        let (bytes, whole_bytes_max) = match encoding {
+            Encoding::Grpc => (length, PIECE_BYTES),
+            Encoding::Json { is_stream: false, .. } => (2 * length, 2 * PIECE_BYTES),
+            Encoding::Json { is_stream: true, .. } => (2 * length, STREAMED_JSON_BYTES_MAX),
+        };
+        if bytes <= whole_bytes_max {
+            let unsent = self.connection.track(bytes, limits.answer(bytes).await);
+            let encode = move || unsent.whole(Pieces::whole(answer, length, &encoding));
+            return (Encoded::Whole(blocking::run_if(length > LONG_MESSAGE_BYTES, encode).await), length);
+        }
+        let room = limits.answer(answer.count() * size_of::<KeyValue>() + 2 * PIECE_BYTES).await;
+        let unsent = self.connection.track(bytes, room);
+        let pieces = Pieces::new(answer, length, &encoding).map(move |piece| unsent.piece(piece));
+        // A client that reads quickly must not keep the thread.
+        let pieces = stream::iter(pieces).then(|piece| async { (tokio::task::yield_now().await, piece).1 });
+        (Encoded::Divided(pieces.boxed()), length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_has_its_row_and_its_descriptor() {
+        for (method, ..) in METHODS {
+            assert_eq!(method.descriptor().name(), format!("{method:?}"));
+        }
+        assert_eq!(SCHEMA.services().map(|service| service.methods().len()).sum::<usize>(), METHODS.len());
+    }
+}

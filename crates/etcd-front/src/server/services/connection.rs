@@ -1,0 +1,178 @@
+//! What a front knows about one client's connection, and how it notices that the client has stopped reading.
+
+use super::members::Members;
+use crate::server::admission::sender::{Certificate, Sender, Token};
+use crate::server::limits::permits::Permit;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tls::Holder;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// How long a client may read nothing of an answer. All of it may take a second more for each megabyte.
+const SEND_MAX: Duration = Duration::from_secs(30);
+/// The same while another client waits for the answer's room.
+const PRESSED_SEND_MAX: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    /// The front's end of it.
+    pub(crate) address: SocketAddr,
+    /// Without a token, which belongs to a call.
+    pub(crate) sender: Sender,
+    /// Of its port.
+    pub(crate) members: Arc<Members>,
+    /// The answers that have not been sent, by a serial number.
+    unsent: Mutex<BTreeMap<u64, Progress>>,
+    serial: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Progress {
+    deadline: Instant,
+    moved_at: Instant,
+    has_room: bool,
+}
+
+/// An answer that keeps its room until the last of its pieces is sent.
+pub(crate) struct Unsent {
+    connection: Arc<Connection>,
+    serial: u64,
+    _room: Option<Permit>,
+}
+
+/// The HTTP library drops it when it has written the last byte.
+struct Piece {
+    bytes: Vec<u8>,
+    _answer: Arc<Unsent>,
+}
+
+impl Connection {
+    /// `None` if the connection has ended.
+    pub(crate) fn of(socket: &TcpStream, members: Arc<Members>) -> Option<Connection> {
+        socket.set_nodelay(true).ok()?;
+        Some(Connection::plain(socket.local_addr().ok()?, socket.peer_addr().ok()?.ip(), members))
+    }
+
+    pub(crate) fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
+        let certificate = Certificate::Missing { is_encrypted: false };
+        let sender = Sender { address: client, certificate, token: Token::Missing };
+        Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn encrypted(mut self, holder: Option<Holder>) -> Connection {
+        let named = holder.map(|holder| Certificate::Named(holder.user.into()));
+        self.sender.certificate = named.unwrap_or(Certificate::Missing { is_encrypted: true });
+        self
+    }
+
+    pub(crate) fn of_tenant(mut self, holder: Holder) -> Connection {
+        self.sender.certificate = Certificate::OfTenant(holder.into());
+        self
+    }
+
+    fn unsent(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
+        self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn track(self: &Arc<Self>, bytes: usize, room: Option<Permit>) -> Arc<Unsent> {
+        let (moved_at, serial) = (Instant::now(), self.serial.fetch_add(1, Ordering::Relaxed));
+        let deadline = moved_at + SEND_MAX + Duration::from_micros(bytes as u64);
+        self.unsent().insert(serial, Progress { deadline, moved_at, has_room: room.is_some() });
+        Arc::new(Unsent { connection: self.clone(), serial, _room: room })
+    }
+
+    /// Returns when an answer has waited too long.
+    pub(crate) async fn stalled(&self, pressure: &Notify) {
+        loop {
+            let (is_pressed, now) = (timeout(CHECK_EVERY, pressure.notified()).await.is_ok(), Instant::now());
+            let has_stalled = |answer: &Progress| {
+                let patience = if is_pressed && answer.has_room { PRESSED_SEND_MAX } else { SEND_MAX };
+                now >= answer.deadline.min(answer.moved_at + patience)
+            };
+            if self.unsent().values().any(has_stalled) {
+                return;
+            }
+        }
+    }
+}
+
+impl Unsent {
+    pub(crate) fn whole(self: Arc<Self>, bytes: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Piece { bytes, _answer: self })
+    }
+
+    /// The HTTP library asks for a piece only when the client has read earlier ones.
+    pub(crate) fn piece(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
+        self.connection.unsent().entry(self.serial).and_modify(|answer| answer.moved_at = Instant::now());
+        self.clone().whole(bytes)
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.connection.unsent().remove(&self.serial);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connection() -> Arc<Connection> {
+        let address = ([127, 0, 0, 1], 2379).into();
+        Arc::new(Connection::plain(address, address.ip(), Arc::new(Members::new(&[], address))))
+    }
+
+    /// Guards against closing an idle connection, and against keeping one whose client reads nothing.
+    #[tokio::test(start_paused = true)]
+    async fn only_an_unsent_answer_stalls_a_connection() {
+        let connection = connection();
+        let pressure = Notify::new();
+        drop(connection.track(1, None).whole(vec![1]));
+        assert!(timeout(10 * SEND_MAX, connection.stalled(&pressure)).await.is_err());
+        let _unsent = connection.track(1, None).whole(vec![1]);
+        assert!(timeout(SEND_MAX + 2 * CHECK_EVERY, connection.stalled(&pressure)).await.is_ok());
+    }
+
+    /// Guards against stalled clients that keep all room, and against closing the connection of one that reads.
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_that_waits_for_room_ends_only_stalled_ones() {
+        let limits = crate::server::limits::permits::Limits::new(
+            &"a".parse().unwrap(),
+            320 << 20,
+            &crate::server::limits::permits::Pool::new(320 << 20),
+        );
+        let [slow, stalled] = [(); 2].map(|()| connection());
+        let mut answers = Vec::new();
+        for connection in [&slow, &stalled, &stalled, &stalled] {
+            answers.push(connection.track(1 << 30, limits.answer(1 << 30).await));
+        }
+        assert!(timeout(Duration::ZERO, limits.answer(1 << 20)).await.is_ok(), "a medium answer waits");
+        let reading = async {
+            for _ in 0..5 {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                answers[0].piece(Vec::new());
+            }
+        };
+        tokio::select! {
+            biased;
+            () = slow.stalled(&limits.pressure) => panic!("it reads"),
+            () = stalled.stalled(&limits.pressure) => {}
+            () = reading => panic!("the stalled connection stays"),
+            _ = limits.answer(1 << 30) => panic!("there is no room"),
+        }
+    }
+}

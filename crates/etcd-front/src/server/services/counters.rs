@@ -1,0 +1,115 @@
+//! What the clients of one namespace do, counted since the front has loaded it.
+
+use super::call::Method;
+use crate::storage::{Head, Name};
+use daemon::durations::Durations;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Code;
+use types::health::Usage;
+
+/// Rates are those of this time.
+const WINDOW: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Count(Arc<AtomicU64>);
+
+/// It counts until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Counted(Count, u64);
+
+impl Count {
+    pub(crate) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn count(&self, count: usize) -> Counted {
+        self.add(count);
+        Counted(self.clone(), count as u64)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) connections: Count,
+    pub(crate) watchers: Count,
+    pub(crate) reads: Count,
+    pub(crate) writes: Count,
+    pub(crate) limited: Count,
+    pub(crate) received_bytes: Count,
+    pub(crate) sent_bytes: Count,
+    /// Of calls that are no streams.
+    pub(crate) durations: Durations,
+    handled: Mutex<BTreeMap<(Method, i32), u64>>,
+    samples: Mutex<VecDeque<Sample>>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    at: Instant,
+    totals: [u64; 4],
+    durations: Vec<u64>,
+}
+
+/// A namespace, as `/metrics` shows it.
+pub(crate) struct Shown {
+    pub(crate) name: Name,
+    pub(crate) head: Option<Head>,
+    pub(crate) works: bool,
+    /// `None` unless it is loaded.
+    pub(crate) counters: Option<Arc<Counters>>,
+}
+
+impl Counters {
+    pub(crate) fn note_end(&self, method: Method, code: Code) {
+        *self.handled.lock().unwrap_or_else(PoisonError::into_inner).entry((method, code as i32)).or_default() += 1;
+    }
+
+    /// How many calls of each method have ended with each code.
+    pub(crate) fn handled(&self) -> BTreeMap<(Method, i32), u64> {
+        self.handled.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Call it about once a second. It leaves out the sizes.
+    pub(crate) fn usage(&self) -> Usage {
+        let bytes = self.received_bytes.get() + self.sent_bytes.get();
+        let (at, totals) = (Instant::now(), [self.reads.get(), self.writes.get(), self.limited.get(), bytes]);
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        if samples.is_empty() {
+            let durations = vec![0; self.durations.counts().len()];
+            samples.push_back(Sample { at, totals: [0; 4], durations });
+        }
+        samples.push_back(Sample { at, totals, durations: self.durations.counts() });
+        while samples.len() > 2 && at - samples[0].at > WINDOW {
+            samples.pop_front();
+        }
+        let first = &samples[0];
+        let window_ms = ((at - first.at).as_millis() as u64).max(1000);
+        let [reads, writes, limited, bytes] =
+            std::array::from_fn(|it| (totals[it] - first.totals[it]) * 60_000 / window_ms);
+        Usage {
+            loaded: 1,
+            connections: self.connections.get(),
+            watchers: self.watchers.get(),
+            reads_per_minute: reads,
+            writes_per_minute: writes,
+            limited_per_minute: limited,
+            bytes_per_second: bytes / 60,
+            p99_us: self.durations.p99_since(&first.durations).as_micros() as u64,
+            ..Usage::default()
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Carries out the calls of one namespace, and encodes their answers.
+
+pub(super) mod call;
+pub(super) mod connection;
+pub(super) mod counters;
+pub(super) mod members;
+pub(super) mod metrics;
+pub(super) mod pieces;
+pub(super) mod service;
+mod snapshots;
+mod users;
+mod watch_stream;

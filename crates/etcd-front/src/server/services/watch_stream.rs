@@ -1,0 +1,162 @@
+//! Gives the [`Watchers`] of one stream their requests, states and ticks.
+
+use super::call::{Incoming, Input};
+use super::counters::{Count, Counted};
+use crate::api::WatchResponse;
+use crate::blocking;
+use crate::machine::{Accounts, Rights, Step, Watchers};
+use crate::namespace::{Listener, Namespace, Snapshot};
+use crate::refusal::Refusal;
+use crate::server::limits::permits::{Limits, Permit};
+use futures::StreamExt;
+use futures::stream::{Fuse, ReadyChunks};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+/// How often quiet watchers hear of the progress, if they want to. Kubernetes's installers choose the same for etcd.
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// The most requests that share one read of the head.
+const REQUESTS_MAX: usize = 256;
+
+pub(crate) struct WatchStream {
+    watchers: Watchers,
+    room: Option<Permit>,
+    requests: Fuse<ReadyChunks<Input>>,
+    listener: Listener,
+    ticks: Interval,
+    /// The namespace's ID, from the first request on.
+    id: Option<u64>,
+    /// The users and roles by which all watchers are allowed.
+    allowed_by: Accounts,
+    counted: (Count, Option<Counted>),
+}
+
+/// What the client may do in a state.
+pub(crate) type RightsAt<'a> = &'a (dyn Fn(&Snapshot) -> Result<Rights, Refusal> + Sync);
+
+/// The streams of a namespace tick together, so their notices share writes to the sockets. Each namespace has its own moment, so
+/// those of tenants that have connected together don't pile up.
+fn first_tick(namespace: &Namespace) -> Instant {
+    let (every_ms, began) = (PROGRESS_EVERY.as_millis() as u64, namespace.began());
+    let phase_ms = u64::from(crc32c::crc32c(namespace.name().prefix().as_bytes())) % every_ms;
+    began + Duration::from_millis((began.elapsed().as_millis() as u64 / every_ms + 1) * every_ms + phase_ms)
+}
+
+impl WatchStream {
+    pub(crate) fn new(namespace: &Namespace, input: Input, count: Count) -> WatchStream {
+        let mut ticks = tokio::time::interval_at(first_tick(namespace), PROGRESS_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (requests, listener) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.listen());
+        WatchStream {
+            watchers: Watchers::default(),
+            room: None,
+            requests,
+            listener,
+            ticks,
+            id: None,
+            allowed_by: Accounts::default(),
+            counted: (count, None),
+        }
+    }
+
+    /// The next response, the namespace's ID, and a permit to keep until the response is encoded. The stream goes on when the client
+    /// has no more requests.
+    pub(crate) async fn next(
+        &mut self,
+        namespace: &Namespace,
+        limits: &Limits,
+        rights_at: RightsAt<'_>,
+    ) -> Result<(WatchResponse, u64, Option<Permit>), Refusal> {
+        let mut is_idle = false;
+        loop {
+            tokio::select! {
+                biased;
+                Some(requests) = self.requests.next(), if self.watchers.accepts_requests() => {
+                    self.handle(requests, namespace, limits, rights_at).await?;
+                }
+                _ = self.ticks.tick() => self.watchers.tick(),
+                () = std::future::ready(()), if !is_idle => {}
+                () = self.listener.woken() => {}
+            }
+            let Some(id) = self.id else {
+                is_idle = true;
+                continue;
+            };
+            match self.step(namespace, limits, rights_at).await? {
+                (Step::Send(response), permit) => {
+                    if response.created || response.canceled {
+                        self.counted.1 = Some(self.counted.0.count(self.watchers.count()));
+                    }
+                    return Ok((response, id, permit));
+                }
+                (Step::Idle, _) => is_idle = !self.listener.begin_round(&mut self.watchers, id),
+                _ => {
+                    is_idle = false;
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+
+    async fn step(
+        &mut self,
+        namespace: &Namespace,
+        limits: &Limits,
+        rights_at: RightsAt<'_>,
+    ) -> Result<(Step, Option<Permit>), Refusal> {
+        let snapshot = self.snapshot(namespace, rights_at).await?;
+        let step = self.watchers.step(&snapshot.state, false);
+        if step != Step::Large {
+            return Ok((step, None));
+        }
+        drop(snapshot);
+        let permit = limits.scan_patiently().await;
+        let (snapshot, mut watchers) = (self.snapshot(namespace, rights_at).await?, std::mem::take(&mut self.watchers));
+        let (step, watchers, permit) =
+            blocking::run(move || (watchers.step(&snapshot.state, true), watchers, permit)).await;
+        self.watchers = watchers;
+        Ok((step, permit))
+    }
+
+    async fn snapshot(&mut self, namespace: &Namespace, rights_at: RightsAt<'_>) -> Result<Arc<Snapshot>, Refusal> {
+        let snapshot = loop {
+            match namespace.published() {
+                Err(Refusal::NoLeader) => namespace.loaded().await,
+                published => break published?,
+            }
+        };
+        self.check_id(&snapshot)?;
+        if !self.allowed_by.is_copy_of(&snapshot.state.accounts) {
+            self.allowed_by = snapshot.state.accounts.clone();
+            self.watchers.restrict(&rights_at(&snapshot)?, &snapshot.state);
+        }
+        Ok(snapshot)
+    }
+
+    fn check_id(&mut self, snapshot: &Snapshot) -> Result<(), Refusal> {
+        match *self.id.get_or_insert(snapshot.head.id) == snapshot.head.id {
+            true => Ok(()),
+            false => Err(Refusal::Unusable("the namespace was removed and created again; watch it anew".to_owned())),
+        }
+    }
+
+    async fn handle(
+        &mut self,
+        requests: Vec<Result<Incoming, Refusal>>,
+        namespace: &Namespace,
+        limits: &Limits,
+        rights_at: RightsAt<'_>,
+    ) -> Result<(), Refusal> {
+        // "From now on" means after everything that any front has acknowledged.
+        let snapshot = namespace.current().await?;
+        self.check_id(&snapshot)?;
+        let rights = rights_at(&snapshot)?;
+        for request in requests {
+            self.watchers.handle_within(&rights, request?.decode()?, &snapshot.state);
+        }
+        self.room = None;
+        self.room = Some(limits.watchers(self.watchers.bytes())?);
+        Ok(())
+    }
+}

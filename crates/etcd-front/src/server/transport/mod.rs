@@ -1,0 +1,17 @@
+//! Turns connections into calls.
+//!
+//! ```text
+//! port ─────┬──► talk ──► grpc ──┬──► a service
+//! tenants ──┘        └──► json ──┘
+//! ```
+
+mod authority;
+mod grpc;
+mod headers;
+pub(super) mod in_process;
+mod json;
+mod json_requests;
+pub(super) mod operators;
+pub(super) mod port;
+pub(super) mod talk;
+pub(super) mod tenants;

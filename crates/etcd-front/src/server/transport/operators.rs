@@ -1,0 +1,30 @@
+//! The port for the metrics of all namespaces, and for health checks.
+
+use super::talk::HANDSHAKE_MAX;
+use super::{json, port};
+use crate::server::hosting::interior::Interior;
+use crate::server::services::metrics;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use tokio::net::TcpListener;
+
+const SCRAPES_MAX: usize = 16;
+
+pub(crate) async fn serve(listener: TcpListener, interior: Arc<OnceLock<Arc<Interior>>>) {
+    let mut open = std::collections::VecDeque::<tokio::task::JoinHandle<_>>::new();
+    loop {
+        let (socket, interior) = (port::accept(&listener).await, interior.clone());
+        let answer = service_fn(move |request| {
+            let metrics = interior.get().map(|interior| || metrics::render(&interior.hosted.shown()));
+            let is_ready = interior.get().is_some_and(|interior| interior.is_ready());
+            std::future::ready(Ok::<_, Infallible>(json::for_operator(request, metrics, is_ready)))
+        });
+        let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
+        open.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE_MAX, serving)));
+        open.retain(|connection| !connection.is_finished());
+        open.drain(..open.len().saturating_sub(SCRAPES_MAX)).for_each(|oldest| oldest.abort());
+    }
+}

@@ -1,0 +1,99 @@
+//! Speaks HTTP/1 or HTTP/2 on one connection.
+
+use super::authority::Renaming;
+use super::grpc;
+use super::json;
+use crate::refusal::Refusal;
+use crate::server::services::connection::Connection;
+use crate::server::services::service::Service;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep, timeout};
+
+/// How long a client may take for its handshake.
+pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// How long an HTTP/1 connection may be idle, and any connection before its first request.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+const PING_EVERY: Duration = Duration::from_secs(60);
+const STREAMS_MAX: u32 = 8192;
+/// What HTTP/2 may buffer for one stream.
+const SEND_BUFFER_BYTES: usize = 32 << 10;
+
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for T {}
+
+/// Answers one request of HTTP/1. HTTP/2 gets no answer.
+pub(crate) async fn excuse(socket: impl Socket) {
+    let answer = service_fn(async |request| Ok::<_, Infallible>(json::without_namespace(request)));
+    let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
+    let _ended = timeout(HANDSHAKE_MAX, serving).await;
+}
+
+/// Tells a client why it has no namespace. After a closed connection, it would only report a timeout.
+pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: bool) {
+    let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
+            true => grpc::refuse(refusal.clone()),
+            false => json::for_stranger(request, refusal, is_ready),
+        }))
+    });
+    let (reader, writer) = tokio::io::split(socket);
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().keep_alive(false).http2().max_concurrent_streams(8).initial_connection_window_size(1 << 16);
+    let serving = builder.serve_connection(TokioIo::new(tokio::io::join(Renaming::new(reader), writer)), answer);
+    let _ended = timeout(HANDSHAKE_MAX, serving).await;
+}
+
+pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection: Connection) {
+    let (connection, has_asked) = (Arc::new(connection), AtomicBool::new(false));
+    let answer = service_fn(|request| {
+        has_asked.store(true, Ordering::Relaxed);
+        let (service, connection) = (service.clone(), connection.clone());
+        async move {
+            Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
+                true => grpc::serve(service, connection, request).await,
+                false => Box::pin(json::serve(service, connection, request)).await,
+            })
+        }
+    });
+    let is_silent = async {
+        sleep(IDLE_MAX).await;
+        !has_asked.load(Ordering::Relaxed)
+    };
+    let (reader, writer) = tokio::io::split(socket);
+    let socket = tokio::io::join(Renaming::new(reader), writer);
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
+    let mut http2 = builder.http2();
+    http2.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY).max_concurrent_streams(STREAMS_MAX);
+    // Watchers that end together reset many streams at once, which the library would take for an attack.
+    http2
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .auto_date_header(false);
+    let serve = async {
+        let mut serving = pin!(builder.serve_connection(TokioIo::new(socket), answer));
+        tokio::select! {
+            ended = &mut serving => return ended,
+            // Open calls and streams go on, but the client sends no new ones.
+            () = service.namespace.reload() => serving.as_mut().graceful_shutdown(),
+        }
+        serving.await
+    };
+    tokio::select! {
+        _ended = serve => {}
+        true = is_silent => {}
+        () = connection.stalled(&service.limits.pressure) => {
+            let (namespace, client) = (service.namespace.name(), connection.sender.address);
+            tracing::warn!(%namespace, %client, "closed a connection whose client reads nothing");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! P40 (tenants): one encrypted port for all namespaces. The client's certificate chooses one.
+
+use super::port::accept;
+use super::talk::{self, HANDSHAKE_MAX, Socket};
+use crate::refusal::Refusal;
+use crate::server::hosting::interior::Interior;
+use crate::server::limits::files::File;
+use crate::server::limits::files::Files;
+use crate::server::limits::newcomers::{Newcomers, Place};
+use crate::server::services::connection::Connection;
+use crate::server::services::counters::Counted;
+use crate::server::services::members::Members;
+use crate::server::services::service::Service;
+use crate::storage::Credential;
+use daemon::Failure;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tls::{FileAcceptor, Holder, TenantAuthority};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// A client that waits for its namespace uses the other fronts meanwhile. Go's gRPC gives up after this time.
+const LOAD_MAX: Duration = Duration::from_secs(20);
+const REISSUE_EVERY: Duration = Duration::from_secs(24 * 3600);
+
+pub(crate) struct TenantsPort {
+    pub(crate) interior: Arc<Interior>,
+    pub(crate) files: Files,
+    pub(crate) members: Arc<Members>,
+    /// The operator's certificate and key.
+    pub(crate) own: Option<(PathBuf, PathBuf)>,
+    /// For a certificate that the front issues itself.
+    pub(crate) hosts: Vec<String>,
+}
+
+struct Admitted {
+    holder: Holder,
+    service: Arc<Service>,
+    credential: Credential,
+    _counted: (File, Counted),
+}
+
+impl TenantsPort {
+    /// Accepts nothing until the authority is known.
+    pub(crate) async fn serve(
+        self,
+        listener: TcpListener,
+        mut authority: watch::Receiver<Option<Arc<TenantAuthority>>>,
+    ) -> Failure {
+        let places_max = Files::newcomers_max(daemon::connections::files_max());
+        let (port, mut newcomers) = (Arc::new(self), Newcomers::new(places_max));
+        loop {
+            let known = authority.wait_for(Option::is_some).await.ok().and_then(|known| known.clone());
+            let Some(known) = known else { return std::future::pending().await };
+            let (tls, reissues_at) = match FileAcceptor::for_tenants(port.own.clone(), &known, &port.hosts) {
+                Ok(tls) => (Arc::new(tls), Instant::now() + REISSUE_EVERY),
+                Err(why) => return Failure::usage(format!("the port for tenants has no certificate: {why}")),
+            };
+            loop {
+                newcomers.make_room().await;
+                let socket = tokio::select! {
+                    biased;
+                    _ = authority.changed() => break,
+                    () = sleep_until(reissues_at) => break,
+                    socket = accept(&listener) => socket,
+                };
+                tokio::spawn(port.clone().greet(socket, tls.clone(), newcomers.enter()));
+            }
+        }
+    }
+
+    async fn greet(self: Arc<Self>, socket: TcpStream, tls: Arc<FileAcceptor>, mut place: Place) {
+        let Some(connection) = Connection::of(&socket, self.members.clone()) else { return };
+        let Some((socket, holder)) =
+            place.keep_for(Box::pin(self.shake_hands(socket, &tls, &connection))).await.flatten()
+        else {
+            return;
+        };
+        let admitted = match holder {
+            Some(holder) => place.keep_surely(self.admit(holder, &connection)).await,
+            None => Err(Refusal::Uncertified("this port needs a client certificate")),
+        };
+        let Admitted { holder, service, credential, _counted } = match admitted {
+            Ok(admitted) => admitted,
+            // The client should try another front.
+            Err(Refusal::Timeout) => return,
+            Err(refusal) => {
+                place.keep_for(Box::pin(talk::turn_away(socket, &refusal, self.interior.is_ready()))).await;
+                return;
+            }
+        };
+        drop(place);
+        let serve = async {
+            if timeout(LOAD_MAX, service.namespace.loaded()).await.is_ok() {
+                talk::talk(socket, service.clone(), connection.of_tenant(holder)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = service.namespace.end_of(&credential) => {}
+            () = serve => {}
+        }
+    }
+
+    fn deny(&self, who: &str, connection: &Connection, why: impl std::fmt::Display) {
+        self.interior.cluster_users.deny(who, connection.sender.address, format!("the port for tenants: {why}"));
+    }
+
+    async fn shake_hands(
+        &self,
+        socket: TcpStream,
+        tls: &FileAcceptor,
+        connection: &Connection,
+    ) -> Option<(impl Socket + use<>, Option<Holder>)> {
+        let accepted = timeout(HANDSHAKE_MAX, tls.accept(socket, false)).await.ok()?;
+        if let Some(error) = accepted.as_ref().err().filter(|error| error.kind() == std::io::ErrorKind::InvalidData) {
+            self.deny("unknown", connection, error);
+        }
+        accepted.ok()
+    }
+
+    async fn admit(&self, holder: Holder, connection: &Connection) -> Result<Admitted, Refusal> {
+        let (service, credential) = self.interior.hosted.admit(&holder).await.inspect_err(|refusal| {
+            if *refusal != Refusal::Timeout {
+                let why = format!("credentials {} of the namespace {}: {refusal}", holder.id, holder.namespace);
+                self.deny(&holder.user, connection, why);
+            }
+        })?;
+        let Some(file) = self.files.take(service.counters.connections.get() as usize) else {
+            service.limits.connections.raise();
+            return Err(Refusal::TooManyConnections);
+        };
+        Ok(Admitted { _counted: (file, service.counters.connections.count(1)), holder, service, credential })
+    }
+}

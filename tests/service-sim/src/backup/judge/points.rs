@@ -1,0 +1,153 @@
+//! Reads the archive behind the back of all faults, and judges each of its points.
+
+use super::known::KnownPoint;
+use super::scene::Scene;
+use super::states::{CLOCK_TOLERANCE_MS, Restored, difference};
+use crate::backup::bucket;
+use crate::store::Snapshot;
+use crate::world::{Moment, seconds};
+use archive::{Error, Expiry, Reader};
+use std::collections::BTreeMap;
+use types::{LeaseId, Lifetime, PartitionId};
+
+/// Old points that each audit reads again, because merges rewrite their blocks.
+const REREAD_POINTS: usize = 2;
+
+async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, Error> {
+    let point = reader.point(time_ms).await?;
+    let mut keys = Restored::new();
+    let fetched = reader.fetch(&point, b"", |_| drop).await?;
+    for records in (0..point.partitions() as u32).flat_map(|partition| fetched.records(PartitionId(partition))) {
+        for record in records? {
+            let lifetime = match record.expiry {
+                Expiry::Never => None,
+                Expiry::At(deadline_ms) => Some(Lifetime::Milliseconds(deadline_ms.saturating_sub(time_ms))),
+                Expiry::WithLease(lease) => Some(Lifetime::Lease(LeaseId(lease))),
+            };
+            keys.insert(record.key, (record.value.unwrap_or_default(), lifetime));
+        }
+    }
+    Ok(keys)
+}
+
+/// The instant that a new point shows.
+fn identify(scene: &Scene, time_ms: u64, keys: &Restored) -> Option<Snapshot> {
+    let cluster = scene.cluster.lock();
+    let distance = |snapshot: &&Snapshot| snapshot.calendar_ms.abs_diff(time_ms);
+    let is_shown = |snapshot: &&Snapshot| difference(keys, snapshot, |_, _| true).is_none();
+    let of_its_time = || cluster.snapshots.iter().filter(|snapshot| distance(snapshot) <= CLOCK_TOLERANCE_MS);
+    if let Some(snapshot) = of_its_time().filter(is_shown).min_by_key(distance) {
+        return Some(snapshot.clone());
+    }
+    let has_its_values = |snapshot: &&Snapshot| {
+        snapshot.keys().count() == keys.len()
+            && snapshot.keys().all(|(key, entry)| keys.get(key).is_some_and(|it| it.0 == entry.value))
+    };
+    let at = seconds(time_ms);
+    match (cluster.snapshots.iter().rfind(has_its_values), of_its_time().min_by_key(distance)) {
+        (Some(shown), _) if distance(&shown) > CLOCK_TOLERANCE_MS => {
+            let what =
+                format!("the point {at} shows the instant that the cluster dated {}", seconds(shown.calendar_ms));
+            scene.world.violate("P43: a point has the cluster's time", what);
+        }
+        (Some(shown), _) => {
+            let why = difference(keys, shown, |_, _| true).unwrap_or_default();
+            scene.world.violate("P45: a key has the TTL that it had left", format_args!("at the point {at}, {why}"));
+        }
+        (None, nearest) => {
+            let why = nearest.and_then(|snapshot| difference(keys, snapshot, |_, _| true)).unwrap_or_default();
+            scene
+                .world
+                .violate("P42: a point is a state that the cluster had", format_args!("at the point {at}, {why}"));
+        }
+    }
+    None
+}
+
+async fn judge_new_point(scene: &Scene, reader: &Reader, time_ms: u64) {
+    let keys = match keys_at(reader, time_ms).await {
+        Ok(keys) => keys,
+        Err(error) => return scene.hear(&error.to_string()),
+    };
+    let Some(snapshot) = identify(scene, time_ms, &keys) else { return };
+    let mut points = scene.points.lock();
+    let kept_until_ms = snapshot.true_ms + points.keep.as_millis() as u64;
+    let point = KnownPoint { time_ms, snapshot, kept_until_ms, is_gone: false };
+    scene.world.count(Moment::PointJudged);
+    if point.is_misdated() {
+        scene.world.count(Moment::MisdatedPoint);
+    }
+    if points.newest().is_some_and(|newest| newest.snapshot.losses < point.snapshot.losses) {
+        scene.world.count(Moment::PointAfterLostWrites);
+    }
+    points.known.insert(time_ms, point);
+}
+
+async fn judge_again(scene: &Scene, reader: &Reader, point: &KnownPoint) {
+    match keys_at(reader, point.time_ms).await {
+        Ok(keys) => {
+            if let Some(why) = difference(&keys, &point.snapshot, |_, _| true) {
+                let what = format!("the point {} has changed: {why}", seconds(point.time_ms));
+                scene.world.violate("P42: a point is a state that the cluster had", what);
+            }
+        }
+        Err(error) => scene.hear(&error.to_string()),
+    }
+}
+
+fn judge_absences(scene: &Scene, restorable: &BTreeMap<u64, bool>) {
+    let (world, may_lack) = (&scene.world, scene.bucket.lock().has_lost_something);
+    for point in scene.points.lock().known.values_mut() {
+        let is_gone = restorable.get(&point.time_ms) != Some(&true);
+        if is_gone && !point.is_gone && !may_lack {
+            world.count(Moment::PointExpired);
+            if world.now_ms() + CLOCK_TOLERANCE_MS < point.kept_until_ms {
+                let what =
+                    format!("the point {} had to stay until {}", seconds(point.time_ms), seconds(point.kept_until_ms));
+                world.violate("P44: no point expires early", what);
+            }
+        }
+        point.is_gone = is_gone;
+    }
+    let may_lack = scene.bucket.lock().may_lack_objects(world.now_ms());
+    if let Some((time_ms, _)) = restorable.iter().find(|(_, is_whole)| !**is_whole).filter(|_| !may_lack) {
+        world.violate(
+            "P41: a point has all that it needs",
+            format_args!("the point {} lacks a block", seconds(*time_ms)),
+        );
+    }
+}
+
+/// It takes no time. Afterwards, the judge knows all points of the archive.
+pub(crate) async fn audit(scene: &Scene) {
+    // Otherwise tokio would let other tasks run in between.
+    tokio::task::coop::unconstrained(Box::pin(async {
+        let opened = async {
+            let reader = Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await?;
+            let restorable = reader.restorable().await?.into_iter();
+            let restorable: BTreeMap<u64, bool> =
+                restorable.map(|(moment, is_whole)| (moment.time_ms, is_whole)).collect();
+            Ok::<_, Error>((reader, restorable))
+        };
+        let (reader, restorable) = match opened.await {
+            Ok(opened) => opened,
+            Err(error) => return scene.world.violate("P41: the archive can be read", error),
+        };
+        if let Some(findings) = reader.findings().text() {
+            scene.hear(&findings);
+        }
+        judge_absences(scene, &restorable);
+        for _ in 0..REREAD_POINTS {
+            let point = scene.world.pick(scene.points.lock().present()).cloned();
+            if let Some(point) = point {
+                judge_again(scene, &reader, &point).await;
+            }
+        }
+        for (time_ms, _) in restorable.into_iter().filter(|(_, is_whole)| *is_whole) {
+            if !scene.points.lock().known.contains_key(&time_ms) {
+                judge_new_point(scene, &reader, time_ms).await;
+            }
+        }
+    }))
+    .await;
+}

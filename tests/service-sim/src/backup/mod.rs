@@ -1,0 +1,17 @@
+//! The real follower, upkeep, reader and restore.
+//!
+//! ```text
+//! operator ──► archive, restore ──► store: a simulated cluster ◄── clients
+//!                    └────────────► bucket
+//! faults break the store, the bucket, the processes and their calendars; the judge keeps the truth
+//! ```
+
+mod bucket;
+mod clients;
+mod faults;
+mod judge;
+mod operator;
+mod plan;
+mod story;
+
+pub(crate) use story::run;

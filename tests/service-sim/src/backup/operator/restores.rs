@@ -1,0 +1,300 @@
+//! Restores into another cluster, while the follower and the faults go on. The operator interrupts them, and does what their errors say.
+
+use super::silent::Silent;
+use super::times;
+use crate::backup::bucket;
+use crate::backup::clients::{PREFIXES, namespace_names};
+use crate::backup::judge::{KnownPoint, Restored, Scene, audit, difference};
+use crate::store::{Cluster, Entry, Keys, connect};
+use crate::world::{Moment, Shared, seconds};
+use archive::Reader;
+use bytes::Bytes;
+use etcd_front::{Name, Namespaces, Recipient};
+use restore::{Backup, Error, Restore};
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+use types::{Lifetime, namespaces};
+
+const PAUSE_MAX: Duration = Duration::from_secs(90);
+/// Of these runs, only the first few meet faults of their own.
+const RUNS_MAX: usize = 12;
+const DISTURBED_RUNS: usize = 3;
+
+#[derive(Clone, Debug)]
+enum What {
+    Prefix { prefix: &'static str, deletes: bool },
+    Namespace(Name),
+    Cluster,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum At {
+    Last,
+    Ago(u64),
+    Exactly(u64),
+}
+
+/// One restore, with all runs that it takes.
+struct Job<'a> {
+    scene: &'a Scene,
+    what: What,
+    destination: Shared<Cluster>,
+    before: Keys,
+    /// What the latest run has printed as its point.
+    printed_ms: Cell<Option<u64>>,
+}
+
+impl Job<'_> {
+    async fn run(&self, at: At) -> Result<(), Error> {
+        let Scene { world, plan, bucket, .. } = self.scene;
+        let wanted_ms = match at {
+            At::Last => None,
+            At::Ago(age_ms) => Some(world.now_ms() - age_ms),
+            At::Exactly(time_ms) => Some(time_ms),
+        };
+        let source = Backup::open(bucket::target(world, bucket, plan, false)).await?.at(wanted_ms, &Silent).await?;
+        self.printed_ms.set(source.time_ms());
+        audit(self.scene).await;
+        let store = connect(world, &self.destination, &Shared::default());
+        let restore = Restore { store, source: &source, operator: &Silent };
+        match &self.what {
+            What::Prefix { prefix, deletes } => restore.prefix(prefix, *deletes).await.map(drop),
+            What::Namespace(name) => restore.namespace(name, name, Recipient::AnyTenant).await.map(drop),
+            What::Cluster => restore.whole(false).await.map(drop),
+        }
+    }
+
+    /// `None` if the run was killed.
+    async fn run_disturbed(&self, at: At) -> Option<Result<(), Error>> {
+        let world = &self.scene.world;
+        let disturb = async {
+            self.destination.lock().delays = world.chance(300).into();
+            self.destination.lock().flakiness = world.chance(300).into();
+            // The window in which a run writes is short, so most faults wait for it.
+            let untouched = self.destination.lock().keys();
+            sleep(world.time_up_to(Duration::from_secs(2))).await;
+            while self.destination.lock().keys() == untouched && !world.chance(5) {
+                world.wait_up_to(Duration::from_millis(60)).await;
+            }
+            match world.between(0, 2) {
+                0 => return,
+                1 => self.destination.lock().outages = 1,
+                _ => {}
+            }
+            std::future::pending::<()>().await;
+        };
+        let outcome = tokio::select! {
+            biased;
+            () = disturb => None,
+            outcome = Box::pin(self.run(at)) => Some(outcome),
+        };
+        let mut destination = self.destination.lock();
+        destination.outages = 0;
+        destination.delays = 0;
+        destination.flakiness = 0;
+        outcome
+    }
+
+    fn known(&self, time_ms: Option<u64>) -> Option<KnownPoint> {
+        self.scene.points.lock().known.get(&time_ms?).cloned()
+    }
+
+    /// Repeats the restore until it is complete, or until the operator has a reason to give up.
+    async fn finish(&self, mut at: At) {
+        let world = &self.scene.world;
+        // The point of the first run that has changed a key.
+        let mut begun_ms = None;
+        for number in 0..RUNS_MAX {
+            let before_run = self.destination.lock().keys();
+            self.printed_ms.set(None);
+            let outcome =
+                if number < DISTURBED_RUNS { self.run_disturbed(at).await } else { Some(Box::pin(self.run(at)).await) };
+            let has_changed = self.destination.lock().keys() != before_run;
+            let printed_ms = self.printed_ms.get();
+            let text = outcome.as_ref().map(|outcome| outcome.as_ref().map_err(Error::to_string));
+            world.trace(format_args!("restore {:?} {at:?} of {:?}: {text:?}", self.what, printed_ms.map(seconds)));
+            begun_ms = begun_ms.or(printed_ms.filter(|_| has_changed));
+            match outcome {
+                Some(Ok(())) => {
+                    if begun_ms.is_some() && number > 0 {
+                        world.count(Moment::RestoreContinued);
+                    }
+                    return self.judge_result(begun_ms.or(printed_ms)).await;
+                }
+                // A whole restore tells its point when it is run again. For the others, the operator reads it from her terminal.
+                None if matches!(self.what, What::Cluster) => {}
+                None => at = printed_ms.map_or(at, At::Exactly),
+                Some(Err(Error::Unfinished { point_ms, cause, .. })) => {
+                    if let Error::Archive {
+                        error: archive::Error::Incomplete(_) | archive::Error::Missing(_), ..
+                    } = *cause
+                    {
+                        world.violate("P45: expiry doesn't break a running restore", cause);
+                    }
+                    at = point_ms.map_or(at, At::Exactly);
+                }
+                Some(Err(Error::OtherPointUnfinished { point_ms })) => at = At::Exactly(point_ms),
+                Some(Err(error)) if has_changed => return world.violate("P45: an error tells the way on", error),
+                Some(Err(error)) if is_passing(&error) => {}
+                Some(Err(error)) => return self.judge_refusal(&error, at, begun_ms).await,
+            }
+            sleep(world.time_up_to(PAUSE_MAX)).await;
+        }
+    }
+
+    async fn judge_refusal(&self, error: &Error, at: At, begun_ms: Option<u64>) {
+        let world = &self.scene.world;
+        audit(self.scene).await;
+        let is_kept = |time_ms| self.known(time_ms).is_some_and(|point| !point.is_gone);
+        let is_reachable =
+            self.scene.bucket.lock().other_disk.is_none() && !self.scene.bucket.lock().has_lost_something;
+        let text = error.to_string();
+        // The run that has found all keys in place can't know that the one before had ended its work.
+        if begun_ms.is_some() && text.contains("has keys already") {
+            return self.judge_result(begun_ms).await;
+        }
+        let lacks_point = ["no backup", "no point", "two points"].iter().any(|words| text.contains(words));
+        let may_lack_point = lacks_point && (!matches!(at, At::Exactly(_)) || begun_ms.is_none());
+        let was_hidden = text.contains("no backup");
+        if is_kept(begun_ms) && is_reachable && !may_lack_point && !was_hidden {
+            world.violate("P45: a restore can be finished while its point is kept", error);
+        } else if is_kept(self.printed_ms.get())
+            && is_reachable
+            && !text.contains("no namespace")
+            && !text.contains("unfinished")
+        {
+            world.violate("P45: a kept point can be restored", error);
+        }
+    }
+
+    async fn judge_result(&self, time_ms: Option<u64>) {
+        let Some(KnownPoint { snapshot, .. }) = self.known(time_ms) else { return };
+        let world = &self.scene.world;
+        let keys = self.destination.lock().keys();
+        let shown = |(key, entry): (&Bytes, &Entry)| {
+            (key.clone(), (entry.value.clone(), entry.lifetime.map(|it| it.left_at(entry.written_ms))))
+        };
+        let restored: Restored = keys.iter().map(shown).collect();
+        let has_lease =
+            |entry: Option<&Entry>| entry.is_some_and(|entry| matches!(entry.lifetime, Some(Lifetime::Lease(_))));
+        // A key whose TTL was about to end may count as absent.
+        let is_ending = |entry: Option<&Entry>| {
+            entry
+                .and_then(Entry::deadline_ms)
+                .is_some_and(|ms| ms <= snapshot.calendar_ms + crate::backup::judge::CLOCK_TOLERANCE_MS)
+        };
+        let mut names = Vec::new();
+        let (moment, why) = match &self.what {
+            What::Prefix { prefix, deletes } => {
+                let is_inside = |key: &Bytes| key.starts_with(prefix.as_bytes()) && !namespaces::contains(key);
+                let is_meant = |key: &Bytes, entry: Option<&Entry>| {
+                    is_inside(key) && !has_lease(entry) && !is_ending(entry) && (*deletes || entry.is_some())
+                };
+                let touched = self.before.iter().find(|(key, entry)| {
+                    keys.get(*key) != Some(entry) && (!is_inside(key) || (!deletes && !keys.contains_key(*key)))
+                });
+                let touched = touched.map(|(key, _)| format!("{key:?} had to stay"));
+                (Moment::PrefixRestored, difference(&restored, &snapshot, is_meant).or(touched))
+            }
+            What::Namespace(name) => {
+                names.push(name.clone());
+                (Moment::NamespaceRestored, None)
+            }
+            What::Cluster => {
+                names.extend(namespace_names());
+                let is_meant = |key: &Bytes, entry: Option<&Entry>| !namespaces::contains(key) && !has_lease(entry);
+                (Moment::ClusterRestored, difference(&restored, &snapshot, is_meant))
+            }
+        };
+        world.count(moment);
+        if let Some(why) = why {
+            let promise = if why.contains("lifetime") {
+                "P45: a key gets the TTL that it had left"
+            } else {
+                "P45: a restore gives the keys of its point"
+            };
+            world.violate(promise, format_args!("{:?} of {:?}: {why}", self.what, time_ms.map(seconds)));
+        }
+        let namespaces = Namespaces::new(connect(world, &self.destination, &Shared::default()));
+        for name in names {
+            let head = format!("{}head", name.prefix());
+            let old = snapshot
+                .keys()
+                .find(|(key, _)| **key == head)
+                .map(|(_, entry)| String::from_utf8_lossy(&entry.value).into_owned());
+            let quota =
+                namespaces.summary(&name).await.ok().map(|it| format!("\"quota_bytes\":{},", it.settings.quota_bytes));
+            let is_right = match (old.filter(|head| head.contains("\"is_removed\":false")), quota) {
+                (Some(head), Some(quota)) => head.contains(&quota),
+                (old, quota) => old.is_none() && quota.is_none(),
+            };
+            if !is_right {
+                world.violate(
+                    "P45: a namespace comes back with its settings",
+                    format_args!("{name} of {:?}", time_ms.map(seconds)),
+                );
+            }
+        }
+    }
+}
+
+/// Whether an operator would simply try again.
+fn is_passing(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Store(_)
+            | Error::Namespace(etcd_front::Error::Store(_))
+            | Error::Archive { error: archive::Error::Target(_), .. }
+    )
+}
+
+async fn restore(scene: &Scene) {
+    let world = &scene.world;
+    let what = match world.between(0, 6) {
+        0..=2 => What::Prefix {
+            prefix: world.pick(PREFIXES.into_iter().chain([""])).unwrap_or_default(),
+            deletes: world.chance(500),
+        },
+        3 => What::Namespace(namespace_names()[world.between(0, 1) as usize].clone()),
+        _ => What::Cluster,
+    };
+    let mut destination = match what {
+        What::Prefix { .. } => scene.cluster.lock().copy(),
+        What::Namespace(_) | What::Cluster => Cluster::new(world, 1 << world.between(0, 3), 1),
+    };
+    destination.expires_keys = false;
+    // Points that are about to expire are the most interesting ones.
+    let keep_ms = scene.points.lock().keep.as_millis() as u64;
+    let at = match world.between(0, 3) {
+        0 => At::Last,
+        1 => At::Ago(keep_ms + world.between(0, 40_000)),
+        _ => At::Ago(world.between(0, keep_ms)),
+    };
+    let before = destination.keys();
+    Job { scene, what, before, destination: Shared::new(destination), printed_ms: Cell::new(None) }.finish(at).await;
+}
+
+/// `restore --check`.
+async fn check(scene: &Scene) {
+    let Scene { world, plan, bucket, .. } = scene;
+    let checked = async {
+        let reader = Reader::open(bucket::target(world, bucket, plan, false)).await?;
+        let findings = reader.check().await?.text();
+        let lacking = reader.restorable().await?.iter().any(|(_, is_whole)| !is_whole);
+        Ok::<_, archive::Error>(findings.or(lacking.then(|| "a block of a point is missing".to_owned())))
+    };
+    if let Some(message) = checked.await.unwrap_or_else(|error| Some(error.to_string())) {
+        world.trace(format_args!("restore --check: {message}"));
+        scene.hear(&format!("restore --check: {message}"));
+    }
+}
+
+pub(crate) async fn keep_restoring(scene: &Scene) -> Infallible {
+    loop {
+        scene.world.wait_up_to(PAUSE_MAX).await;
+        times::ask_for_a_time(scene).await;
+        if scene.world.chance(300) { Box::pin(check(scene)).await } else { Box::pin(restore(scene)).await }
+    }
+}

@@ -1,0 +1,234 @@
+//! One seed: a quiet beginning, a storm of faults, and then one lasting trouble after the other.
+//!
+//! During the storm, the judge checks only what must never happen. Afterwards it also knows what must happen soon.
+
+use crate::backup::bucket::{self, Verb};
+use crate::backup::clients;
+use crate::backup::faults::Faults;
+use crate::backup::judge::{self, Scene, audit};
+use crate::backup::operator::{self, Followers, until_point};
+use crate::backup::plan::Plan;
+use crate::logs;
+use crate::store::Cluster;
+use crate::world::{Moment, World, seconds};
+use check::random::Random;
+use std::time::Duration;
+use tokio::time::sleep;
+use types::health::{Program, Severity, Task};
+
+/// An idle cluster gets a point each minute.
+const POINT_WAIT_MAX: Duration = Duration::from_secs(150);
+const STATUS_WAIT_MAX: Duration = Duration::from_secs(240);
+
+pub(crate) async fn run(mut random: Random) -> World {
+    let plan = Plan::new(&mut random);
+    let scene = &Scene::new(World::new(random), plan);
+    scene.world.trace(format_args!("{:?}", scene.plan));
+    let followers = &Followers::new(scene);
+    let story = Story { scene, followers, faults: Faults { scene, followers } };
+    tokio::select! {
+        biased;
+        () = Box::pin(story.tell()) => scene.world.clone(),
+        never = Box::pin(followers.keep_running()) => match never {},
+        never = Box::pin(clients::keep_writing(scene)) => match never {},
+        never = Box::pin(clients::keep_changing_namespaces(scene)) => match never {},
+        never = Box::pin(judge::keep_judging(scene)) => match never {},
+    }
+}
+
+struct Story<'a> {
+    scene: &'a Scene,
+    followers: &'a Followers<'a>,
+    faults: Faults<'a>,
+}
+
+impl Story<'_> {
+    async fn tell(&self) {
+        let world = &self.scene.world;
+        if !self.followers.until_keep_is_stored().await {
+            return world.violate("P41: points come", "there is no first one");
+        }
+        tokio::select! {
+            biased;
+            () = self.faults.storm() => {}
+            never = Box::pin(operator::keep_restoring(self.scene)) => match never {},
+        }
+        world.trace("the storm is over");
+        if !self.recovers().await {
+            return;
+        }
+        match world.between(0, 5) {
+            0 => self.refuse_deletes().await,
+            1 => self.fill_the_target().await,
+            2 => self.unmount_the_volume().await,
+            3 => self.lose_the_archive().await,
+            4 => self.stop_the_follower().await,
+            _ => return self.replace_the_cluster().await,
+        }
+        self.recovers().await;
+    }
+
+    /// Waits for a new point, and for a status without an alarm.
+    async fn recovers(&self) -> bool {
+        let world = &self.scene.world;
+        if let Some(error) = self.followers.refusal.take() {
+            world.violate("P41: a follower goes on after any failure", error);
+            return false;
+        }
+        // A loss that takes the whole archive leaves the choice to the operator.
+        if self.scene.bucket.lock().has_lost_something
+            && !until_point(self.scene, POINT_WAIT_MAX).await
+            && self.is_said("--forget")
+        {
+            self.forget_the_backup();
+        }
+        if !until_point(self.scene, POINT_WAIT_MAX).await {
+            world.violate("P41: points come", format_args!("status says {:?}", self.scene.trouble()));
+            return false;
+        }
+        let is_calm = || self.scene.trouble().is_none_or(|trouble| trouble.severity == Severity::Notice);
+        if !until(is_calm).await {
+            world.violate("P46: no alarm stays", format_args!("status says {:?}", self.scene.trouble()));
+        }
+        true
+    }
+
+    fn is_said(&self, words: &str) -> bool {
+        self.scene
+            .trouble()
+            .is_some_and(|trouble| trouble.severity >= Severity::Warning && trouble.what.contains(words))
+    }
+
+    async fn expect_in_status(&self, words: &str) {
+        if until(|| self.is_said(words)).await {
+            self.scene.world.count(Moment::TroubleNamed);
+        } else {
+            let what = format!("instead of {words:?}, it says {:?}", self.scene.trouble());
+            self.scene.world.violate("P46: status names the cause", what);
+        }
+    }
+
+    fn forget_the_backup(&self) {
+        self.scene.world.trace("operator: backup --forget");
+        let tasks = vec![Task::new(Task::BACKUP, bucket::NAME).done()];
+        let program = Program { id: self.scene.world.number(), tasks, is_leaving: true, ..Program::default() };
+        self.scene.cluster.lock().report(program);
+    }
+
+    async fn refuse_deletes(&self) {
+        tokio::join!(biased; self.faults.refuse(&[Verb::Delete], 2 * STATUS_WAIT_MAX), self.expect_in_status(bucket::REFUSED));
+    }
+
+    /// The operator makes room with a shorter `--keep`.
+    async fn fill_the_target(&self) {
+        let Scene { world, bucket, points, .. } = self.scene;
+        let keep = Duration::from_secs(400);
+        self.followers.change_keep(keep).await;
+        sleep(keep).await;
+        world.trace("the target is full");
+        // Another program takes all room that the upkeep frees, until no pack fits.
+        let crowd = async {
+            loop {
+                let bytes = bucket.lock().bytes();
+                bucket.lock().capacity_bytes = Some(bytes);
+                sleep(Duration::from_millis(1_500)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.expect_in_status(bucket::FULL) => {}
+            () = crowd => {}
+        }
+        let mark = logs::mark();
+        let short = Duration::from_secs(40);
+        let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something;
+        let has_point = self.followers.change_keep(short).await;
+        if has_point {
+            world.count(Moment::FullTargetFreed);
+        } else if has_history {
+            world.violate(
+                "P44: a shorter --keep works on a full target",
+                format_args!("status says {:?}", self.scene.trouble()),
+            );
+        }
+        if has_history && !logs::has_since(mark, "will be deleted") {
+            world.violate("P44: a shorter --keep says what it will delete", "its log has no such line");
+        }
+        bucket.lock().capacity_bytes = None;
+    }
+
+    async fn unmount_the_volume(&self) {
+        let meanwhile = async {
+            self.expect_in_status("volume").await;
+            self.followers.kill(0);
+            sleep(STATUS_WAIT_MAX).await;
+            self.expect_in_status("volume").await;
+        };
+        self.faults.unmount(meanwhile).await;
+    }
+
+    /// The archive is gone for good, and the operator does what `status` says.
+    async fn lose_the_archive(&self) {
+        let Scene { world, bucket, .. } = self.scene;
+        world.trace("the bucket is emptied");
+        bucket.lock().has_lost_something = true;
+        bucket.lock().objects.clear();
+        self.expect_in_status("--forget").await;
+        self.forget_the_backup();
+        world.count(Moment::BegunAnew);
+    }
+
+    /// Old points have expired by then, and status soon complains.
+    async fn stop_the_follower(&self) {
+        let Scene { world, points, bucket, .. } = self.scene;
+        let keep = self.followers.keep();
+        self.followers.change_keep(keep).await;
+        sleep(keep + STATUS_WAIT_MAX).await;
+        audit(self.scene).await;
+        let oldest_ms = points.lock().present().map(|point| point.snapshot.true_ms).min().unwrap_or_default();
+        if oldest_ms + ((keep + STATUS_WAIT_MAX).as_millis() as u64) < world.now_ms()
+            && !bucket.lock().has_lost_something
+        {
+            world.violate("P44: old points expire", format_args!("the instant {} is still there", seconds(oldest_ms)));
+        }
+        for host in [world.between(0, 1) as usize, 0, 1] {
+            if self.followers.stop(host).await == Some(false) {
+                world.violate(
+                    "P47: a follower that is stopped writes a last point",
+                    "it could not, although all is well",
+                );
+            }
+            self.followers.set_enabled(host, false);
+        }
+        self.expect_in_status("was last current").await;
+        self.followers.set_enabled(0, true);
+    }
+
+    /// A restored cluster has the addresses of the old one, and the followers are still running.
+    async fn replace_the_cluster(&self) {
+        let Scene { world, cluster, plan, .. } = self.scene;
+        world.trace("another cluster takes the place");
+        audit(self.scene).await;
+        let mut other = Cluster::new(world, plan.partitions, plan.viewleaders);
+        other.snapshots = std::mem::take(&mut cluster.lock().snapshots);
+        *cluster.lock() = other;
+        clients::write(self.scene, 2_000);
+        if until(|| self.followers.refusal.borrow().is_some()).await {
+            world.count(Moment::OtherClusterRefused);
+        } else {
+            world.violate("P42: an archive belongs to one cluster", "the follower goes on");
+        }
+        audit(self.scene).await;
+    }
+}
+
+/// Returns whether it has come to hold in time.
+async fn until(holds: impl Fn() -> bool) -> bool {
+    for _ in 0..STATUS_WAIT_MAX.as_secs() {
+        if holds() {
+            return true;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    false
+}
