@@ -129,7 +129,8 @@ def check(dhtctl, archive):
                 with Cluster(dhtctl, directory / f"from-{path.name}") as cluster:
                     cluster.run(command, path, *flags)
                     ensure_whole(cluster.run("export"), f"{release}, {path.name}")
-                    if path.name == "sealed":
+                    # That backup is older than the namespace, and only 0.3 exports namespaces unasked.
+                    if path.name == "sealed" or (command == "import" and release != "0.3"):
                         continue
                     ensure_namespace(cluster, directory / "sled.namespace.json", has_history=False)
                     if command == "restore" and (directory / "tenant").exists():
