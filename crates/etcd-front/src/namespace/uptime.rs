@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// Whether a front reaches the store at all.
 #[derive(Debug)]
 pub(crate) struct Contact {
-    answered_at: Mutex<Instant>,
+    answered_at: Mutex<Option<Instant>>,
     lapses: AtomicU64,
 }
 
@@ -35,14 +35,14 @@ impl Contact {
         let began = Instant::now();
         let has_answered = answers.await;
         if has_answered {
-            *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         self.lapses.fetch_add(u64::from(!has_answered || began.elapsed() > LAPSE), Relaxed);
         has_answered
     }
 
     pub(crate) fn is_alive(&self) -> bool {
-        self.answered_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed() <= SILENCE_MAX
+        self.answered_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() <= SILENCE_MAX)
     }
 }
 
@@ -61,7 +61,7 @@ struct Probed {
 
 impl Uptimes {
     pub(crate) fn new() -> Uptimes {
-        let contact = Contact { answered_at: Mutex::new(Instant::now()), lapses: AtomicU64::new(0) };
+        let contact = Contact { answered_at: Mutex::new(None), lapses: AtomicU64::new(0) };
         Uptimes { contact: contact.into(), probed: Mutex::default() }
     }
 

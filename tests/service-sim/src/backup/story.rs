@@ -142,8 +142,11 @@ impl Story<'_> {
         let mark = logs::mark();
         let short = Duration::from_secs(40);
         let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something;
-        let has_point = self.followers.change_keep(short).await;
-        if has_point {
+        let began_ms = world.now_ms();
+        let old_points = || points.lock().present().filter(|point| point.snapshot.true_ms < began_ms).count();
+        let (count, goes_on) = (old_points(), self.followers.change_keep(short).await);
+        // The target may be too small for the shorter time, too. It is then full again after a few points.
+        if goes_on || (points.lock().has_point_since(began_ms) && old_points() <= count / 2) {
             world.count(Moment::FullTargetFreed);
         } else if has_history {
             world.violate(

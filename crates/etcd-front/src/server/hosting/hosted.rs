@@ -256,7 +256,10 @@ impl Hosted {
             };
             self.uptimes.contact.probe(answers).map(drop)
         };
-        let turns = stream::iter(0..).then(|turn| async move { (sleep(CONTACT_EVERY).await, turn).1 });
+        let turns = stream::iter(0..).then(|turn| async move {
+            sleep(if self.has_contact() { CONTACT_EVERY } else { RETRY_PAUSE * u32::from(turn > 0) }).await;
+            turn
+        });
         turns.for_each_concurrent(None, ask).await;
     }
 
