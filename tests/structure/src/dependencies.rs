@@ -50,7 +50,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("check", &["types"]),
     ("sim", &["types", "viewcore", "replcore", "engine", "check"]),
-    ("service-sim", &["types", "viewcore", "client", "store", "daemon", "archive", "etcd-front", "restore", "check"]),
+    (
+        "service-sim",
+        &["types", "viewcore", "client", "store", "tls", "daemon", "archive", "etcd-front", "restore", "check"],
+    ),
     ("doubles", &["types", "wal", "engine"]),
     ("faults", &["daemon", "wal"]),
     (

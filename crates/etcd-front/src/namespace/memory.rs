@@ -109,8 +109,9 @@ impl Claim {
         self.change(|sizes| &sizes.loaded, bytes);
     }
 
+    /// A state that has outgrown this front through another one doesn't take the reserves of its neighbours.
     pub(crate) fn set_stored(&self, bytes: u64) {
-        self.change(|sizes| &sizes.stored, bytes);
+        self.change(|sizes| &sizes.stored, bytes.min(self.memory.states_bytes.unwrap_or(u64::MAX)));
         self.change(|sizes| &sizes.beyond_reserve, bytes.saturating_sub(self.memory.reserved_bytes()));
     }
 
