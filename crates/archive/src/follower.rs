@@ -218,8 +218,10 @@ impl Follower {
     async fn claim_unless_vanished(&self, reader: &Reader) -> Result<Origin, Error> {
         let is_nearly_empty = reader.catalog().packs.len() <= STRAY_PACKS_MAX;
         // One stray pack may have all keys of a small cluster. But it names the pack before it.
-        let has_gap = !reader.findings().missing.is_empty();
-        if is_nearly_empty && (has_gap || !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole)) {
+        let (catalog, missing) = (reader.catalog(), reader.findings().missing);
+        let first_follows = catalog.in_order().first().map(|oldest| oldest.label.follows.clone()).unwrap_or_default();
+        let lacks_beginning = first_follows.iter().any(|(_, name)| missing.contains(name));
+        if is_nearly_empty && (lacks_beginning || !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole)) {
             let name = self.target.name();
             let has_had_points = |task: &Task| task.kind == Task::BACKUP && task.name == name && task.age_ms.is_some();
             if self.store.tasks().await?.iter().any(has_had_points) {

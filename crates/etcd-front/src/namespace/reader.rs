@@ -2,7 +2,7 @@
 
 use super::shared::{Outage, Proof, Published, Shared, Snapshot};
 use crate::refusal::Refusal;
-use crate::storage::Head;
+use crate::storage::{Error, Head};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -46,7 +46,9 @@ async fn current(shared: &Shared) -> Published {
             // The writer may be about to publish this version, and then needn't read it.
             let is_behind = known.as_ref().map_or(0, |known| known.head.version()) < head.version();
             shared.note_version(if is_behind { head.version() } else { Shared::UNKNOWN });
-            if known.as_ref().is_err_and(|refusal| *refusal != Refusal::NoLeader) {
+            // The namespace exists, so it was created again since the writer has last looked.
+            let is_outdated = |refusal: &Refusal| *refusal == Refusal::from(&Error::Missing(shared.log.name().clone()));
+            if known.as_ref().is_err_and(|refusal| *refusal != Refusal::NoLeader && !is_outdated(refusal)) {
                 return Some(known);
             }
             drop(known);
