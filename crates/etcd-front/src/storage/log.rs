@@ -278,6 +278,12 @@ impl Log {
 
     /// Deletes what neither this head nor a later one needs.
     pub(crate) async fn collect_garbage(&self, head: &Head) -> Result<(), Error> {
+        // P49 (revoked): the store may have lost that head since, and then needs the older log again.
+        let now = self.head().await?;
+        let has_moved_on = now.checkpoint.at.slot > head.checkpoint.at.slot;
+        if now.id != head.id || !(now.checkpoint == head.checkpoint || has_moved_on) {
+            return Ok(());
+        }
         // P36 (etcd namespaces): a checkpoint at a later slot may be unfinished, and may still count.
         let Checkpoint { at, .. } = head.checkpoint;
         let (checkpoints, log) = (format!("{:016x}/checkpoint/", head.id), format!("{:016x}/log/", head.id));
