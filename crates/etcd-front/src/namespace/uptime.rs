@@ -1,4 +1,4 @@
-//! P50 (leases): clocks that run only while the store answers. Nobody can renew a lease while it doesn't.
+//! P50 (leases): clocks that run only while the store answers. Clients can't renew a lease while it doesn't.
 //!
 //! Each partition has its own, because one may be down alone. A front probes only those in which it knows of a lease.
 

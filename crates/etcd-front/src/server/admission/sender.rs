@@ -1,4 +1,4 @@
-//! What a call shows about who has sent it.
+//! The certificate and the token that come with a call.
 
 use client::Token as ClusterToken;
 use std::net::IpAddr;

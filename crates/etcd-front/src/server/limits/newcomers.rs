@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// Nobody loses its place earlier.
+/// A newcomer keeps its place for at least this long.
 const PRESSED_STAY_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Newcomers {
