@@ -225,9 +225,12 @@ pub fn signal(pid: i32, name: &str) -> Result<()> {
 }
 
 /// Whether a process is running. One that has ended and was not waited for is not.
+/// A process is a zombie as soon as its first thread has ended. It keeps its ports and locks until the last one has.
 fn alive(pid: i32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    status.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.trim_start().starts_with(['Z', 'X']))
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    field("State:").is_some_and(|state| !state.starts_with(['Z', 'X']))
+        || field("Threads:").is_some_and(|threads| !["0", "1"].contains(&threads))
 }
 
 /// Polls until `condition` is true.

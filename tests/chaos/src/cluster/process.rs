@@ -67,19 +67,21 @@ impl ServerProcess {
             return ProcessState::Gone;
         }
         match state_letter(Path::new(&format!("/proc/{}", self.pid))) {
-            None | Some('Z' | 'X') => ProcessState::Gone,
+            // The other threads of a zombie may still hold its ports and locks.
+            None | Some('Z' | 'X') if self.threads().count() <= 1 => ProcessState::Gone,
             Some('T' | 't') if self.all_threads_are_stopped() => ProcessState::Stopped,
-            Some(_) => ProcessState::Running,
+            _ => ProcessState::Running,
         }
+    }
+
+    fn threads(&self) -> impl Iterator<Item = std::fs::DirEntry> {
+        std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().flatten()
     }
 
     fn all_threads_are_stopped(&self) -> bool {
         match &self.owner {
             Owner::Tracer(traced) => traced.is_paused(),
-            Owner::Task { .. } => {
-                let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().flatten();
-                threads.all(|thread| matches!(state_letter(&thread.path()), Some('T' | 't')))
-            }
+            Owner::Task { .. } => self.threads().all(|thread| matches!(state_letter(&thread.path()), Some('T' | 't'))),
         }
     }
 
