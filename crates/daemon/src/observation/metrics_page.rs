@@ -8,6 +8,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::Credentials;
+use types::health::Severity;
 
 /// Updates metrics that are expensive to keep up to date. Called for every request to `/metrics`.
 pub type Refresh = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
@@ -67,6 +68,9 @@ pub fn begin_metrics() -> Result<(), Error> {
     show_counter("audit_lines_lost_total", "Lines that could not be written to the audit log");
     show_counter("log_lines_dropped_total", "Lines of the log that were dropped because nobody read them");
     metrics::describe_gauge!("server_troubles", "What this server knows to be wrong with itself, by severity");
+    for severity in Severity::ALL {
+        metrics::gauge!("server_troubles", "severity" => severity.name()).increment(0.0);
+    }
     Ok(())
 }
 
