@@ -51,6 +51,7 @@ pub enum Moment {
     MemoryFull,
     MemoryWarned,
     NotReady,
+    FloodForgotten,
 }
 
 impl Moment {
@@ -99,6 +100,7 @@ impl Moment {
             MemoryFull,
             MemoryWarned,
             NotReady,
+            FloodForgotten,
         ]
     };
 }

@@ -81,9 +81,12 @@ pub(crate) fn namespace_failure(error: etcd_front::Error) -> Failure {
         Error::Store(error) => return to_failure(error),
         Error::Missing(_) | Error::Exists(_) | Error::OtherTenant(_) | Error::Credentials(_) => Exit::NotFound,
         Error::NewerFormat(_) => Exit::Usage,
-        Error::Authority(_) | Error::Damaged(..) | Error::Incomplete(_) | Error::TooLarge(_) | Error::Source { .. } => {
-            Exit::Unavailable
-        }
+        Error::Authority(_)
+        | Error::Damaged(..)
+        | Error::Incomplete(_)
+        | Error::TooLarge(_)
+        | Error::Interrupted(_)
+        | Error::Source { .. } => Exit::Unavailable,
     };
     Failure::new(exit, error.to_string())
 }

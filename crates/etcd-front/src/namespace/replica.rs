@@ -148,10 +148,16 @@ impl Replica {
         head.describe(&state, now_ms);
         head.is_lease_left_vague = is_vague;
         head.cluster = shared.log.cluster();
-        head.checkpoint = self.upkeep.offer(before).unwrap_or(before.checkpoint);
+        if let Some(checkpoint) = self.upkeep.offer(before) {
+            head.name_checkpoint(checkpoint);
+        }
         let proof = Proof { ticket: shared.ticket(), replaced: Some((before.version(), before.end)) };
         let swap = shared.log.swap(head, draft.log.clone().into(), precedence);
-        let Swap::Done { head, is_contended } = self.call(swap).await? else {
+        let swap = self.call(swap).await?;
+        if matches!(swap, Swap::CheckpointLost) {
+            self.upkeep.withdraw_offer();
+        }
+        let Swap::Done { head, is_contended } = swap else {
             shared.note_version(Shared::UNKNOWN);
             return Ok(None);
         };

@@ -33,6 +33,10 @@ impl Upkeep {
         self.saved.filter(|saved| saved.at.slot > head.checkpoint.at.slot)
     }
 
+    pub(super) fn withdraw_offer(&mut self) {
+        self.saved = None;
+    }
+
     /// Call it with each new head.
     pub(super) fn follow(&mut self, log: &Log, head: &Head) {
         if self.offer(head).is_none() && self.saved.take().is_some() {
@@ -61,7 +65,7 @@ impl Upkeep {
                 let saved = log.save(id, at, state, Some(began_ms)).await;
                 saved
                     .inspect_err(|error| tracing::warn!(namespace = %log.name(), %error, "a checkpoint has failed"))
-                    .ok()
+                    .ok()?
             });
         }
     }

@@ -209,6 +209,7 @@ impl Namespaces {
             return Ok(None);
         }
         let checkpoint = log.save(before.id, before.end.far_after(), contents.state.clone(), None).await?;
+        let checkpoint = checkpoint.ok_or_else(|| Error::Interrupted(name.clone()))?;
         loop {
             let mut head = log.head().await?;
             if head.id != before.id || head.end.slot >= checkpoint.at.slot || !acceptable(&head) {
@@ -218,12 +219,18 @@ impl Namespaces {
             if is_vacant(&head) {
                 head.continues = contents.owner_as(name).or(head.continues);
             }
-            (head.end, head.checkpoint, head.cluster) = (checkpoint.at, checkpoint, log.cluster());
+            head.name_checkpoint(checkpoint);
+            head.end = checkpoint.at;
+            head.cluster = log.cluster();
             head.settings = settings.unwrap_or(head.settings);
             head.describe(&contents.state, 0);
-            if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
-                let _until_the_next_checkpoint = log.collect_garbage(&head).await;
-                return Ok(Some(Summary::of(name, &head)));
+            match log.swap(head, Bytes::new(), Precedence::First).await? {
+                Swap::Done { head, .. } => {
+                    let _until_the_next_checkpoint = log.collect_garbage(&head).await;
+                    return Ok(Some(Summary::of(name, &head)));
+                }
+                Swap::Lost => {}
+                Swap::CheckpointLost => return Err(Error::Interrupted(name.clone())),
             }
         }
     }

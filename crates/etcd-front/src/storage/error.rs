@@ -27,6 +27,10 @@ pub enum Error {
         "the namespace {0} belongs to another tenant than the one in the backup, and is unchanged; choose a new name with --as, or add --give-to-another-tenant"
     )]
     OtherTenant(Name),
+    #[error(
+        "the new contents of the namespace {0} were lost on their way, to a recovery or to another restore; repeat the command"
+    )]
+    Interrupted(Name),
     #[error("{0}")]
     Credentials(String),
     #[error("the tenants' authority can't be used: {0}; restore a backup, or see docs/tenants.md")]

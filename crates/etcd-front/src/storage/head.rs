@@ -134,6 +134,9 @@ pub(crate) struct Head {
     /// The key as it was read or written.
     #[serde(skip)]
     pub(super) stored: Option<Found>,
+    /// The stored head has another one.
+    #[serde(skip)]
+    pub(super) has_new_checkpoint: bool,
 }
 
 impl Head {
@@ -154,6 +157,7 @@ impl Head {
             is_lease_left_vague: false,
             continues: None,
             stored: None,
+            has_new_checkpoint: false,
         }
     }
 
@@ -190,6 +194,11 @@ impl Head {
         if state.accounts.changes > 0 {
             self.format = FORMAT;
         }
+    }
+
+    pub(crate) fn name_checkpoint(&mut self, checkpoint: Checkpoint) {
+        self.checkpoint = checkpoint;
+        self.has_new_checkpoint = true;
     }
 
     /// `None` if it has no lease.

@@ -20,6 +20,8 @@ const READS_MAX: u64 = 32;
 const READ_BYTES: u64 = 4 << 20;
 const DELETES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 256 << 10;
+/// The progress of a checkpoint once a head has named it.
+const NAMED: Bytes = Bytes::from_static(b"named");
 
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
@@ -36,6 +38,8 @@ pub(crate) enum Swap {
     },
     /// The head had changed, or other writers were waiting for their turn.
     Lost,
+    /// The store no longer has the checkpoint that the head was to name.
+    CheckpointLost,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +61,11 @@ pub(crate) enum Gap {
 
 fn put(key: String, value: Bytes) -> TransactionOperation {
     TransactionOperation::Put { key: key.into(), value }
+}
+
+/// The progress of an unfinished checkpoint that has this many chunks.
+fn progress(chunks: u64) -> Bytes {
+    chunks.to_string().into()
 }
 
 impl Log {
@@ -97,6 +106,12 @@ impl Log {
 
     fn checkpoint_prefix(&self, id: u64, checkpoint: &Checkpoint) -> String {
         self.key(&format!("{id:016x}/checkpoint/{:016x}-{:016x}/", checkpoint.at.slot, checkpoint.nonce))
+    }
+
+    /// P49 (revoked): a store that loses writes loses the last ones. So each step of a checkpoint has the step before as its
+    /// condition: each chunk, the head that names it, and each deletion of what it replaces.
+    fn progress_key(&self, id: u64, checkpoint: &Checkpoint) -> String {
+        self.checkpoint_prefix(id, checkpoint) + "progress"
     }
 
     pub(super) async fn stored_head(&self) -> Result<Option<Found>, Error> {
@@ -166,12 +181,22 @@ impl Log {
         swap.then.push(TransactionOperation::Delete { key: self.key(CONTENDED).into() });
         swap.then.extend(slots);
         swap.otherwise.push(put(self.key(CONTENDED), Bytes::new()));
+        if std::mem::take(&mut head.has_new_checkpoint) {
+            let key = self.progress_key(head.id, &head.checkpoint);
+            swap.conditions.push((key.clone().into(), Condition::Value(progress(head.checkpoint.end.slot))));
+            swap.then.push(put(key.clone(), NAMED));
+            swap.otherwise.push(TransactionOperation::Get { key: key.into() });
+        }
         let outcome = self.store.transact(swap).await?;
-        match outcome.results[..] {
-            _ if !outcome.succeeded => Ok(Swap::Lost),
+        match &outcome.results[..] {
+            results if !outcome.succeeded => Ok(match results.get(1) {
+                None => Swap::Lost,
+                Some(OperationResult::Found(it)) if it.value == progress(head.checkpoint.end.slot) => Swap::Lost,
+                Some(_) => Swap::CheckpointLost,
+            }),
             [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
-                head.stored = Some(Found { value, version });
-                Ok(Swap::Done { head: Box::new(head), is_contended: existed })
+                head.stored = Some(Found { value, version: *version });
+                Ok(Swap::Done { head: Box::new(head), is_contended: *existed })
             }
             _ => Err(client::Error::Unknown { message: "a node did not tell the version of a key".to_owned() }.into()),
         }
@@ -245,13 +270,14 @@ impl Log {
     }
 
     /// Stores the state at a place in the log. It counts once a head names it. Without `now_ms`, its leases begin again.
+    /// Returns `None` if a part has vanished meanwhile: a later checkpoint has replaced it, or the store has lost writes.
     pub(crate) async fn save(
         &self,
         id: u64,
         at: Position,
         state: State,
         now_ms: Option<i64>,
-    ) -> Result<Checkpoint, Error> {
+    ) -> Result<Option<Checkpoint>, Error> {
         let mut checkpoint = Checkpoint { at, nonce: self.new_id(), end: Position::default() };
         let prefix = self.checkpoint_prefix(id, &checkpoint);
         let state = FreedElsewhere::new(state);
@@ -263,9 +289,10 @@ impl Log {
             }
             let bytes = Bytes::from(bytes);
             for chunk in bytes.chunks(VALUE_BYTES_MAX) {
-                checkpoint.end = checkpoint.end.after(chunk);
-                let key = format!("{prefix}{:08x}", checkpoint.end.slot);
-                self.store.put(key.into(), bytes.slice_ref(chunk), Condition::None).await?;
+                if !self.add_chunk(id, &mut checkpoint, bytes.slice_ref(chunk)).await? {
+                    self.delete_all(Transaction::default(), &prefix, |_| Some(true)).await?;
+                    return Ok(None);
+                }
             }
             // A removal may have passed these chunks already.
             if self.any_head().await?.is_none_or(|head| head.is_removed || head.id != id) {
@@ -273,27 +300,40 @@ impl Log {
                 return Err(Error::Missing(self.name.clone()));
             }
         }
-        Ok(checkpoint)
+        Ok(Some(checkpoint))
     }
 
-    /// Deletes what neither this head nor a later one needs.
+    /// Returns `false` if the store lacks the chunk before.
+    async fn add_chunk(&self, id: u64, checkpoint: &mut Checkpoint, chunk: Bytes) -> Result<bool, Error> {
+        let has_earlier_chunks = match checkpoint.end.slot {
+            0 => Condition::Absent,
+            chunks => Condition::Value(progress(chunks)),
+        };
+        checkpoint.end = checkpoint.end.after(&chunk);
+        let (number, progress_key) = (checkpoint.end.slot, self.progress_key(id, checkpoint));
+        let chunk_key = format!("{}{number:08x}", self.checkpoint_prefix(id, checkpoint));
+        let step = Transaction {
+            conditions: vec![(progress_key.clone().into(), has_earlier_chunks)],
+            then: vec![put(chunk_key, chunk), put(progress_key, progress(number))],
+            ..Transaction::default()
+        };
+        Ok(self.store.transact(step).await?.succeeded)
+    }
+
+    /// Deletes what neither this head nor a later one needs, for as long as the store has a head that has named its checkpoint.
     pub(crate) async fn collect_garbage(&self, head: &Head) -> Result<(), Error> {
-        // P49 (revoked): the store may have lost that head since, and then needs the older log again.
-        let now = self.head().await?;
-        let has_moved_on = now.checkpoint.at.slot > head.checkpoint.at.slot;
-        if now.id != head.id || !(now.checkpoint == head.checkpoint || has_moved_on) {
-            return Ok(());
-        }
+        let is_named = (self.progress_key(head.id, &head.checkpoint).into(), Condition::Value(NAMED));
+        let guarded = Transaction { conditions: vec![is_named], ..Transaction::default() };
         // P36 (etcd namespaces): a checkpoint at a later slot may be unfinished, and may still count.
         let Checkpoint { at, .. } = head.checkpoint;
         let (checkpoints, log) = (format!("{:016x}/checkpoint/", head.id), format!("{:016x}/log/", head.id));
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
         let is_replaced = |key: &Bytes| (key < later.as_bytes()).then(|| !key.starts_with(current.as_bytes()));
-        self.delete_all(Transaction::default(), &self.key(&checkpoints), is_replaced).await?;
+        self.delete_all(guarded.clone(), &self.key(&checkpoints), is_replaced).await?;
         let needed = self.slot_key(head.id, at.slot + 1);
         let is_covered = |key: &Bytes| (key < needed.as_bytes()).then_some(true);
-        self.delete_all(Transaction::default(), &self.key(&log), is_covered).await.map(drop)
+        self.delete_all(guarded, &self.key(&log), is_covered).await.map(drop)
     }
 
     /// Deletes all keys but the head, for as long as that is `stored`. Returns how many there were.

@@ -7,6 +7,7 @@
 //! | `turns` | present while a writer needs the others to wait |
 //! | `ID/log/SLOT` | a piece of the log; written together with the head, and never changed |
 //! | `ID/checkpoint/SLOT-NONCE/CHUNK` | a piece of the state at that slot; written before the head names it |
+//! | `ID/checkpoint/SLOT-NONCE/progress` | how many of those there are, and later that a head has named them; readers don't need it |
 
 mod ages;
 mod contents;

@@ -80,7 +80,7 @@ impl Namespaces {
         }
         match log.swap(head, changes.into(), Precedence::First).await? {
             Swap::Done { head, .. } => Ok(Summary::of(name, &head)),
-            Swap::Lost => Err(Error::Exists(name.clone())),
+            Swap::Lost | Swap::CheckpointLost => Err(Error::Exists(name.clone())),
         }
     }
 

@@ -165,6 +165,27 @@ impl Script {
     }
 }
 
+/// The values that a watch reports for a head, each after the one before. A new watch begins with the present one.
+async fn watched_heads(store: &Store) -> Result<Vec<String>> {
+    let (head, mut answers) = (Bytes::from(KEYS[5]), Vec::new());
+    store.put(head.clone(), "first".into(), Condition::None).await?;
+    let mut watches = [store.watch_key(head.clone()), store.watch_namespace_heads()];
+    for value in ["second", "third", "unseen"] {
+        for watch in &mut watches {
+            answers.push(loop {
+                match watch.try_next().await?.context("the watch has ended")? {
+                    WatchEvent::Present { key, value, .. } => break format!("present {key:?} {value:?}"),
+                    WatchEvent::Changed { key, value, .. } => break format!("changed {key:?} {value:?}"),
+                    _ => {}
+                }
+            });
+        }
+        store.put(KEYS[6].into(), value.into(), Condition::None).await?;
+        store.put(head.clone(), value.into(), Condition::None).await?;
+    }
+    Ok(answers)
+}
+
 async fn answers(store: Store) -> Result<Vec<String>> {
     let (start, _) = insist(|| store.one_instant_now()).await?;
     let mut script = Script { store, random: fastrand::Rng::with_seed(1), answers: Vec::new() };
@@ -173,6 +194,7 @@ async fn answers(store: Store) -> Result<Vec<String>> {
         script.answers.push(answer);
     }
     script.back_up(start).await?;
+    script.answers.extend(watched_heads(&script.store).await?);
     Ok(script.answers)
 }
 

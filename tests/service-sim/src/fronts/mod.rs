@@ -7,9 +7,12 @@
 
 mod client;
 mod faults;
+mod floods;
 mod hoards;
 mod intruders;
 mod leases;
+#[cfg(test)]
+mod lost_checkpoints;
 mod operator;
 mod registers;
 mod stage;
@@ -67,6 +70,9 @@ pub(crate) async fn run(random: Random) -> World {
     registers.iter().for_each(Register::judge_history);
     Box::pin(visit_everybody(stage)).await;
     hoards::judge_warning(stage).await;
+    if stage.world.chance(250) {
+        Box::pin(floods::flood(stage)).await;
+    }
     stage.world.clone()
 }
 

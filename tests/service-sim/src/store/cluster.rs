@@ -308,11 +308,15 @@ impl Cluster {
 
     /// `dhtctl recover`.
     pub(crate) fn lose_last_writes(&mut self) {
+        self.lose_up_to(12);
+    }
+
+    pub(crate) fn lose_up_to(&mut self, writes: u64) {
         self.losses += 1;
         self.disks.epoch += 1;
         self.disks.recovered_at = self.disks.epoch;
         for partition in &mut self.disks.partitions {
-            partition.lose(self.world.between(0, 12));
+            partition.lose(self.world.between(0, writes));
         }
     }
 

@@ -1,13 +1,16 @@
 //! Clients that ask too much, or read nothing, get an error and cost little.
 
 use super::support::*;
+use super::tenants::{create, ports};
 use anyhow::{Result, ensure};
 use e2e::Role;
 use e2e::dhtctl_commands::{exit_code, run_refused};
 use e2e::http_client::{ask, open};
 use e2e::playground::await_condition;
+use etcd_front::api::maintenance_client::MaintenanceClient;
 use etcd_front::api::request_op::Request;
 use etcd_front::api::*;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -177,4 +180,37 @@ async fn a_busy_namespace_gets_the_files_of_idle_ones() -> Result<()> {
     ensure!((150..230).contains(&clients.len()), "{} connections", clients.len());
     Etcd::at(&addresses[1])?.put("a", "").await?;
     await_condition("it is logged", || Ok(std::fs::read_to_string(log.path())?.contains("limit of connections")))
+}
+
+/// Guards against snapshots that take the threads or the memory that a neighbour's writes need.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_snapshots_are_refused_and_delay_no_neighbour() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let port = ports(&playground)?.remove(0);
+    let (loud_files, quiet_files) = (create(&playground, "loud", "")?, create(&playground, "quiet", "")?);
+    let (loud, quiet) = (Etcd::of_tenant(&port, &loud_files).await?, Etcd::of_tenant(&port, &quiet_files).await?);
+    for number in 0..12 {
+        loud.put(&number.to_string(), vec![7; 1 << 20]).await?;
+    }
+    let mut stalled = Vec::new();
+    for _ in 0..30 {
+        let channel = Etcd::of_tenant(&port, &loud_files).await?.channel;
+        let begin = async || {
+            let mut pieces = MaintenanceClient::new(channel.clone()).snapshot(SnapshotRequest {}).await?.into_inner();
+            pieces.message().await.map(|_| pieces)
+        };
+        stalled.extend(futures::future::join_all((0..10).map(|_| begin())).await);
+    }
+    let refused: Vec<_> = stalled.iter().filter(|answer| answer.is_err()).collect();
+    ensure!(refused.len() == stalled.len() - 2, "{} were refused", refused.len());
+    refused.into_iter().try_for_each(|answer| ensure_refused(answer, "too many requests"))?;
+    let mut waits = Vec::new();
+    for _ in 0..21 {
+        let began = Instant::now();
+        quiet.put("key", "value").await?;
+        waits.push(began.elapsed());
+    }
+    waits.sort();
+    ensure!(waits[10] < Duration::from_secs(1), "{waits:?}");
+    Ok(())
 }
