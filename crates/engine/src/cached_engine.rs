@@ -193,6 +193,14 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.inner.compact(go_on)
     }
 
+    fn reclaim(&self, disk: crate::Disk) -> Result<bool, EngineError> {
+        self.inner.reclaim(disk)
+    }
+
+    fn take_damage(&self) -> Option<String> {
+        self.inner.take_damage()
+    }
+
     fn statistics(&self) -> Statistics {
         let cached: usize = self.stripes.iter().map(lock).map(|stripe| stripe.records.bytes()).sum();
         let inner = self.inner.statistics();

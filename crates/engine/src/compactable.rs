@@ -4,11 +4,11 @@
 //! meanwhile. Then the copy takes the place of the original. Calls wait for one page at most, and while the copy is opened again
 //! under its final name.
 //!
-//! The directories are those of a [rebuild](crate::rebuild). So a start after a crash finds one of the two stores, with everything
-//! up to the last checkpoint.
+//! [`replacement`] explains why a failure or a crash at any step leaves one whole store.
 
-use crate::rebuild::{beside, remove, rename};
-use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep};
+use crate::replacement::{self, Opened};
+use crate::store_failure::UnreportedDamage;
+use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -34,6 +34,7 @@ pub(crate) struct Compactable<E> {
     directory: PathBuf,
     options: EngineOptions,
     open: Open<E>,
+    damage: UnreportedDamage,
 }
 
 struct StoreCopy<E> {
@@ -44,7 +45,7 @@ struct StoreCopy<E> {
 
 impl<E: Engine> Compactable<E> {
     pub(crate) fn open(directory: &Path, options: EngineOptions, open: Open<E>) -> Result<Compactable<E>, EngineError> {
-        let store = RwLock::new(Some(open(directory, &options)?));
+        let store = RwLock::new(Some(replacement::open(directory, || open(directory, &options))?.store));
         Ok(Compactable {
             upkeep: Mutex::default(),
             copy: RwLock::default(),
@@ -52,6 +53,7 @@ impl<E: Engine> Compactable<E> {
             directory: directory.to_owned(),
             options,
             open,
+            damage: UnreportedDamage::default(),
         })
     }
 
@@ -73,16 +75,15 @@ impl<E: Engine> Compactable<E> {
     /// Makes a complete and durable copy. Writers wait for as long as the result lives.
     fn copy_all(
         &self,
-        path: &Path,
         go_on: &dyn Fn() -> Result<(), String>,
     ) -> Result<RwLockWriteGuard<'_, Option<StoreCopy<E>>>, String> {
         let text = |error: EngineError| error.to_string();
-        remove(path).map_err(text)?;
-        let store = (self.open)(path, &EngineOptions { cache_bytes: COPY_CACHE_BYTES }).map_err(text)?;
+        let path = replacement::begin_copy(&self.directory).map_err(text)?;
+        let store = (self.open)(&path, &EngineOptions { cache_bytes: COPY_CACHE_BYTES }).map_err(text)?;
         *exclusive(&self.copy) = Some(StoreCopy { store, spoiled: OnceLock::new() });
         for keyspace in self.keyspaces().map_err(text)? {
             // It is being deleted, or is an unfinished snapshot.
-            if self.applied(keyspace).map_err(text)? == EntryId::ZERO {
+            if self.applied(keyspace).map_err(|error| self.read_failed(&error))? == EntryId::ZERO {
                 return Err(moving());
             }
             for kind in RecordKind::ALL {
@@ -94,7 +95,8 @@ impl<E: Engine> Compactable<E> {
                 }
             }
         }
-        // Most of the work of the last checkpoint is done while writers go on.
+        // Most of the work of the last checkpoints is done while writers go on.
+        self.checkpoint().map_err(text)?;
         sound(&shared(&self.copy))?.checkpoint().map_err(text)?;
         let copy = exclusive(&self.copy);
         let store = sound(&copy)?;
@@ -102,29 +104,38 @@ impl<E: Engine> Compactable<E> {
             store.load(keyspace, Vec::new(), self.applied(keyspace).map_err(text)?).map_err(text)?;
         }
         store.checkpoint().map_err(text)?;
+        // The original may have to return, and the log is not replayed then.
+        self.checkpoint().map_err(text)?;
         Ok(copy)
+    }
+
+    /// Returns the problem for the operator.
+    fn read_failed(&self, error: &EngineError) -> String {
+        let Some(what) = error.damage() else { return error.to_string() };
+        self.damage.note(what.clone());
+        format!("the store is damaged, and will be repaired: {what}")
     }
 
     /// Returns the last name of the page, unless it is empty.
     fn copy_page(&self, keyspace: Keyspace, kind: RecordKind, after: Option<&[u8]>) -> Result<Option<Bytes>, String> {
         let copy = exclusive(&self.copy);
-        let page = self.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES).map_err(|error| error.to_string())?;
+        let page =
+            self.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES).map_err(|error| self.read_failed(&error))?;
         let Some((last, _)) = page.last().cloned() else { return Ok(None) };
         let records = page.into_iter().map(|(name, record)| (RecordKey { kind, name }, record)).collect();
         sound(&copy)?.load(keyspace, records, EntryId::ZERO).map_err(|error| error.to_string())?;
         Ok(Some(last))
     }
 
-    /// Puts the closed copy at `path` in the place of the store, and the store at `path`.
-    fn exchange(&self, path: &Path) -> Result<(), EngineError> {
-        let (mut store, rebuilt) = (exclusive(&self.store), beside(&self.directory, "rebuilt"));
-        // After the first rename, the next start would use the copy. So the original must take no more writes.
-        *store = None;
-        rename(path, &rebuilt)?;
-        rename(&self.directory, path)?;
-        rename(&rebuilt, &self.directory)?;
-        *store = Some((self.open)(&self.directory, &self.options)?);
-        Ok(())
+    /// Puts the closed copy in the place of the store. Whichever of the two is there afterwards is open.
+    fn exchange(&self) -> Result<(), EngineError> {
+        let mut slot = exclusive(&self.store);
+        *slot = None;
+        let completed = replacement::complete_copy(&self.directory);
+        let Opened { store, setback } =
+            replacement::open(&self.directory, || (self.open)(&self.directory, &self.options))?;
+        *slot = Some(store);
+        setback.map_or(completed, Err)
     }
 }
 
@@ -148,13 +159,27 @@ fn exclusive<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
 impl<E: Engine> Engine for Compactable<E> {
     fn compact(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
         let _alone = self.upkeep.lock();
-        let path = beside(&self.directory, "rebuilding");
-        let outcome = self.copy_all(&path, go_on).and_then(|mut copy| {
+        if let Some(entry) = replacement::entry_elsewhere(&self.directory) {
+            return Err(format!("{} is a link or a mount point; put the whole store on one volume", entry.display()));
+        }
+        let outcome = self.copy_all(go_on).and_then(|mut copy| {
             *copy = None;
-            self.exchange(&path).map_err(|error| error.to_string())
+            self.exchange().map_err(|error| error.to_string())
         });
         *exclusive(&self.copy) = None;
-        outcome.and(remove(&path).map_err(|error| error.to_string()))
+        if shared(&self.store).is_some() {
+            replacement::discard_copy(&self.directory);
+        }
+        outcome
+    }
+
+    fn reclaim(&self, disk: Disk) -> Result<bool, EngineError> {
+        let _alone = self.upkeep.lock();
+        self.with(|store| store.reclaim(disk))
+    }
+
+    fn take_damage(&self) -> Option<String> {
+        self.damage.take().or_else(|| shared(&self.store).as_ref()?.take_damage())
     }
 
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {

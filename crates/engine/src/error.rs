@@ -106,6 +106,15 @@ impl EngineError {
         }
     }
 
+    /// What is damaged, and where. `None` unless this [is damage](EngineError::is_damage).
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            EngineError::Corrupt { what, .. } => Some(what.clone()),
+            EngineError::Io { path, source, .. } if self.is_damage() => Some(format!("{}: {source}", path.display())),
+            _ => None,
+        }
+    }
+
     pub(crate) fn corrupt(what: impl Into<String>) -> EngineError {
         EngineError::Corrupt { keyspace: None, what: what.into() }
     }

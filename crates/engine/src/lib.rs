@@ -38,6 +38,7 @@ mod read_speed;
 mod rebuild;
 mod record_cache;
 mod redb;
+mod replacement;
 mod sled;
 mod store_directory;
 mod store_failure;
@@ -48,11 +49,11 @@ pub use crate::engine_kind::EngineKind;
 pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
 pub use crate::memory_engine::MemoryEngine;
-pub use crate::open::open;
-pub use crate::rebuild::copy_files;
+pub use crate::open::{open, stored_engine};
 pub use crate::redb::RedbEngine;
+pub use crate::replacement::{copy_files, quarantine};
 pub use crate::sled::SledEngine;
-pub use crate::store_directory::{is_given_up, quarantine, stored_engine};
+pub use crate::store_directory::is_given_up;
 pub use keyspace::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use bytes::Bytes;
@@ -245,13 +246,37 @@ pub trait Engine: Send + Sync {
     /// engines of [`open`] can do that. `go_on` is asked many times a second.
     ///
     /// # Errors
-    /// One line that says why it was given up. Nothing is lost.
+    /// One line that says why it was given up. The store is then as before.
     fn compact(&self, _go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
         Err("this engine has no files to compact".to_owned())
     }
 
+    /// Gives a few megabytes of disk space back without a copy of the store, if the engine can, and if that is worth it. Returns
+    /// whether another call may give more.
+    ///
+    /// # Errors
+    /// As [`Engine::checkpoint`].
+    fn reclaim(&self, _disk: Disk) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
+    /// Damage that the engine has come across in its own work, so that no call has reported it. Each finding is returned once.
+    /// It takes a [rebuild](Engine::rebuild) to get rid of it.
+    fn take_damage(&self) -> Option<String> {
+        None
+    }
+
     /// Counters. Cheap to read.
     fn statistics(&self) -> Statistics;
+}
+
+/// What [`Engine::reclaim`] needs to know of the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Disk {
+    /// What may be written before the disk is completely full.
+    pub free_bytes: u64,
+    /// Even a small gain is worth the work.
+    pub is_nearly_full: bool,
 }
 
 /// The result of [`Engine::verify_step`].

@@ -2,20 +2,13 @@
 //!
 //! Neither engine can repair a page or go on without it. But one bad page must not cost the node all of its replicas:
 //! another node may have a bad page too.
-//!
-//! ```text
-//! state.rebuilding   the copy, while it is written
-//! state.rebuilt      the complete copy. It takes the place of `state` when the store is opened
-//! state.replaced     the damaged store, for inspection, until the next rebuild
-//! ```
+//! The next start puts the copy in the store's place: see [`replacement`].
 
 use crate::keyspace_header::KeyspaceHeader;
-use crate::store_directory::{lock, parent, sync_file};
+use crate::replacement;
 use crate::{Engine, EngineError, EngineOptions, Keyspace};
 use bytes::Bytes;
-use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use types::{EntryId, Record, RecordKey, RecordKind};
 
 pub(crate) const PAGE_RECORDS: usize = 4096;
@@ -32,9 +25,8 @@ pub(crate) fn rebuild<E: Engine>(
     open: fn(&Path, &EngineOptions) -> Result<E, EngineError>,
     mut scan: impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
 ) -> Result<Vec<Keyspace>, EngineError> {
-    let unfinished = beside(directory, "rebuilding");
-    remove(&unfinished)?;
-    remove(&beside(directory, "replaced"))?;
+    let unfinished = replacement::begin_copy(directory)?;
+    replacement::keep_original(directory)?;
     let copy_all = || {
         let target = open(&unfinished, &EngineOptions { cache_bytes: CACHE_BYTES })?;
         let mut lost = Vec::new();
@@ -52,9 +44,8 @@ pub(crate) fn rebuild<E: Engine>(
         target.checkpoint()?;
         Ok(lost)
     };
-    let lost = copy_all().or_else(|error| remove(&unfinished).and(Err(error)))?;
-    rename(&unfinished, &beside(directory, "rebuilt"))?;
-    Ok(lost)
+    let completed = copy_all().and_then(|lost| replacement::complete_copy(directory).map(|()| lost));
+    completed.inspect_err(|_| replacement::discard_copy(directory))
 }
 
 fn copy(
@@ -78,63 +69,4 @@ fn copy(
         }
     }
     target.load(keyspace, Vec::new(), applied)
-}
-
-/// Puts a complete copy in the place of the store in `directory`, and removes an incomplete one.
-pub(crate) fn finish(directory: &Path) -> Result<(), EngineError> {
-    let (unfinished, rebuilt) = (beside(directory, "rebuilding"), beside(directory, "rebuilt"));
-    if !unfinished.exists() && !rebuilt.exists() {
-        return Ok(());
-    }
-    let locked = directory.exists().then(|| lock(directory)).transpose()?;
-    if rebuilt.exists() {
-        if locked.is_some() {
-            let replaced = beside(directory, "replaced");
-            remove(&replaced)?;
-            rename(directory, &replaced)?;
-        }
-        rename(&rebuilt, directory)?;
-    }
-    remove(&unfinished)
-}
-
-/// Copies the files of a store that is not open into `target`, because opening a store changes it.
-///
-/// # Errors
-/// [`EngineError::Io`].
-pub fn copy_files(directory: &Path, target: &Path) -> Result<(), EngineError> {
-    match [beside(directory, "rebuilt"), directory.to_owned()].into_iter().find(|store| store.exists()) {
-        Some(store) => copy_tree(&store, target),
-        None => Ok(()),
-    }
-}
-
-fn copy_tree(from: &Path, to: &Path) -> Result<(), EngineError> {
-    if !from.is_dir() {
-        let mut source = fs::File::open(from).map_err(EngineError::io("open", from))?;
-        let copied = fs::File::create(to).and_then(|mut target| std::io::copy(&mut source, &mut target));
-        return copied.map(drop).map_err(EngineError::io("copy", from));
-    }
-    fs::create_dir(to).map_err(EngineError::io("create", to))?;
-    for entry in fs::read_dir(from).map_err(EngineError::io("list", from))? {
-        let name = entry.map_err(EngineError::io("list", from))?.file_name();
-        copy_tree(&from.join(&name), &to.join(&name))?;
-    }
-    Ok(())
-}
-
-pub(crate) fn beside(directory: &Path, suffix: &str) -> PathBuf {
-    directory.with_added_extension(suffix)
-}
-
-pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
-    fs::rename(from, to).map_err(EngineError::io("rename", from))?;
-    sync_file(parent(to))
-}
-
-pub(crate) fn remove(directory: &Path) -> Result<(), EngineError> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(EngineError::io("remove", directory)(error)),
-        _ => Ok(()),
-    }
 }

@@ -1,4 +1,4 @@
-//! A store's directory: its lock, the engine that it belongs to, and moving it out of the way.
+//! A store's directory: its lock, and the engine that it belongs to.
 //!
 //! ```text
 //! lock       held by the process that has the store open
@@ -188,7 +188,7 @@ pub fn is_given_up(directory: &Path) -> bool {
 }
 
 /// The engine that has written the store in `directory`. `None` if there is no store, or if its format is damaged.
-pub fn stored_engine(directory: &Path) -> Option<EngineKind> {
+pub(crate) fn engine_in(directory: &Path) -> Option<EngineKind> {
     let format = fs::read_to_string(directory.join("format")).ok();
     let named = format.and_then(|format| engine_of(&format));
     named.or_else(|| EngineKind::ALL.into_iter().find(|engine| directory.join(engine.name()).exists()))
@@ -196,28 +196,6 @@ pub fn stored_engine(directory: &Path) -> Option<EngineKind> {
 
 fn engine_of(format: &str) -> Option<EngineKind> {
     format.strip_prefix("ringleader engine ")?.split_whitespace().next()?.parse().ok()
-}
-
-/// Renames a [corrupt](EngineError::Corrupt) store's directory to a free name beside it, and returns that name. The
-/// owner can then open an empty store under the old name, and people can inspect the corrupt one.
-///
-/// # Errors
-/// [`EngineError::InUse`] if the store is open, [`EngineError::Io`] if there is no such directory or renaming fails.
-pub fn quarantine(directory: &Path) -> Result<PathBuf, EngineError> {
-    fs::metadata(directory).map_err(EngineError::io("quarantine", directory))?;
-    let _locked = lock(directory)?;
-    let name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut number = 1;
-    let aside = loop {
-        let aside = directory.with_file_name(format!("{name}.quarantine-{number}"));
-        if !aside.exists() {
-            break aside;
-        }
-        number += 1;
-    };
-    fs::rename(directory, &aside).map_err(EngineError::io("rename", directory))?;
-    sync_file(parent(directory))?;
-    Ok(aside)
 }
 
 /// Locks a directory. Creates it if it doesn't exist.

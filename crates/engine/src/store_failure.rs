@@ -1,9 +1,9 @@
-//! Remembers the failure after which an engine must not answer any more.
+//! Remembers what has gone wrong with a store, for later calls.
 
 use crate::EngineError;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// The first failure of a store, if there was one.
 #[derive(Debug, Default)]
@@ -38,6 +38,20 @@ impl StoreFailure {
             other => Cause::Corrupt(other.to_string()),
         });
         error
+    }
+}
+
+/// Damage that waits for [`Engine::take_damage`](crate::Engine::take_damage). One finding is enough to cause a repair.
+#[derive(Debug, Default)]
+pub(crate) struct UnreportedDamage(Mutex<Option<String>>);
+
+impl UnreportedDamage {
+    pub(crate) fn note(&self, what: String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(what);
+    }
+
+    pub(crate) fn take(&self) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 

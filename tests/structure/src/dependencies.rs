@@ -55,7 +55,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         &["types", "viewcore", "client", "store", "tls", "daemon", "archive", "etcd-front", "restore", "check"],
     ),
     ("doubles", &["types", "wal", "engine"]),
-    ("faults", &["daemon", "wal"]),
+    ("faults", &["types", "daemon", "wal", "engine"]),
     (
         "chaos",
         &[

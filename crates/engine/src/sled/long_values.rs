@@ -6,13 +6,15 @@
 //! - Values are durable before the tree refers to them, because sled may make a batch durable at any time.
 //! - A file is removed when a checkpoint has made it certain that no record refers to it.
 //! - While more than half of the files' space is unused, each new byte pays for moving one old byte out of the sparsest file.
+//!   The owner has the rest moved, also when nothing is written.
 
 use super::SledEngine;
 use super::failure::sled_error;
 use super::layout::{self, Place, StoredRecord, StoredValue};
 use super::log_check::corrupt;
 use super::value_files::places;
-use crate::{EngineError, VerifyStep};
+use crate::store_failure::write_panicked;
+use crate::{Disk, Engine, EngineError, VerifyStep};
 use ::sled::Batch;
 use bytes::Bytes;
 use types::Seq;
@@ -61,26 +63,46 @@ impl SledEngine {
     /// Moves about as many old bytes as are `owed`, if that is worth it. The caller is the only writer.
     pub(super) fn move_long_values(&self, owed: &mut u64) -> Result<(), EngineError> {
         while *owed >= MOVED_BYTES {
-            let Some(file) = self.values.sparsest() else {
-                *owed = 0;
-                break;
+            *owed = match self.values.sparsest(Disk { free_bytes: u64::MAX, is_nearly_full: false }) {
+                Some(file) => owed.saturating_sub(self.move_first_values_of(file)?),
+                None => 0,
             };
-            match self.first_values_of(file) {
-                Ok(writes) if !writes.released.is_empty() => {
-                    *owed = owed.saturating_sub(writes.long_bytes());
-                    self.write(writes, Default::default())?;
-                }
-                Err(error) if !error.is_damage() => return Err(error),
-                // The next verification reports it.
-                _ => self.values.suspect(file),
-            }
         }
         Ok(())
     }
 
+    /// See [`Engine::reclaim`].
+    pub(super) fn reclaim_value_files(&self, disk: Disk) -> Result<bool, EngineError> {
+        self.usable()?;
+        let has_moved = {
+            let _writing = self.writer.lock().map_err(|_| write_panicked())?;
+            self.values.close_if_full()?;
+            self.values.sparsest(disk).map(|file| self.move_first_values_of(file)).transpose()?.is_some()
+        };
+        self.keyspaces.let_readers_in();
+        if !self.values.empty().is_empty() {
+            self.checkpoint()?;
+        }
+        Ok(has_moved)
+    }
+
+    /// Returns how many bytes it has moved. The caller is the only writer.
+    fn move_first_values_of(&self, file: u32) -> Result<u64, EngineError> {
+        match self.first_values_of(file) {
+            Ok(writes) if !writes.released.is_empty() => {
+                let bytes = writes.long_bytes();
+                return self.write(writes, Default::default()).map(|()| bytes);
+            }
+            Ok(_) => {}
+            Err(error) => self.values.damage.note(error.damage().ok_or(error)?),
+        }
+        self.values.suspect(file);
+        Ok(0)
+    }
+
     fn first_values_of(&self, file: u32) -> Result<Writes, EngineError> {
         let (mut writes, mut bytes) = (Writes::default(), 0);
-        let damaged = || EngineError::corrupt(format!("a value in {}", self.values.path(file).display()));
+        let damaged = || EngineError::corrupt(format!("a value in {} is damaged", self.values.path(file).display()));
         for item in places(&self.db, &self.path, layout::place_key(file, 0)) {
             let (place, key) = item?;
             if place.file != file || bytes >= MOVED_BYTES {

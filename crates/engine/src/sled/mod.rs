@@ -17,6 +17,7 @@
 //!   opening.
 //! - `apply_batch` blocks all readers until it is done. A writer without pauses would get the lock again before they
 //!   wake up. So each call ends by letting the waiting readers go first ([`fair_rwlock`]).
+//! - Closing a store syncs its file, and panics if that fails.
 //! - `Config::mode` has no effect.
 //!
 //! A put first reads the record that it replaces. This tells which long value is free now, and keeps the counters exact.
@@ -61,7 +62,7 @@ use crate::keyspace_header::KeyspaceHeader;
 use crate::prefix_range::end_of;
 use crate::store_directory::Contents;
 use crate::store_failure::{StoreFailure, write_panicked};
-use crate::{ApplyBatch, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep, rebuild};
+use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Statistics, VerifyStep, rebuild};
 use ::sled::Db;
 use bytes::Bytes;
 use directory::Directory;
@@ -324,6 +325,14 @@ impl Engine for SledEngine {
         rebuild::rebuild(headers, self.directory(), SledEngine::open, |keyspace, kind, after| {
             self.page(keyspace, kind, after, rebuild::PAGE_RECORDS, rebuild::PAGE_BYTES)
         })
+    }
+
+    fn reclaim(&self, disk: Disk) -> Result<bool, EngineError> {
+        self.reclaim_value_files(disk)
+    }
+
+    fn take_damage(&self) -> Option<String> {
+        self.values.damage.take()
     }
 
     fn statistics(&self) -> Statistics {

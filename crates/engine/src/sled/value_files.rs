@@ -5,23 +5,29 @@
 
 use super::failure::sled_error;
 use super::layout::{self, Place};
-use crate::EngineError;
 use crate::store_directory::{parent, sync_file};
+use crate::store_failure::UnreportedDamage;
 use crate::uncached_file::{ALIGNMENT_BYTES, UncachedFile};
+use crate::{Disk, EngineError};
 use ::sled::Db;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use rustix::process::{Resource, getrlimit};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A file is full at this part of all values, within these bounds. Small files become empty sooner, but each one stays open.
+/// A file is full at this part of all values, within these bounds. Small files become empty sooner.
 const FILES_WANTED: u64 = 64;
 const FILE_BYTES: (u64, u64) = (8 << 20, 1 << 30);
 /// Less unused space is not worth moving any value.
 const UNUSED_BYTES_MIN: u64 = 32 << 20;
+/// On a disk that is nearly full, a file is worth emptying if this part of it is unused.
+const UNUSED_PART_MIN: u64 = 8;
+/// The files that stay open are this part of what the process may open. An eighth is not for connections, and a copy needs as many.
+const OPEN_FILES_PART: u64 = 64;
 
 /// The live values from this key on, in order, each with the key of its record.
 pub(super) fn places<'a>(
@@ -36,11 +42,16 @@ pub(super) fn places<'a>(
     })
 }
 
+fn path_in(folder: &Path, number: u32) -> PathBuf {
+    folder.join(format!("{number:08}"))
+}
+
 #[derive(Debug)]
 pub(super) struct ValueFiles {
     folder: PathBuf,
     /// Never held during a call to the disk.
     files: Mutex<Files>,
+    pub(super) damage: UnreportedDamage,
 }
 
 #[derive(Debug, Default)]
@@ -48,11 +59,13 @@ struct Files {
     all: BTreeMap<u32, ValueFile>,
     /// The highest number that is in use. Only this file grows.
     newest: u32,
+    /// Those with a handle, in the order in which they were opened.
+    open: VecDeque<u32>,
 }
 
 #[derive(Debug)]
 struct ValueFile {
-    handle: Arc<File>,
+    handle: Option<Arc<File>>,
     bytes: u64,
     /// Of the values that records refer to.
     live_bytes: u64,
@@ -69,6 +82,19 @@ impl Files {
     fn live_bytes(&self) -> u64 {
         self.all.values().map(|file| file.live_bytes).sum()
     }
+
+    fn full_bytes(&self) -> u64 {
+        (self.live_bytes() / FILES_WANTED).clamp(FILE_BYTES.0, FILE_BYTES.1)
+    }
+
+    /// Returns the handle that makes room for it, which the caller closes without the lock.
+    fn keep_open(&mut self, number: u32, handle: Arc<File>, open_max: usize) -> Option<Arc<File>> {
+        if self.all.get_mut(&number)?.handle.replace(handle).is_none() {
+            self.open.push_back(number);
+        }
+        let oldest = if self.open.len() > open_max { self.open.pop_front() } else { None };
+        self.all.get_mut(&oldest?)?.handle.take()
+    }
 }
 
 impl ValueFiles {
@@ -77,38 +103,43 @@ impl ValueFiles {
         folder: PathBuf,
         places: impl Iterator<Item = Result<Place, EngineError>>,
     ) -> Result<ValueFiles, EngineError> {
-        let mut files = Files::default();
+        let (mut files, damage) = (Files::default(), UnreportedDamage::default());
         let entries = match fs::read_dir(&folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             entries => entries.and_then(Iterator::collect),
         };
         for path in entries.map_err(EngineError::io("list", &folder))?.iter().map(fs::DirEntry::path) {
             let Some(number) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
-            let handle = File::options().read(true).write(true).open(&path).map_err(EngineError::io("open", &path))?;
-            let bytes = handle.metadata().map_err(EngineError::io("open", &path))?.len();
-            files.all.insert(number, ValueFile { handle: Arc::new(handle), bytes, live_bytes: 0, is_suspect: false });
+            let bytes = fs::metadata(&path).map_err(EngineError::io("open", &path))?.len();
+            files.all.insert(number, ValueFile { handle: None, bytes, live_bytes: 0, is_suspect: false });
             files.newest = files.newest.max(number);
         }
         for place in places {
             let place = match place {
                 Err(error) if error.is_damage() => {
                     files.all.values_mut().for_each(|file| file.is_suspect = true);
+                    damage.note(error.damage().unwrap_or_default());
                     break;
                 }
                 place => place?,
             };
             // A file that is missing or too short must not get other values at the same places.
             files.newest = files.newest.max(place.file);
-            if let Some(file) = files.all.get_mut(&place.file) {
-                file.live_bytes += u64::from(place.bytes);
-                file.is_suspect |= place.end() > file.bytes;
+            let Some(file) = files.all.get_mut(&place.file) else {
+                damage.note(format!("{} is missing", path_in(&folder, place.file).display()));
+                continue;
+            };
+            file.live_bytes += u64::from(place.bytes);
+            if place.end() > file.bytes {
+                file.is_suspect = true;
+                damage.note(format!("{} is too short", path_in(&folder, place.file).display()));
             }
         }
         if !files.all.is_empty() {
             // A killed process may have created the newest file without syncing its name.
             sync_file(&folder)?;
         }
-        Ok(ValueFiles { folder, files: Mutex::new(files) })
+        Ok(ValueFiles { folder, files: Mutex::new(files), damage })
     }
 
     fn lock(&self) -> MutexGuard<'_, Files> {
@@ -117,7 +148,22 @@ impl ValueFiles {
     }
 
     pub(super) fn path(&self, number: u32) -> PathBuf {
-        self.folder.join(format!("{number:08}"))
+        path_in(&self.folder, number)
+    }
+
+    /// `None` if the file is missing.
+    fn handle(&self, number: u32) -> Result<Option<Arc<File>>, EngineError> {
+        match self.lock().all.get(&number) {
+            Some(ValueFile { handle: None, .. }) => {}
+            known => return Ok(known.and_then(|file| file.handle.clone())),
+        }
+        let handle = match File::options().read(true).write(true).open(self.path(number)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            opened => Arc::new(opened.map_err(EngineError::io("open", self.path(number)))?),
+        };
+        let open_max = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |max| (max / OPEN_FILES_PART) as usize);
+        let _closed_last = self.lock().keep_open(number, handle.clone(), open_max.max(2));
+        Ok(Some(handle))
     }
 
     pub(super) fn disk_bytes(&self) -> u64 {
@@ -146,30 +192,47 @@ impl ValueFiles {
 
     /// Its number, its handle and its length.
     fn file_with_room(&self) -> Result<(u32, Arc<File>, u64), EngineError> {
-        let number = {
-            let files = self.lock();
-            let full_bytes = (files.live_bytes() / FILES_WANTED).clamp(FILE_BYTES.0, FILE_BYTES.1);
-            match files.all.get(&files.newest).filter(|file| file.bytes < full_bytes && !file.is_suspect) {
-                Some(file) => return Ok((files.newest, file.handle.clone(), file.bytes)),
-                None => files.newest + 1,
+        loop {
+            let (newest, length) = {
+                let files = self.lock();
+                let has_room = |file: &&ValueFile| file.bytes < files.full_bytes() && !file.is_suspect;
+                (files.newest, files.all.get(&files.newest).filter(has_room).map(|file| file.bytes))
+            };
+            if let Some(length) = length
+                && let Some(handle) = self.handle(newest)?
+            {
+                return Ok((newest, handle, length));
             }
+            self.begin_file()?;
+        }
+    }
+
+    /// Only a file that has ceased to grow can be emptied. Only the thread that appends may call this.
+    pub(super) fn close_if_full(&self) -> Result<(), EngineError> {
+        let is_full = {
+            let files = self.lock();
+            files.all.get(&files.newest).is_some_and(|file| file.bytes >= files.full_bytes())
         };
+        if is_full { self.begin_file() } else { Ok(()) }
+    }
+
+    fn begin_file(&self) -> Result<(), EngineError> {
         if self.lock().all.is_empty() {
             fs::create_dir_all(&self.folder).map_err(EngineError::io("create", &self.folder))?;
             sync_file(parent(&self.folder))?;
         }
-        let path = self.path(number);
-        let handle = Arc::new(File::create_new(&path).map_err(EngineError::io("create", &path))?);
+        let number = self.lock().newest + 1;
+        File::create_new(self.path(number)).map_err(EngineError::io("create", self.path(number)))?;
         sync_file(&self.folder)?;
         let mut files = self.lock();
-        files.all.insert(number, ValueFile { handle: handle.clone(), bytes: 0, live_bytes: 0, is_suspect: false });
+        files.all.insert(number, ValueFile { handle: None, bytes: 0, live_bytes: 0, is_suspect: false });
         files.newest = number;
-        Ok((number, handle, 0))
+        Ok(())
     }
 
     /// `None` if the value is damaged or missing.
     pub(super) fn read(&self, place: Place) -> Result<Option<Bytes>, EngineError> {
-        let Some(handle) = self.lock().all.get(&place.file).map(|file| file.handle.clone()) else { return Ok(None) };
+        let Some(handle) = self.handle(place.file)? else { return Ok(None) };
         let mut value = vec![0; place.bytes as usize];
         match handle.read_exact_at(&mut value, place.offset.into()) {
             Ok(()) => Ok(place.holds(&value).then(|| value.into())),
@@ -206,13 +269,17 @@ impl ValueFiles {
         self.lock().all.entry(number).and_modify(|file| file.is_suspect = true);
     }
 
-    /// The file that is cheapest to empty, if the files that are partly in use waste more space than the values take.
-    pub(super) fn sparsest(&self) -> Option<u32> {
+    /// The file that is cheapest to empty, if the files that are partly in use waste more space than the values take, or if the disk
+    /// needs the space.
+    pub(super) fn sparsest(&self, disk: Disk) -> Option<u32> {
         let files = self.lock();
         let in_use = || files.closed().filter(|(_, file)| file.live_bytes > 0);
-        let unused_bytes: u64 = in_use().map(|(_, file)| file.bytes.saturating_sub(file.live_bytes)).sum();
-        let (number, _) = in_use().min_by_key(|(_, file)| 1024 * file.live_bytes / file.bytes.max(1))?;
-        (unused_bytes > files.live_bytes().max(UNUSED_BYTES_MIN)).then_some(number)
+        let unused = |file: &ValueFile| file.bytes.saturating_sub(file.live_bytes);
+        let (number, file) = in_use().min_by_key(|(_, file)| 1024 * file.live_bytes / file.bytes.max(1))?;
+        let is_wasteful =
+            in_use().map(|(_, file)| unused(file)).sum::<u64>() > files.live_bytes().max(UNUSED_BYTES_MIN);
+        let is_needed = disk.is_nearly_full && unused(file) > file.bytes / UNUSED_PART_MIN;
+        ((is_wasteful || is_needed) && file.live_bytes < disk.free_bytes / 2).then_some(number)
     }
 
     /// The files without a live value. They can go once the present tree is durable.
@@ -222,7 +289,11 @@ impl ValueFiles {
 
     /// A file that a power cut brings back is empty again, so the folder needs no sync.
     pub(super) fn remove(&self, number: u32) -> Result<(), EngineError> {
-        let _closed_last = self.lock().all.remove(&number);
+        let _closed_last = {
+            let mut files = self.lock();
+            files.open.retain(|open| *open != number);
+            files.all.remove(&number)
+        };
         match fs::remove_file(self.path(number)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(EngineError::io("remove", self.path(number))(error))

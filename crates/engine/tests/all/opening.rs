@@ -174,7 +174,7 @@ fn a_quarantined_store_is_out_of_the_way_and_kept(kind: EngineKind) {
     let directory = tempfile::tempdir().unwrap();
     let store = store(kind, directory.path());
     let aside = quarantine(&store).unwrap();
-    assert!(aside != store && !store.exists());
+    assert!(aside != store && !store.join("format").exists());
     let engine = open(kind, &store).unwrap();
     assert_eq!(engine.keyspaces().unwrap(), []);
     drop(engine);

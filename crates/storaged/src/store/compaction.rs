@@ -1,21 +1,29 @@
 //! Gives the disk space of deleted keys back. The node goes on serving.
 //!
 //! A compaction begins when an operator asks for it, or when it pays and the viewleaders say that it is this node's turn.
+//! What the engine can give back without a copy, it gives at once.
 
+use crate::basics::failure::NodeFailure;
 use crate::mail::portion::Portion;
 use crate::mail::shard_inbox::Shards;
-use crate::store::disk_space::DiskSpace;
+use crate::store::disk_space::{DiskSpace, Room};
 use crate::store::engine_threads::applier::Applier;
 use crate::store::memory_account::MemoryAccount;
+use crate::store::scrub::Scrub;
 use engine::{Engine, Statistics};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// For how many looks in a row a compaction must pay. Space that is soon used again is not worth giving back.
 const PAYING_LOOKS_MIN: u32 = 4;
+/// That number doubles with each failure in a row, up to about six hours.
+const DOUBLINGS_MAX: u32 = 10;
+/// A store that takes this many times what its contents need is compacted even if those have never been larger.
+const WASTE_FACTOR: u64 = 3;
 /// What a key takes in a fresh store besides its bytes.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 const UNUSED_BYTES_MIN: u64 = 64 << 20;
@@ -44,7 +52,10 @@ pub(crate) struct Store {
     pub(crate) shards: Shards,
     pub(crate) applier: Applier,
     pub(crate) disk: watch::Receiver<DiskSpace>,
+    pub(crate) reusable_bytes: Arc<AtomicU64>,
     pub(crate) memory: Arc<MemoryAccount>,
+    pub(crate) scrub: Arc<Scrub>,
+    pub(crate) failure: Arc<NodeFailure>,
 }
 
 impl Compactor {
@@ -74,9 +85,12 @@ impl Compactor {
         let _when_dropped = ended.clone().drop_guard();
         let mut judge = Judge::default();
         loop {
+            store.scrub.ask_engine_for_damage();
             if tokio::time::timeout(LOOK_EVERY, requests.wait_for(|last| last.is_running)).await.is_err() {
+                store.reclaim(|| self.last().is_running).await;
                 let sizes = Sizes::of(&store.engine.statistics());
-                let is_wanted = judge.look(sizes) && store.has_room_for(sizes);
+                let is_wanted = judge.look(sizes) && store.has_room_for(sizes) && !store.scrub.record().is_damaged();
+                store.reusable_bytes.store(judge.reusable_bytes(sizes), Ordering::Relaxed);
                 self.0.send_modify(|last| last.is_wanted = is_wanted && !last.is_running);
                 if judge.paying_looks == 1 {
                     // The engine may give space back by itself at a checkpoint.
@@ -97,6 +111,22 @@ impl Store {
         sizes.needed <= self.disk.borrow().spare_bytes
     }
 
+    /// Takes at most half of the engine's time, unless the disk is nearly full.
+    async fn reclaim(&self, is_interrupted: impl Fn() -> bool) {
+        while !is_interrupted() && !self.disk.borrow().is_lost {
+            let DiskSpace { free_bytes, measured, .. } = *self.disk.borrow();
+            let disk = engine::Disk { free_bytes, is_nearly_full: measured != Room::Enough };
+            let (engine, began) = (self.engine.clone(), Instant::now());
+            match tokio::task::spawn_blocking(move || engine.reclaim(disk)).await {
+                Ok(Ok(true)) if disk.is_nearly_full => {}
+                Ok(Ok(true)) => tokio::time::sleep(began.elapsed()).await,
+                Ok(Err(error)) => return self.failure.report(error.into()),
+                Ok(Ok(false)) | Err(_) => return,
+            }
+            self.scrub.ask_engine_for_damage();
+        }
+    }
+
     async fn compact(&self, ended: CancellationToken) -> Result<(), String> {
         // Otherwise the copy would contain keys whose deletion is only in the log.
         self.shards.apply_committed(Portion::All).await;
@@ -105,14 +135,16 @@ impl Store {
         }
         tracing::info!("copying the store to compact it");
         let (engine, disk, memory) = (self.engine.clone(), self.disk.clone(), self.memory.clone());
-        let room_before = disk.borrow().here;
+        let room_before = disk.borrow().measured;
         let go_on = move || {
             if memory.is_busy() {
                 std::thread::sleep(BUSY_PAUSE);
             }
             match (ended.is_cancelled(), &*disk.borrow()) {
                 (true, _) => Err("the node is stopping; try again".to_owned()),
-                (_, space) if space.here > room_before || space.spare_bytes == 0 => Err(NO_ROOM.to_owned()),
+                (_, space) if space.is_lost || space.measured > room_before || space.spare_bytes == 0 => {
+                    Err(NO_ROOM.to_owned())
+                }
                 _ => Ok(()),
             }
         };
@@ -136,27 +168,45 @@ impl Sizes {
     }
 }
 
-/// Decides whether a compaction pays: it gives back half of the store, and the contents have shrunk to half since the last one. A
-/// store that is large only because its keys are rewritten would grow again at once.
+/// Decides whether a compaction pays: it must give back half of the store. A store that is large because its keys are rewritten would
+/// grow again at once. So either the contents have shrunk to half since the last compaction, or the waste is far more than is usual.
 #[derive(Debug, Default)]
 struct Judge {
-    /// The most that the contents have needed since the last compaction. `None` before the first.
-    peak_bytes: Option<u64>,
+    /// The most that the contents have needed since the last compaction, or since the start.
+    peak_bytes: u64,
+    /// What the last compaction has left of the store. `None` before the first.
+    compacted_bytes: Option<u64>,
     paying_looks: u32,
+    /// In a row.
+    failures: u32,
 }
 
 impl Judge {
     fn look(&mut self, Sizes { store, needed }: Sizes) -> bool {
-        self.peak_bytes = self.peak_bytes.map(|peak_bytes| peak_bytes.max(needed));
-        let has_shrunk = self.peak_bytes.is_none_or(|peak_bytes| 2 * needed < peak_bytes);
-        let pays = has_shrunk && store.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
+        self.peak_bytes = self.peak_bytes.max(needed);
+        let is_due = self.compacted_bytes.is_none_or(|compacted_bytes| {
+            let is_bloated = store > WASTE_FACTOR * needed.max(compacted_bytes) + UNUSED_BYTES_MIN;
+            2 * needed < self.peak_bytes || is_bloated
+        });
+        let pays = is_due && store.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
         self.paying_looks = if pays { self.paying_looks.saturating_add(1) } else { 0 };
-        self.paying_looks >= PAYING_LOOKS_MIN
+        self.paying_looks >= PAYING_LOOKS_MIN << self.failures.min(DOUBLINGS_MAX)
+    }
+
+    /// About how much deleted keys have left in the store's files. Of those before the start, only the size of the store tells.
+    fn reusable_bytes(&self, Sizes { store, needed }: Sizes) -> u64 {
+        self.peak_bytes.clamp(store / WASTE_FACTOR, store).saturating_sub(needed)
     }
 
     /// With the sizes afterwards, unless it was given up.
     fn ended(&mut self, sizes: Option<Sizes>) {
-        *self = Judge { peak_bytes: sizes.map(|sizes| sizes.needed).or(self.peak_bytes), paying_looks: 0 };
+        self.paying_looks = 0;
+        match sizes {
+            Some(Sizes { store, needed }) => {
+                *self = Judge { peak_bytes: needed, compacted_bytes: Some(store), ..Judge::default() };
+            }
+            None => self.failures = self.failures.saturating_add(1),
+        }
     }
 }
 
@@ -164,19 +214,24 @@ impl Judge {
 mod tests {
     use super::*;
 
-    /// Guards against space that stays, and against copying a busy store over and over.
+    /// Guards against space that stays, and against copying a busy or a failing store over and over.
     #[test]
-    fn a_compaction_is_wanted_once_for_each_time_that_the_contents_shrink() {
+    fn a_compaction_is_wanted_only_when_it_pays() {
         let sizes = |store: u64, needed: u64| Sizes { store: store << 20, needed: needed << 20 };
         let lasting = |judge: &mut Judge, sizes| (0..PAYING_LOOKS_MIN).filter(|_| judge.look(sizes)).count() > 0;
         let mut judge = Judge::default();
         assert!(!lasting(&mut judge, sizes(60, 0)) && !lasting(&mut judge, sizes(1_000, 600)));
         assert!(!judge.look(sizes(1_000, 100)) && !judge.look(sizes(1_000, 600)), "the space was used again");
         assert!(lasting(&mut judge, sizes(1_000, 100)));
-        judge.ended(None);
-        assert!(lasting(&mut judge, sizes(1_000, 100)), "it was given up");
+        for failures in 1..=3 {
+            judge.ended(None);
+            let looks = (1..1_000).find(|_| judge.look(sizes(1_000, 100)));
+            assert_eq!(looks, Some(PAYING_LOOKS_MIN << failures), "it was given up");
+        }
         judge.ended(Some(sizes(100, 100)));
-        assert!(!lasting(&mut judge, sizes(500, 100)), "keys were only rewritten");
-        assert!(lasting(&mut judge, sizes(500, 40)));
+        assert!(!lasting(&mut judge, sizes(350, 100)), "keys were only rewritten");
+        assert!(lasting(&mut judge, sizes(350, 40)));
+        judge.ended(Some(sizes(100, 100)));
+        assert!(lasting(&mut judge, sizes(400, 100)), "keys came and went");
     }
 }

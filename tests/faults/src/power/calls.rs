@@ -24,6 +24,17 @@ pub(super) enum Call {
     Rename { from: PathBuf, to: PathBuf },
 }
 
+impl Call {
+    /// What it syncs, or whose name it changes.
+    pub(super) fn step(&self) -> Option<&Path> {
+        match self {
+            Call::Write { .. } | Call::Resize { .. } => None,
+            Call::Sync(file) => Some(&file.path),
+            Call::Create(path) | Call::Remove(path) | Call::Rename { to: path, .. } => Some(path),
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct OpenFile {
     /// Leads to the file even after it was renamed or removed, while the call lasts.
@@ -167,9 +178,7 @@ pub(super) fn pending(thread: i32, directory: &Path) -> io::Result<Option<Call>>
             let exchanges = stopped.number == libc::SYS_renameat2 && arguments[4] as u32 & libc::RENAME_EXCHANGE != 0;
             match (name(from)?, name(to)?) {
                 (None, None) => None,
-                (Some(from), Some(to)) if from.parent() == to.parent() && !exchanges => {
-                    exists(&from).then_some(Call::Rename { from, to })
-                }
+                (Some(from), Some(to)) if !exchanges => exists(&from).then_some(Call::Rename { from, to }),
                 (Some(path), _) | (_, Some(path)) => return unsupported(&path),
             }
         }

@@ -22,13 +22,13 @@ mod unsynced;
 
 pub use calls::report_calls;
 pub use tracer::TracedProcess;
-pub use unsynced::{Loss, Losses};
+pub use unsynced::{Loss, Losses, Mishap};
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use unsynced::{Stall, Unsynced};
+use unsynced::{Stall, Trap, Unsynced};
 
 /// The disk under one directory.
 #[derive(Clone)]
@@ -71,6 +71,16 @@ impl Disk {
             Stall::At(path) => Some(path.clone()),
             Stall::No | Stall::From(_) => None,
         }
+    }
+
+    /// Lets so many steps pass, and has a mishap at the next one. A step is a sync, or the change of a name.
+    pub fn trap(&self, steps: usize, mishap: Mishap) {
+        self.unsynced().trap = Some(Trap { steps_left: steps, mishap, sprung_at: None });
+    }
+
+    /// Removes the trap. Returns the file or directory of its step, if the process has got that far.
+    pub fn remove_trap(&self) -> Option<PathBuf> {
+        self.unsynced().trap.take()?.sprung_at
     }
 
     /// Undoes a random part of the unsynced changes, and makes the rest durable. The process must have ended.

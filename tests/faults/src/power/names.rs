@@ -1,6 +1,6 @@
 //! The unsynced creations, renames and removals in all directories of a disk.
 //!
-//! A power cut loses each of them independently, with two exceptions. A rename is atomic. And a change is lost if it
+//! A power cut loses each of them independently, with two exceptions. A rename is atomic, and durable with its target's directory. And a change is lost if it
 //! builds on a lost one: an earlier change of the same name, or of a directory above it.
 
 use std::fs::{self, File};

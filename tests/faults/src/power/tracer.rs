@@ -1,7 +1,7 @@
 //! A thread that starts a process, traces all its threads with ptrace, and tells the disk about their calls.
 
 use super::calls;
-use super::unsynced::{Next, Unfinished, Unsynced};
+use super::unsynced::{Mishap, Next, Unfinished, Unsynced};
 use nix::errno::Errno;
 use nix::libc::{PTRACE_EVENT_SECCOMP, PTRACE_EVENT_STOP};
 use nix::sys::ptrace::{self, Options};
@@ -160,6 +160,11 @@ impl Tracer {
         match next {
             Next::Continue => resume(thread, None),
             Next::Hang => {}
+            Next::Suffer(Mishap::Kills) => _ = kill(self.pid, Signal::SIGKILL),
+            Next::Suffer(Mishap::Fails) => {
+                disk.failure = disk.failure.take().or(skip_call(thread).err());
+                resume(thread, None);
+            }
             Next::Follow(call) => {
                 self.unfinished.insert(thread, call);
                 let _killed = ptrace::syscall(thread, None);
@@ -187,4 +192,18 @@ impl Tracer {
 fn resume(thread: Pid, signal: Option<Signal>) {
     // Fails only if the thread has been killed, which the next event tells.
     let _killed = ptrace::cont(thread, signal);
+}
+
+/// Makes the call that a stopped thread is about to make return EIO.
+#[cfg(target_arch = "x86_64")]
+fn skip_call(thread: Pid) -> io::Result<()> {
+    let mut registers = ptrace::getregs(thread)?;
+    registers.orig_rax = u64::MAX;
+    registers.rax = (-i64::from(nix::libc::EIO)).cast_unsigned();
+    Ok(ptrace::setregs(thread, registers)?)
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn skip_call(_thread: Pid) -> io::Result<()> {
+    Err(io::Error::other("calls can be made to fail only on x86-64"))
 }

@@ -28,6 +28,7 @@ pub(super) struct Unsynced {
     files: BTreeMap<u64, (PathBuf, UnsyncedContents)>,
     names: UnsyncedNames,
     pub(super) stall: Stall,
+    pub(super) trap: Option<Trap>,
     /// Why the record is incomplete.
     pub(super) failure: Option<io::Error>,
 }
@@ -38,10 +39,26 @@ pub(super) enum Stall {
     At(PathBuf),
 }
 
+/// See [`Disk::trap`](super::Disk::trap).
+pub(super) struct Trap {
+    pub(super) steps_left: usize,
+    pub(super) mishap: Mishap,
+    pub(super) sprung_at: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mishap {
+    /// The call has no effect, and returns EIO.
+    Fails,
+    /// The process is killed before the call.
+    Kills,
+}
+
 /// What the tracer does with a stopped thread.
 pub(super) enum Next {
     Continue,
     Hang,
+    Suffer(Mishap),
     /// Let it make the call, and then call [`Unsynced::after`].
     Follow(Unfinished),
 }
@@ -53,11 +70,25 @@ pub(super) enum Unfinished {
 
 impl Unsynced {
     pub(super) fn new(directory: PathBuf) -> Unsynced {
-        Unsynced { directory, files: BTreeMap::new(), names: UnsyncedNames::default(), stall: Stall::No, failure: None }
+        Unsynced {
+            directory,
+            files: BTreeMap::new(),
+            names: UnsyncedNames::default(),
+            stall: Stall::No,
+            trap: None,
+            failure: None,
+        }
     }
 
     /// Records a call that is about to be made. A sync takes effect at once, so it covers no later write.
     pub(super) fn before(&mut self, call: Call) -> io::Result<Next> {
+        if let (Some(trap @ Trap { sprung_at: None, .. }), Some(path)) = (&mut self.trap, call.step()) {
+            let Some(steps_left) = trap.steps_left.checked_sub(1) else {
+                trap.sprung_at = Some(path.to_owned());
+                return Ok(Next::Suffer(trap.mishap));
+            };
+            trap.steps_left = steps_left;
+        }
         let follow = |path, kind| Ok(Next::Follow(Unfinished::Name(NameChange::before(path, kind)?)));
         match call {
             Call::Write { file, bytes, is_synchronous } => {

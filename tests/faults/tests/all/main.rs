@@ -6,3 +6,4 @@ mod directories;
 mod losses;
 mod machine;
 mod processes;
+mod stores;

@@ -1,6 +1,6 @@
 //! Keeps a full disk from ending the node: it stops taking new values before the space runs out.
 //!
-//! [`monitor`] measures the file system of the data directory, and [`marks`] says how much [`Room`] that is. The
+//! [`monitor`] measures the file systems of the data directory and the store, and [`marks`] says how much [`Room`] that is. The
 //! viewleaders hear of it with the heartbeats, and tell all nodes which of them have little room. [`policy`] decides what
 //! follows. A node may always do less than it could, so safety depends on none of this.
 //!
@@ -27,6 +27,8 @@
 //! - *What ends something that has begun* is never refused: prepared transactions, expired keys, new terms, views. Holding
 //!   them back would block others, and each needs only a few bytes.
 //! - *A compaction* begins only if its copy leaves the disk in the same column, and is given up otherwise.
+//! - *After deletes,* engines reuse the space in their files, and often don't give it back. So once the contents have shrunk by half
+//!   of the reserve, only half of the reserve has to be free.
 //! - *Trimming the log and checkpoints* make room. A node with little room keeps no log for nodes that lack it.
 //!
 //! The reserve is meant for all of these. If it is used up nevertheless, for example by another program, the node can't
@@ -37,9 +39,6 @@
 //!
 //! # What is left out
 //!
-//! - Space inside the state store's file. After deletes, engines reuse it, but rarely give it back and do not say how much
-//!   there is. So only the free space of the file system counts. Where a node has nothing else on its disk, a smaller
-//!   `--disk-reserve` lets it write again after deletes.
 //! - News without viewleaders. While none can be reached, nodes go by what they last heard about each other. A follower
 //!   then protects itself by taking no entries once most of its reserve is gone.
 
@@ -66,7 +65,10 @@ pub(crate) enum Room {
 pub(crate) struct DiskSpace {
     /// On this node's own disk.
     pub(crate) here: Room,
-    /// How much can be written before `here` gets worse. A change of this alone wakes no task.
+    /// The same without regard to space that the store can reuse. A change of this or of the bytes alone wakes no task.
+    pub(crate) measured: Room,
+    pub(crate) free_bytes: u64,
+    /// How much can be written before `measured` gets worse.
     pub(crate) spare_bytes: u64,
     /// A restart would not find the data directory. Then no room is left.
     pub(crate) is_lost: bool,

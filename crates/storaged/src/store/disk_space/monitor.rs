@@ -1,4 +1,4 @@
-//! Measures the free space of the data directory's file system, until the node ends.
+//! Measures the free space of the data directory and the store, until the node ends.
 
 use super::{DiskSpace, Room, marks};
 use crate::basics::config::Config;
@@ -6,6 +6,7 @@ use crate::basics::error::Error;
 use daemon::health::{Health, Source};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -20,6 +21,7 @@ pub(crate) struct DiskMonitor {
     segment_bytes: u64,
     unapplied_bytes_max: u64,
     space: Arc<watch::Sender<DiskSpace>>,
+    reusable_bytes: Arc<AtomicU64>,
 }
 
 struct Measured {
@@ -39,6 +41,7 @@ impl DiskMonitor {
             segment_bytes: config.segment_bytes,
             unapplied_bytes_max: config.unapplied_bytes_max,
             space,
+            reusable_bytes: Arc::default(),
         };
         let measured = monitor.measure().await?;
         monitor.note(&measured);
@@ -48,6 +51,11 @@ impl DiskMonitor {
     /// The newest news, from here and from the viewleaders.
     pub(crate) fn space(&self) -> watch::Receiver<DiskSpace> {
         self.space.subscribe()
+    }
+
+    /// Where it learns how much space in the store's files is unused.
+    pub(crate) fn reusable_bytes(&self) -> Arc<AtomicU64> {
+        self.reusable_bytes.clone()
     }
 
     /// Works until the node ends.
@@ -87,6 +95,10 @@ impl DiskMonitor {
                 action: "measure the free space of the data directory",
                 reason: error.to_string(),
             })?;
+            // The store may have a volume of its own. The fuller one counts.
+            let free = |disk: &rustix::fs::StatVfs| disk.f_bavail.saturating_mul(disk.f_frsize);
+            let of_store = rustix::fs::statvfs(directory.join("state")).ok();
+            let disk = of_store.filter(|of_store| free(of_store) < free(&disk)).unwrap_or(disk);
             let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
             // What only root may use is not free.
             Ok(Measured { free_bytes: bytes(disk.f_bavail), disk_bytes: bytes(disk.f_blocks) })
@@ -102,10 +114,19 @@ impl DiskMonitor {
             .unwrap_or_else(|| marks::default_reserve_bytes(disk_bytes, self.segment_bytes, self.unapplied_bytes_max));
         metrics::gauge!("storaged_disk_free_bytes").set(free_bytes as f64);
         metrics::gauge!("storaged_disk_reserve_bytes").set(reserve_bytes as f64);
-        let before = self.space.borrow().here;
-        let now = marks::room(before, free_bytes, reserve_bytes);
+        let (before, measured_before) = (self.space.borrow().here, self.space.borrow().measured);
+        let measured = marks::room(measured_before, free_bytes, reserve_bytes);
+        let now = match measured {
+            Room::Low if self.reusable_bytes.load(Ordering::Relaxed) >= reserve_bytes / 2 => {
+                marks::room(before, free_bytes, reserve_bytes / 2).min(Room::Low)
+            }
+            measured => measured,
+        };
         self.space.send_if_modified(|space| {
-            (space.here, space.spare_bytes) = (now, marks::spare_bytes(now, free_bytes, reserve_bytes));
+            space.here = now;
+            space.measured = measured;
+            space.free_bytes = free_bytes;
+            space.spare_bytes = marks::spare_bytes(measured, free_bytes, reserve_bytes);
             now != before
         });
         if now != before {

@@ -19,7 +19,7 @@ use crate::basics::config::Config;
 use crate::store::disk::shared_log::WalSharedLog;
 use daemon::Environment;
 use engine::Engine;
-use record::ScrubRecord;
+use record::{Damage, ScrubRecord};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -42,7 +42,7 @@ impl Scrub {
     /// Continues from the record in the data directory. Without a readable one, the node counts as never verified.
     pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
         let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
-        Scrub {
+        let scrub = Scrub {
             record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
             saving: Mutex::new(()),
             requested: Notify::new(),
@@ -50,7 +50,22 @@ impl Scrub {
             environment: config.environment.clone(),
             engine,
             log,
+        };
+        scrub.ask_engine_for_damage();
+        scrub
+    }
+
+    /// Has repaired what the engine has come across at its start, in a compaction, or while it moved values.
+    pub(crate) fn ask_engine_for_damage(&self) {
+        let Some(what) = self.engine.take_damage() else { return };
+        let mut record = self.record();
+        // Otherwise a repair that fails would begin again with each start. The next pass tries again.
+        if record.finding.as_ref().is_some_and(|it| it.in_store || matches!(it.repair, record::Repair::Failed(_))) {
+            return;
         }
+        tracing::error!(what, "the engine has come across damaged data; the node will repair it");
+        record.note_damage(Damage { what, segment: None }, self.environment.wall_clock_ms());
+        self.requested.notify_one();
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, ScrubRecord> {

@@ -33,13 +33,7 @@ fn read_store(scrub: &Scrub, position: &[u8]) -> Result<Step, EngineError> {
     let (read_bytes, next, what) = match scrub.engine.verify_step(position) {
         Ok(step) => (step.read_bytes, step.next, None),
         // The rest of the store can wait: the repair reads all of it.
-        Err(EngineError::Corrupt { what, .. }) => (0, None, Some(what)),
-        Err(error) => match &error {
-            EngineError::Io { path, source, .. } if error.is_damage() => {
-                (0, None, Some(format!("{}: {source}", path.display())))
-            }
-            _ => return Err(error),
-        },
+        Err(error) => (0, None, Some(error.damage().ok_or(error)?)),
     };
     let log = scrub.log.writer().counters();
     let next = next.map_or(Position::Log { next: log.first_segment.0, last: log.current_segment.0 }, Position::Store);

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use std::time::Duration;
 
+/// A rebuild that kills the process must not be repeated at every start.
+const REBUILDS_MAX: u32 = 3;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ScrubRecord {
     /// When the last pass ended, in milliseconds since 1970. 0: never.
@@ -52,6 +55,9 @@ pub(crate) struct Finding {
     /// The last damaged segment, until the log has released it.
     pub(crate) in_segment: Option<u64>,
     pub(crate) repair: Repair,
+    /// How often a rebuild has begun.
+    #[serde(default)]
+    rebuilds: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,9 +81,13 @@ impl ScrubRecord {
     /// JSON, followed by its SHA-1 as a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut stored = self.clone();
-        // A rebuild that kills the process must not be repeated at every start.
-        if self.is_rebuilding {
-            stored.end_rebuild(Repair::Failed("the node ended while it copied its store".to_owned()));
+        // What the next start should find if this one ends during the rebuild.
+        if let Some(finding) = stored.finding.as_mut().filter(|_| self.is_rebuilding) {
+            finding.in_store = finding.rebuilds < REBUILDS_MAX;
+            if !finding.in_store {
+                finding.repair =
+                    Repair::Failed(format!("the node ended {REBUILDS_MAX} times while it copied its store"));
+            }
         }
         let json = serde_json::to_vec(&stored).expect("a record has no maps");
         [&json[..], &Sha1::digest(&json)[..]].concat()
@@ -112,6 +122,7 @@ impl ScrubRecord {
 
     pub(crate) fn note_damage(&mut self, damage: Damage, now_ms: u64) {
         let earlier = self.finding.take();
+        let rebuilds = earlier.as_ref().filter(|earlier| earlier.in_store).map_or(0, |earlier| earlier.rebuilds);
         let mut finding = Finding {
             pass: self.begun_pass,
             at_ms: now_ms,
@@ -119,6 +130,7 @@ impl ScrubRecord {
             in_segment: damage.segment.max(earlier.as_ref().and_then(|earlier| earlier.in_segment)),
             damage: earlier.filter(|earlier| earlier.pass == self.begun_pass).map_or(Vec::new(), |it| it.damage),
             repair: Repair::Running,
+            rebuilds,
         };
         finding.damage.push(damage.what);
         finding.damage.dedup();
@@ -129,6 +141,7 @@ impl ScrubRecord {
     pub(crate) fn begin_rebuild(&mut self) -> bool {
         let Some(finding) = self.finding.as_mut().filter(|finding| finding.in_store) else { return false };
         (finding.in_store, finding.repair, self.is_rebuilding) = (false, Repair::Running, true);
+        finding.rebuilds += 1;
         true
     }
 
@@ -137,6 +150,10 @@ impl ScrubRecord {
         if let Some(finding) = &mut self.finding {
             (finding.in_store, finding.repair) = (false, outcome);
         }
+    }
+
+    pub(crate) fn awaits_rebuild(&self) -> bool {
+        self.finding.as_ref().is_some_and(|finding| finding.in_store)
     }
 
     /// Whether damage was found and is still there.
@@ -183,15 +200,18 @@ mod tests {
         assert_eq!(due, [false, false, true, true]);
     }
 
-    /// Guards against telling an operator that a running repair has failed, and against repeating one that kills the node.
+    /// Guards against a repair that a power cut ends for good, and against repeating one for ever that kills the node.
     #[test]
-    fn a_rebuild_has_failed_only_if_the_node_ends_during_it() {
+    fn an_interrupted_rebuild_is_repeated_a_few_times() {
         let repair = |record: &ScrubRecord| record.finding.clone().unwrap().repair;
         let mut record = ScrubRecord::default();
         assert!(!record.begin_rebuild());
         record.note_damage(Damage { what: "rot".to_owned(), segment: None }, 1);
-        assert!(record.begin_rebuild());
-        assert_eq!(repair(&record), Repair::Running);
+        for _ in 0..REBUILDS_MAX {
+            record = restarted(&record);
+            assert!(record.begin_rebuild());
+            assert_eq!(repair(&record), Repair::Running);
+        }
         assert!(matches!(repair(&restarted(&record)), Repair::Failed(_)));
         assert!(!restarted(&record).begin_rebuild());
         record.end_rebuild(Repair::Done(String::new()));
