@@ -189,7 +189,7 @@ fn list(directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), Error> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name == "LOCK"
             || name.contains(".quarantine-")
-            || [".new", ".spare", ".replaced"].iter().any(|end| name.ends_with(end))
+            || [".new", ".spare", ".replaced", "rebuilding", "previous"].iter().any(|end| name.ends_with(end))
         {
             continue;
         }

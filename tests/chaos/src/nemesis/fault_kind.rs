@@ -25,10 +25,15 @@ pub(crate) enum FaultKind {
     DiskHangs,
     LeaderDiskHangs,
     FsyncSlow,
+    AllDisksSlow,
+    Stalls,
     FsyncFails,
     DiskFull,
     Flip,
     Rot,
+    LostValues,
+    CutRepair,
+    CutCompaction,
     Wipe,
     Revert,
     LeaderFsyncSlow,
@@ -78,10 +83,15 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
     (FaultKind::DiskHangs, "disk-hangs", "make the disk of a storage node hang, and check what status promises"),
     (FaultKind::LeaderDiskHangs, "leader-disk-hangs", "make the disk of a viewleader hang, and kill a storage node"),
     (FaultKind::FsyncSlow, "fsync-slow", "slow down the fsyncs of a storage node"),
+    (FaultKind::AllDisksSlow, "all-disks-slow", "slow down the fsyncs of all storage nodes; the view must stay"),
+    (FaultKind::Stalls, "stalls", "make the disk of a storage node hang three times; status must name it"),
     (FaultKind::FsyncFails, "fsync-fails", "make an fsync of a storage node fail; the node must exit"),
     (FaultKind::DiskFull, "disk-full", "fill the disk of a storage node; the node must exit"),
     (FaultKind::Flip, "flip", "flip bits in the files of a stopped storage node"),
     (FaultKind::Rot, "rot", "flip bits in cold data of a running storage node; a verification must repair them"),
+    (FaultKind::LostValues, "lost-values", "remove or shorten a value file, and check what status promises"),
+    (FaultKind::CutRepair, "cut-repair", "the same, and kill the node or cut its power during the repair"),
+    (FaultKind::CutCompaction, "cut-compaction", "kill a storage node or cut its power during a compaction"),
     (FaultKind::Wipe, "wipe", "delete the data of a storage node; it returns as a new node"),
     (FaultKind::Revert, "revert", "start a storage node on an old copy of its directory; it must exit"),
     (FaultKind::LeaderFsyncSlow, "leader-fsync-slow", "slow down the fsyncs of a viewleader"),
@@ -111,6 +121,7 @@ impl FaultKind {
     }
 
     pub(crate) fn cuts_power(self) -> bool {
-        matches!(self, FaultKind::PowerOne | FaultKind::PowerMajority | FaultKind::PowerAll)
+        use FaultKind::*;
+        matches!(self, PowerOne | PowerMajority | PowerAll | CutRepair | CutCompaction)
     }
 }

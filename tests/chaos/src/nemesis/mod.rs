@@ -14,6 +14,7 @@ mod blackout;
 mod crash_loop;
 mod fault_context;
 mod fault_kind;
+mod housekeeping;
 mod join_and_leave;
 mod kill;
 mod leaders_down;
@@ -27,6 +28,7 @@ mod restart;
 mod reverted_disk;
 mod rot;
 mod sick_servers;
+mod slow_disks;
 mod viewleader_wipe;
 mod wrong_clocks;
 
@@ -73,6 +75,11 @@ impl FaultKind {
             FaultKind::DiskFull => bad_disk::fails(context, ServerRole::Storaged, Fault::DiskFull).await,
             FaultKind::Flip => bit_flips::run(context, ServerRole::Storaged).await,
             FaultKind::Rot => rot::run(context).await,
+            FaultKind::AllDisksSlow => slow_disks::all_slow(context).await,
+            FaultKind::Stalls => slow_disks::stalls(context).await,
+            FaultKind::LostValues => housekeeping::lost_values(context, false).await,
+            FaultKind::CutRepair => housekeeping::lost_values(context, true).await,
+            FaultKind::CutCompaction => housekeeping::interrupted_compaction(context).await,
             FaultKind::Wipe => node_wipe::run(context).await,
             FaultKind::LeaderFsyncSlow => bad_disk::slow(context, ServerRole::Viewleader).await,
             FaultKind::LeaderFsyncFails => bad_disk::fails(context, ServerRole::Viewleader, Fault::FsyncFails).await,

@@ -31,11 +31,41 @@ pub(super) async fn await_promise(context: &FaultContext<'_>) -> Result<Verdict,
     listen(context, |_| false).await
 }
 
+/// Returns the first verdict that says so.
+pub(super) async fn await_all_right(context: &FaultContext<'_>) -> Result<Verdict, Error> {
+    let (began, mut last) = (Instant::now(), None);
+    // The viewleaders must first have noticed what the fault has done.
+    tokio::time::sleep(POLL_INTERVAL).await;
+    while began.elapsed() < UNDECIDED_MAX {
+        context.cluster.check_processes()?;
+        last = context.cluster.leaders().status().await.ok().and_then(|status| status.verdict);
+        if let Some(verdict) = last.take_if(|verdict| verdict.level == "fine") {
+            return Ok(verdict);
+        }
+        tokio::time::sleep(POLL_INTERVAL / 4).await;
+    }
+    Err(Error::Cluster(format!("status is not all right after {} s; it says {last:?}", UNDECIDED_MAX.as_secs())))
+}
+
+/// Writes must work whatever this one verdict says. If it is all right, also without the servers that it allows to fail.
+pub(super) async fn take_at_its_word(
+    context: &mut FaultContext<'_>,
+    verdict: Option<Verdict>,
+    sick: &[usize],
+) -> Result<String, Error> {
+    let verdict = verdict.ok_or_else(|| Error::Cluster("status has no verdict".to_owned()))?;
+    if verdict.level == "fine" {
+        return keep(context, &verdict, sick).await;
+    }
+    ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
+    Ok(format!("status said `{}`", verdict.sentence))
+}
+
 /// While the servers in these slots are sick: either the status warns of it, or its promise must hold. Writes must work in both
 /// cases, and the status must not go on claiming an outage. Returns what has happened.
 pub(super) async fn check(context: &mut FaultContext<'_>, sick: &[usize]) -> Result<String, Error> {
-    // A node that was crashing during an earlier fault says nothing about this one.
-    let counts = |verdict: &Verdict| !verdict.meaning.contains("crashes");
+    // A node that was crashing or stalling during earlier faults says nothing about this one.
+    let counts = |verdict: &Verdict| !verdict.meaning.contains("again and again");
     let mut verdict = listen(context, counts).await?;
     if verdict.level == "bad" {
         ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
@@ -44,11 +74,7 @@ pub(super) async fn check(context: &mut FaultContext<'_>, sick: &[usize]) -> Res
             return Err(Error::Cluster(format!("all keys were written, but status still says `{}`", verdict.sentence)));
         }
     }
-    if verdict.level != "fine" {
-        ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
-        return Ok(format!("status said `{}`", verdict.sentence));
-    }
-    keep(context, &verdict, sick).await
+    take_at_its_word(context, Some(verdict), sick).await
 }
 
 /// Stops what the verdict allows to fail, apart from the `sick` slots.

@@ -33,14 +33,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     for _ in 0..ATTEMPTS {
         let tag = format!("<{:06x}>", context.random.below(1 << 24));
         let value = tag.repeat(TAGS_PER_VALUE[context.random.below(TAGS_PER_VALUE.len())]);
-        for key in &keys {
-            let put = || client.put(key.clone(), value.clone(), Condition::None);
-            // P29 (honest outcomes): after wrong clocks, a new client's first stamp may be refused when it repeats an attempt.
-            match put().await {
-                Err(client::Error::Unknown { .. }) => put().await?,
-                outcome => outcome?,
-            };
-        }
+        put_all(&client, &keys, &value).await?;
         let flipped = flip_when_stored(context, target, &tag).await?;
         if context.cluster.verify(target).await?.is_empty() {
             continue;
@@ -53,14 +46,31 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
                 context.name(target)
             )));
         }
-        for key in &keys {
-            if client.get(key.clone()).await?.is_none_or(|found| found.value != value) {
-                return Err(Error::Cluster(format!("{key} has lost its value")));
-            }
-        }
+        ensure_all(&client, &keys, &value).await?;
         return Ok(format!("flipped {flipped} bits in the store; the node found and repaired the damage"));
     }
     Err(Error::NotLanded(format!("{ATTEMPTS} verifications have found nothing: the bits were unused, or overlooked")))
+}
+
+pub(super) async fn put_all(client: &Client, keys: &[String], value: &str) -> Result<(), Error> {
+    for key in keys {
+        let put = || client.put(key.clone(), value.to_owned(), Condition::None);
+        // P29 (honest outcomes): after wrong clocks, a new client's first stamp may be refused when it repeats an attempt.
+        match put().await {
+            Err(client::Error::Unknown { .. }) => put().await?,
+            outcome => outcome?,
+        };
+    }
+    Ok(())
+}
+
+pub(super) async fn ensure_all(client: &Client, keys: &[String], value: &str) -> Result<(), Error> {
+    for key in keys {
+        if client.get(key.clone()).await?.is_none_or(|found| found.value != value) {
+            return Err(Error::Cluster(format!("{key} has lost its value")));
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the node's engine has written values with this tag, and damages some. Returns the number of flipped bits.
@@ -90,7 +100,8 @@ fn search(path: &Path, tag: &[u8], places: &mut Vec<(PathBuf, u64)>) -> io::Resu
     if path.is_dir() {
         return fs::read_dir(path)?.try_for_each(|entry| search(&entry?.path(), tag, places));
     }
-    let content = fs::read(path)?;
+    // The node may have removed it meanwhile.
+    let content = fs::read(path).or_else(|error| if path.exists() { Err(error) } else { Ok(Vec::new()) })?;
     let samples = content.windows(2 * tag.len()).enumerate().step_by(SEARCH_STEP);
     let found = samples.filter(|(_, sample)| sample.windows(tag.len()).any(|bytes| bytes == tag));
     places.extend(found.map(|(at, _)| (path.to_owned(), (at + tag.len()) as u64)));

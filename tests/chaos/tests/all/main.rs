@@ -173,6 +173,18 @@ fn a_node_whose_disk_hangs_is_not_counted() {
 
 #[test]
 #[ignore = "slow"]
+fn a_lost_value_file_is_repaired_although_the_power_fails() {
+    assert_the_promise_holds("cut-repair");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_disks_change_no_primary() {
+    assert_the_promise_holds("all-disks-slow");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_leader_whose_disk_hangs_lets_go() {
     assert_the_promise_holds("leader-disk-hangs");
 }
