@@ -23,6 +23,12 @@ pub mod security;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Servers call this first. A huge page takes 2 MiB even if one byte of it is in use, and some hosts give them to every process.
+pub fn avoid_huge_pages() {
+    #[cfg(target_os = "linux")]
+    let _only_saves_memory = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 pub use error::Error;
 pub use exit::{Exit, Failure};
 pub use network::drained_body::DrainedBody;

@@ -27,6 +27,11 @@ pub trait Node: Send + Sync {
         slot: ResponseSlot,
     ) -> BoxFuture<'a, ()>;
 
+    /// P55 (slow disks): how long a write to this node's log takes now.
+    fn write_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Counts the keys of these partitions.
     fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, KeyCount>;
 

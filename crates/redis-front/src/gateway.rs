@@ -24,6 +24,8 @@ use types::{ErrorCode, PartitionCount};
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 /// The same for pipelines, scripts and large transactions. Libraries that resend them wait for 5 seconds.
 pub(crate) const BULK_ANSWER_MAX: Duration = Duration::from_secs(4);
+/// P55 (slow disks): a command may wait for this many writes to the log, one after the other.
+const WRITES_PER_ANSWER: u32 = 16;
 
 /// A reply with the memory that it takes until it has left.
 pub(crate) struct Answer {
@@ -140,7 +142,8 @@ impl Gateway {
             None if is_large || self.is_pipelining.load(Ordering::Relaxed) => BULK_ANSWER_MAX,
             None => ANSWER_MAX,
         };
-        let patience = Patience { retries: time, answer: time };
+        let for_slow_disks = (self.door.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
+        let patience = Patience { retries: time, answer: time.max(for_slow_disks) };
         let Answered { result, memory, .. } = self.door.call(&self.visitor, operation, patience).await;
         result.map(|answer| (answer, memory)).map_err(|door::Failure { code, message, .. }| {
             let mut visitor = self.visitor.clone();

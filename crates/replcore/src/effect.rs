@@ -61,6 +61,8 @@ pub enum Effect {
         /// A replica whose log contains entries that this node needs and can no longer get. It should become the
         /// primary.
         holder: Option<NodeId>,
+        /// P55 (slow disks): for how long there has been no progress. 0 if waiting doesn't help.
+        waited_ticks: u32,
     },
     /// P3 (damage): tell the viewleaders that this replica is damaged. Repeated until
     /// [`Event::DamageNoted`](crate::Event::DamageNoted).

@@ -133,7 +133,7 @@ impl Takeover {
             // P19 (failover): the missing entries are trimmed there, so that replica should become the primary.
             fetch.is_trimmed = true;
             let (term, unreachable) = (self.term, Vec::new());
-            local.outbox.push(Effect::ReportStuck { term, unreachable, holder: Some(from) });
+            local.outbox.push(Effect::ReportStuck { term, unreachable, holder: Some(from), waited_ticks: 0 });
             return false;
         }
         let end = Seq(prev.seq.0 + entries.len() as u64);
@@ -207,6 +207,7 @@ impl Takeover {
             None => **node != local.node_id && !self.sealed.contains_key(node),
         };
         let unreachable = members_to_seal(configuration).iter().filter(is_silent).copied().collect();
-        local.outbox.push(Effect::ReportStuck { term: self.term, unreachable, holder });
+        let waited_ticks = if holder.is_some() { 0 } else { self.ticks };
+        local.outbox.push(Effect::ReportStuck { term: self.term, unreachable, holder, waited_ticks });
     }
 }

@@ -6,6 +6,9 @@ use crate::traffic::NodeTraffic;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, PartitionId, Term};
 
+/// Under load, some follower is always behind for a moment. It is catching up only if that lasts this long.
+const LAG_MAX_MS: u64 = 2_000;
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Heartbeat {
     /// The node's own figures.
@@ -40,8 +43,8 @@ pub struct NodeReport {
     pub surplus_at: Epoch,
     /// When it last finished verifying its data, in milliseconds since 1970. 0: never.
     pub verified_at_ms: u64,
-    /// Whether a verification has found damage that is not repaired yet.
-    pub is_damaged: bool,
+    /// P56 (all right): some of its replicas have not caught up since its start, or its session has ended since this report.
+    pub is_in_doubt: bool,
     /// Whether its disk is nearly full.
     pub low_space: bool,
     /// Whether it was started with `--preferred-primary`.
@@ -76,6 +79,9 @@ pub struct Serving {
 pub struct Heartbeats {
     reports: BTreeMap<NodeId, NodeReport>,
     serving: BTreeMap<(PartitionId, NodeId), Serving>,
+    /// Until when a follower that has just fallen behind doesn't count as catching up.
+    level_until_ms: BTreeMap<PartitionId, u64>,
+    now_ms: u64,
     /// Partitions that have been served at some time during this leadership.
     served: BTreeSet<PartitionId>,
     sizes: BTreeMap<PartitionId, PartitionSize>,
@@ -90,6 +96,17 @@ impl Heartbeats {
         self.serving.retain(|(_, primary), _| *primary != node);
         self.slow_transactions.remove(&node);
         self.compacting.remove(&node);
+        self.reports.entry(node).and_modify(|report| report.is_in_doubt = true);
+    }
+
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.level_until_ms.retain(|_, until_ms| now_ms < *until_ms);
+    }
+
+    /// Whether all followers of the partition were up to date a moment ago.
+    pub fn was_level(&self, partition: PartitionId) -> bool {
+        self.level_until_ms.contains_key(&partition)
     }
 
     /// Adds a heartbeat. All partitions that it names must exist.
@@ -110,6 +127,10 @@ impl Heartbeats {
             if serving.term == Term(0) {
                 self.serving.remove(&(serving.partition, node));
             } else {
+                let was_level = self.behind(serving.partition, node, serving.term).is_some_and(BTreeSet::is_empty);
+                if was_level && !serving.behind.is_empty() {
+                    self.level_until_ms.insert(serving.partition, self.now_ms + LAG_MAX_MS);
+                }
                 self.served.insert(serving.partition);
                 self.serving.insert((serving.partition, node), serving);
             }

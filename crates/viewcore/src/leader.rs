@@ -30,6 +30,9 @@ const BALANCE_PAUSE_MS: u64 = 2_000;
 const STEPS_PAUSE_MS: u64 = 100;
 /// A stuck primary repeats its report. One that was not repeated for this long is ignored.
 const STUCK_REPORT_VALID_MS: u64 = 5_000;
+/// P55 (slow disks): a takeover needs this many writes one after the other, with time to spare. So long may a primary wait.
+const WRITES_PER_STEP: u64 = 10;
+const SLOW_WAIT_MAX_MS: u64 = 30_000;
 /// The time between two probes of a node.
 const PROBE_PAUSE_MS: u64 = 100;
 /// P19 (failover): the heartbeat of a node that has waited longer for an answer is no sign of life. The node may be able to
@@ -106,6 +109,8 @@ pub enum Event {
         unreachable: BTreeSet<NodeId>,
         /// The member that has entries which the primary lacks and can't get any more.
         holder: Option<NodeId>,
+        /// For how long it has made no progress. `None` if waiting doesn't help.
+        waited_ms: Option<u64>,
     },
 }
 
@@ -302,9 +307,11 @@ impl Leader {
                     self.detector.refused(node);
                 }
             }
-            Event::Stuck { node, partition, term, unreachable, holder } => {
+            Event::Stuck { node, partition, term, unreachable, holder, waited_ms } => {
                 let current = state.view().and_then(|view| view.configuration(partition));
-                if current.is_some_and(|current| current.term == term && current.primary() == Some(node)) {
+                if let Some(current) = current.filter(|current| current.term == term && current.primary() == Some(node))
+                    && waited_ms.is_none_or(|waited_ms| waited_ms >= self.wait_for_disks_ms(state, &current.replicas))
+                {
                     let report = plan::StuckReport { unreachable, holder };
                     self.stuck.insert(partition, Stuck { term, report, reported_ms: now_ms });
                 }
@@ -314,7 +321,14 @@ impl Leader {
         effects
     }
 
+    /// P55 (slow disks): another primary would have to wait just as long, and for its takeover as well.
+    fn wait_for_disks_ms(&self, state: &ClusterState, replicas: &[NodeId]) -> u64 {
+        (WRITES_PER_STEP * self.sicknesses.majority_write_ms(state, replicas)).min(SLOW_WAIT_MAX_MS)
+    }
+
     fn tick(&mut self, now_ms: u64, state: &ClusterState, effects: &mut Vec<Effect>) {
+        self.heartbeats.tick(now_ms);
+        self.sicknesses.count_stalls(state, now_ms);
         let answers = |node| self.sessions.contains(&node) && self.detector.answers(node, now_ms);
         self.sicknesses.review(state, answers, now_ms);
         for node in state.nodes() {
@@ -442,10 +456,14 @@ impl Leader {
         }
     }
 
-    /// Nodes that lead partitions only if no other node can: those that restarted often, have no room for new values, or are
+    /// Nodes that lead partitions only if no other node can: those that restarted or stalled often, have no room for new values, or are
     /// sick but needed.
     fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        &(&self.backoff.avoided(now_ms) | &self.heartbeats.low_space()) | &self.sicknesses.grave(now_ms)
+        let mut avoided = self.backoff.avoided(now_ms);
+        avoided.extend(self.sicknesses.stalling(now_ms));
+        avoided.extend(self.heartbeats.low_space());
+        avoided.extend(self.sicknesses.grave(now_ms));
+        avoided
     }
 
     /// Those, and the nodes that may turn out to be dead or sick.

@@ -56,6 +56,7 @@ mod registration;
 pub mod security;
 mod security_order;
 pub mod sickness;
+mod stalls;
 pub mod tasks;
 pub mod traffic;
 mod user_changes;

@@ -36,7 +36,7 @@ pub fn check(state: &ClusterState, heartbeats: &Heartbeats) -> PartitionHealth {
             health.under_replicated.push(partition);
         }
         let is_behind = behind.is_some_and(|behind| usable.iter().any(|node| behind.contains(node)));
-        if is_behind || !configuration.is_activated() {
+        if (is_behind && !heartbeats.was_level(partition)) || !configuration.is_activated() {
             health.catching_up.push(partition);
         }
     }

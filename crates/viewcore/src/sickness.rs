@@ -5,6 +5,8 @@
 //! | disabled | the node itself | it is *out*: treated as dead, and refused when it registers |
 //! | unreachable | most of its witnesses, while the node itself is heard | the same |
 //! | crashing | its registrations | operators are told not to rely on it |
+//! | stalling | the leader, from its [`Stalls`] | the same, and it leads nothing |
+//! | damaged | the node itself | the same, until it has repaired its store |
 //! | behind | a primary | the same; it stays in, because it has to catch up |
 //!
 //! A node is never put out if one of its partitions lacks a healthy majority. The little that it still does may be needed.
@@ -13,6 +15,7 @@
 //! count only if the node shows signs of life from the beginning to the end of [`CONFIRMED_AFTER_MS`].
 
 use crate::cluster_state::{self, ClusterState};
+use crate::stalls::{Activity, Stalls};
 use crate::words::list;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,6 +35,9 @@ const CRASHES_MIN: usize = 3;
 const CRASH_PAUSE_MAX_MS: u64 = 60_000;
 /// The loop is over when the node has run for twice as long as between its crashes, and at least for this long.
 const CALM_MIN_MS: u64 = 15_000;
+/// P55 (slow disks): a disk crawls if a write takes this long, and so many times as long as on the disks of most other nodes.
+const CRAWLING_WRITE_MS: u64 = 1_000;
+const CRAWLING_FACTOR: u64 = 8;
 
 /// Why a node can't be relied on. It is displayed as a line that follows the node's name and a colon.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,6 +47,8 @@ pub enum Sickness {
     /// These witnesses get no answer.
     Unreachable(Vec<NodeId>),
     Crashing,
+    Stalling,
+    Damaged,
     Behind,
 }
 
@@ -48,6 +56,11 @@ impl Sickness {
     /// Whether the cluster does without the node if it can.
     pub fn puts_out(&self) -> bool {
         matches!(self, Sickness::Disabled(_) | Sickness::Unreachable(_))
+    }
+
+    /// Whether a load balancer should avoid the node. Damage costs its clients nothing, because other replicas take over.
+    pub fn concerns_clients(&self) -> bool {
+        *self != Sickness::Damaged
     }
 }
 
@@ -60,6 +73,8 @@ impl fmt::Display for Sickness {
                 write!(f, "{} can't reach it at its address, or not with large packets", list(&names, 3, "nodes"))
             }
             Sickness::Crashing => f.write_str("it crashes again and again"),
+            Sickness::Stalling => f.write_str("it stalls again and again"),
+            Sickness::Damaged => f.write_str("it has found damaged data on its disk, and has not repaired it yet"),
             Sickness::Behind => f.write_str("it lacks changes, so it can't confirm new ones"),
         }
     }
@@ -73,6 +88,10 @@ pub struct Symptoms {
     pub unreachable_peers: BTreeSet<NodeId>,
     /// Followers of its partitions that have confirmed nothing for seconds, although they lack committed changes.
     pub stuck_followers: BTreeSet<NodeId>,
+    /// How long a write to its log takes now.
+    pub write_ms: u32,
+    /// It has found damage that is not repaired yet.
+    pub is_damaged: bool,
 }
 
 /// What one leader knows about the health of the nodes.
@@ -93,6 +112,9 @@ struct Chart {
     accusation: Option<Accusation>,
     /// The latest crashes of a possible loop.
     crashes_ms: Vec<u64>,
+    write_ms: u64,
+    is_damaged: bool,
+    stalls: Stalls,
 }
 
 /// Most witnesses can't reach a node.
@@ -136,6 +158,8 @@ impl Sicknesses {
         let since = |peer| (peer, chart.complaints_ms.get(&peer).copied().unwrap_or(now_ms));
         chart.complaints_ms = symptoms.unreachable_peers.into_iter().map(since).collect();
         (chart.troubles, chart.stuck_followers) = (symptoms.troubles, symptoms.stuck_followers);
+        chart.write_ms = symptoms.write_ms.into();
+        chart.is_damaged = symptoms.is_damaged;
     }
 
     /// A running node wants a new session. Without one, the leader cannot know whether its complaints still hold.
@@ -157,6 +181,41 @@ impl Sicknesses {
         }
         crashes_ms.push(now_ms);
         crashes_ms.drain(..crashes_ms.len().saturating_sub(CRASHES_MIN));
+    }
+
+    /// P55 (slow disks): how long a write takes on the slowest disk of the fastest majority of these nodes. 0 if too few are alive.
+    pub(crate) fn majority_write_ms(&self, state: &ClusterState, nodes: &[NodeId]) -> u64 {
+        let alive = nodes.iter().filter(|node| state.is_alive(**node));
+        let mut times_ms: Vec<u64> =
+            alive.map(|node| self.charts.get(node).map_or(0, |chart| chart.write_ms)).collect();
+        times_ms.sort_unstable();
+        times_ms.get(nodes.len() / 2).copied().unwrap_or(0)
+    }
+
+    /// P55 (slow disks).
+    pub(crate) fn count_stalls(&mut self, state: &ClusterState, now_ms: u64) {
+        let has_slow_disk = self.charts.values().any(|chart| chart.write_ms >= CRAWLING_WRITE_MS);
+        let usual_ms = if has_slow_disk {
+            let alive: Vec<NodeId> = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
+            self.majority_write_ms(state, &alive)
+        } else {
+            0
+        };
+        for (node, chart) in &mut self.charts {
+            let activity = if !state.is_alive(*node) || chart.grave(now_ms).is_some() {
+                Activity::Stopped
+            } else if chart.write_ms >= CRAWLING_WRITE_MS.max(CRAWLING_FACTOR * usual_ms) {
+                Activity::Crawling
+            } else {
+                Activity::Working
+            };
+            chart.stalls.observe(activity, now_ms);
+        }
+    }
+
+    /// Nodes that should lead nothing, because they may stall again.
+    pub(crate) fn stalling(&self, now_ms: u64) -> impl Iterator<Item = NodeId> + '_ {
+        self.charts.iter().filter(move |(_, chart)| chart.stalls.is_avoided(now_ms)).map(|(node, _)| *node)
     }
 
     /// Counts the witnesses' complaints. `answers` tells which nodes have a working session.
@@ -218,7 +277,10 @@ impl Sicknesses {
         let mut sick: BTreeMap<NodeId, Sickness> = behind.map(|node| (*node, Sickness::Behind)).collect();
         for (node, chart) in &self.charts {
             let crashing = chart.is_crashing(now_ms).then_some(Sickness::Crashing);
-            sick.extend(chart.grave(now_ms).or(crashing).map(|sickness| (*node, sickness)));
+            let is_alive = state.is_alive(*node);
+            let damaged = (is_alive && chart.is_damaged).then_some(Sickness::Damaged);
+            let stalling = (is_alive && chart.stalls.is_sick(now_ms)).then_some(Sickness::Stalling);
+            sick.extend(chart.grave(now_ms).or(crashing).or(damaged).or(stalling).map(|sickness| (*node, sickness)));
         }
         sick
     }

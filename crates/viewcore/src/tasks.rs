@@ -6,6 +6,7 @@
 //! The roster is not in the Raft log. Nothing is decided by it, and earlier versions could not read such entries. Each member
 //! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
 
+use crate::words::list;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::health::{Program, Severity, Task, Trouble, Usage};
@@ -18,6 +19,11 @@ const DONE_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 pub const BACKUP_AGE_MAX_MS: u64 = 60_000;
 /// Each change of the roster is written to the disks.
 const BACKUP_NOTE_MS: u64 = 60_000;
+/// A front that has died is named for this long, unless another one takes its place.
+const DEAD_NAMED_MS: u64 = 3_600_000;
+/// The most fronts or namespaces that one line names.
+const NAMED_MAX: usize = 4;
+const LOST_FRONTS: &str = " has lost all its fronts";
 const TASKS_MAX: usize = 16_384;
 const PROGRAMS_MAX: usize = 1_024;
 
@@ -95,6 +101,16 @@ pub struct Programs {
     /// The age of each backup, and when it was reported. The roster knows that only by the calendar, which may have jumped, and only
     /// to a [`BACKUP_NOTE_MS`].
     backups: BTreeMap<String, (u64, u64)>,
+    /// Also those that are silent, by their ID.
+    fronts: BTreeMap<u64, Front>,
+}
+
+#[derive(Clone, Debug)]
+struct Front {
+    address: String,
+    /// When it was first heard. 0 if it has taken the place of a front at the same address, and so can't take another.
+    new_since_ms: u64,
+    heard_ms: u64,
 }
 
 impl Programs {
@@ -106,6 +122,9 @@ impl Programs {
             return false;
         }
         self.heard.remove(&program.id);
+        if program.kind == Program::FRONT {
+            self.note_front(&program, now_ms);
+        }
         let mut has_changed = false;
         for task in program.tasks.iter_mut().filter(|task| task.kind == Task::BACKUP) {
             self.note_backup(task, roster, (now_ms, calendar_ms));
@@ -125,6 +144,38 @@ impl Programs {
             self.heard.insert(program.id, (program, now_ms));
         }
         has_changed
+    }
+
+    fn note_front(&mut self, program: &Program, now_ms: u64) {
+        self.fronts.retain(|_, front| now_ms.saturating_sub(front.heard_ms) <= DEAD_NAMED_MS);
+        let address = if program.address.is_empty() { &program.tenants_address } else { &program.address };
+        let new_since_ms = match self.fronts.remove(&program.id) {
+            Some(known) => known.new_since_ms,
+            None => {
+                // If that one still runs, it is back with its next report.
+                let predecessors = self.fronts.extract_if(.., |_, front| front.address == *address).count();
+                if predecessors == 0 { now_ms } else { 0 }
+            }
+        };
+        if !program.is_leaving && self.fronts.len() < PROGRAMS_MAX {
+            self.fronts.insert(program.id, Front { address: address.clone(), new_since_ms, heard_ms: now_ms });
+        }
+    }
+
+    /// The addresses of the fronts that have died since this member began to lead, `leading_ms` ago. A front is replaced by one at its
+    /// address, or by any that has started after its death.
+    pub fn dead_fronts(&self, now_ms: u64, leading_ms: u64) -> Vec<String> {
+        let silent_ms = |front: &Front| now_ms.saturating_sub(front.heard_ms);
+        let (running, mut dead): (Vec<&Front>, Vec<&Front>) =
+            self.fronts.values().partition(|front| silent_ms(front) <= SILENCE_MAX_MS);
+        dead.retain(|front| silent_ms(front) <= leading_ms.min(DEAD_NAMED_MS));
+        dead.sort_by_key(|front| front.heard_ms);
+        for successor in running {
+            if let Some(place) = dead.iter().rposition(|front| front.heard_ms < successor.new_since_ms) {
+                dead.remove(place);
+            }
+        }
+        dead.into_iter().map(|front| front.address.clone()).collect()
     }
 
     /// Gives the task the note that the roster is to store.
@@ -194,6 +245,38 @@ impl Programs {
     }
 }
 
+/// The troubles of these tasks, and of the [dead fronts](Programs::dead_fronts). Namespaces that have the same one share a line.
+pub fn lines(tasks: &[Task], dead_fronts: &[String]) -> Vec<Trouble> {
+    let addresses = list(dead_fronts, NAMED_MAX, "addresses");
+    let deaths = match dead_fronts.len() {
+        0 => None,
+        1 => Some(format!("the etcd front at {addresses} has died; start it again, or another one")),
+        _ => Some(format!("the etcd fronts at {addresses} have died; start them again, or others")),
+    };
+    let mut lines = Vec::from_iter(deaths.map(|line| Severity::Warning.because(line)));
+    let mut shared: BTreeMap<(Severity, &str), Vec<(&Task, &Trouble)>> = BTreeMap::new();
+    for (task, trouble) in tasks.iter().filter_map(|task| Some((task, task.trouble.as_ref()?))) {
+        let predicate = trouble.what.strip_prefix("namespace ").and_then(|rest| rest.strip_prefix(&task.name));
+        // The advice after the semicolon may name the namespace again.
+        match predicate.and_then(|predicate| predicate.split(';').next()) {
+            Some(cause) => shared.entry((trouble.severity, cause)).or_default().push((task, trouble)),
+            None => lines.push(trouble.clone()),
+        }
+    }
+    for ((severity, cause), alike) in shared {
+        let names: Vec<String> = alike.iter().map(|(task, _)| task.name.clone()).collect();
+        let (first, others) = (&alike[0].1.what, list(&names[1..], NAMED_MAX, "others"));
+        lines.push(severity.because(match (alike.len(), cause) {
+            (1, _) => first.clone(),
+            (count, LOST_FRONTS) => {
+                format!("no front serves {count} namespaces; start one with `dhtctl etcd --tenants` or `--namespace`")
+            }
+            _ => format!("{first} (the same goes for {others})"),
+        }));
+    }
+    lines
+}
+
 type Report<'a> = (&'a Program, &'a Task);
 
 /// Users notice a disabled program only if all programs of the task are.
@@ -241,7 +324,7 @@ fn without_front(name: &str, stage: Stage, has_listened: bool) -> Option<Trouble
     let advice = format!("start one with `dhtctl etcd --namespace {name}` or `--tenants`, or remove the namespace");
     match stage {
         Stage::Open if has_listened => {
-            Some(Severity::Failure.because(format!("namespace {name} has lost all its fronts; {advice}")))
+            Some(Severity::Failure.because(format!("namespace {name}{LOST_FRONTS}; {advice}")))
         }
         Stage::Left => {
             Some(Severity::Notice.because(format!("namespace {name}: its last front was stopped; {advice}")))

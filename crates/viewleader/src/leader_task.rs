@@ -34,6 +34,7 @@ pub(crate) type SessionNumber = u64;
 pub(crate) type Start = (StartedBy, Vec<String>);
 
 /// A message to the leader's task.
+#[allow(clippy::large_enum_variant, reason = "nearly all are heartbeats")]
 pub(crate) enum LeaderInput {
     /// An event for [`Leader::step`].
     Event(Event),

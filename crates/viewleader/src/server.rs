@@ -60,6 +60,7 @@ pub struct Listeners {
 /// [`Error`]: one line for the person who started it.
 pub async fn run(config: Config, mut shutdown: Shutdown) -> Result<(), Error> {
     let config = config.validated()?;
+    daemon::avoid_huge_pages();
     let listen: Vec<&str> = std::iter::once(&config.listen).chain(&config.http).map(String::as_str).collect();
     let (data_dir, insecure) = (&config.data_dir, config.insecure);
     let viewleaders: Vec<String> =

@@ -77,6 +77,11 @@ impl TaskKeeper {
         )
     }
 
+    /// See [`Programs::dead_fronts`].
+    pub(crate) fn dead_fronts(&self, leading_ms: u64) -> Vec<String> {
+        self.lock().1.dead_fronts(self.now_ms(), leading_ms)
+    }
+
     /// Saves each change, until `stop`.
     pub(crate) async fn keep(self, directory: Arc<DataDirectory>, stop: CancellationToken) {
         loop {

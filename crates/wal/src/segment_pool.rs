@@ -197,7 +197,7 @@ impl SegmentPool {
         self.sync_directory()
     }
 
-    /// Creates a durable file of `bytes` zeros. `None` if it was told to stop.
+    /// Creates a file of `bytes` zeros. `None` if it was told to stop.
     fn create_filled(&self, path: &Path, bytes: u64) -> Result<Option<Box<dyn File>>, WalError> {
         let file = self.files.create(path).map_err(|error| WalError::io("create", path, error))?;
         let mut buffer = Vec::new();
@@ -210,8 +210,11 @@ impl SegmentPool {
             let began = Instant::now();
             let step = (zeros.len() as u64).min(bytes - filled);
             file.write_at(&zeros[..step as usize], filled).map_err(|error| WalError::io("fill", path, error))?;
-            file.sync_data().map_err(|error| WalError::io("sync", path, error))?;
             filled += step;
+            // P55 (slow disks): a writer that waits has no syncs to be delayed. The sync of the header covers the rest.
+            if !self.pace.is_awaited.load(Ordering::Relaxed) {
+                file.sync_data().map_err(|error| WalError::io("sync", path, error))?;
+            }
             if self.has_thread {
                 self.pace.rest(self.next, began.elapsed());
             }

@@ -15,9 +15,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 /// Name of the writer thread.
 const THREAD: &str = "wal-writer";
+/// After this time, a write says nothing about the disk any more.
+const RECENT: Duration = Duration::from_secs(1);
 
 /// What the writer has done, and what is waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -76,6 +79,10 @@ struct SubmissionQueue {
     /// Whether the thread is asleep and has to be woken.
     asleep: bool,
     counters: WalCounters,
+    /// When the write that is under way began.
+    writing_since: Option<Instant>,
+    /// When the last one ended, and how long it took.
+    last_write: Option<(Instant, Duration)>,
 }
 
 impl SubmissionQueue {
@@ -179,6 +186,13 @@ impl Writer {
         self.owner.shared.lock().counters
     }
 
+    /// How long the disk takes now: for the last write if that has just ended, or for the present one so far.
+    pub fn write_time(&self) -> Duration {
+        let queue = self.owner.shared.lock();
+        let last = queue.last_write.filter(|(ended, _)| ended.elapsed() < RECENT).map(|(_, took)| took);
+        queue.writing_since.map(|began| began.elapsed()).max(last).unwrap_or_default()
+    }
+
     /// Writes what is waiting, closes the log cleanly and ends the thread. Must not be called from a `done`.
     ///
     /// # Errors
@@ -245,6 +259,8 @@ impl SharedQueue {
             state: WriterState::Open,
             asleep: false,
             counters,
+            writing_since: None,
+            last_write: None,
         };
         SharedQueue { queue: Mutex::new(queue), wake: Condvar::new() }
     }
@@ -313,10 +329,14 @@ impl SharedQueue {
     fn write_waiting(&self, wal: &mut Wal, batch: &mut Vec<Submission>) -> Result<(), WalError> {
         loop {
             let release = {
-                let mut queue = self.lock();
+                let (now, mut queue) = (Instant::now(), self.lock());
+                if let Some(began) = queue.writing_since.take() {
+                    queue.last_write = Some((now, now - began));
+                }
                 if queue.is_idle() {
                     return Ok(());
                 }
+                queue.writing_since = Some(now);
                 std::mem::swap(&mut queue.submissions, batch);
                 if let Some(number) = queue.leave.take() {
                     wal.leave_segment(number);

@@ -285,6 +285,7 @@ pub(crate) enum ToViewleaders {
         term: Term,
         unreachable: Vec<NodeId>,
         holder: Option<NodeId>,
+        waited_ms: Option<u64>,
     },
     Activated {
         node: usize,

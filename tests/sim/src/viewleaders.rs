@@ -80,9 +80,9 @@ impl Viewleaders {
                 }
                 self.step(ctx, Event::Heartbeat(id, heartbeat));
             }
-            ToViewleaders::Stuck { node, partition, term, unreachable, holder } => {
+            ToViewleaders::Stuck { node, partition, term, unreachable, holder, waited_ms } => {
                 let unreachable = unreachable.into_iter().collect();
-                self.step(ctx, Event::Stuck { node, partition, term, unreachable, holder });
+                self.step(ctx, Event::Stuck { node, partition, term, unreachable, holder, waited_ms });
             }
             ToViewleaders::Activated { node, start, partition, term } => {
                 let proposer = Proposer::Activating { node, start, partition, term };

@@ -130,6 +130,8 @@ pub struct StatusDetails {
     pub tasks: Vec<Task>,
     /// Some storage nodes or primaries have not reported to this leader yet.
     pub awaits_reports: bool,
+    /// The addresses of the etcd fronts that have died within the last hour, and are not replaced.
+    pub dead_fronts: Vec<String>,
 }
 
 impl StatusDetails {
@@ -142,6 +144,7 @@ impl StatusDetails {
             programs: reply.programs.iter().cloned().map(Into::into).collect(),
             tasks: reply.tasks.iter().cloned().map(Into::into).collect(),
             awaits_reports: reply.awaits_reports,
+            dead_fronts: reply.dead_fronts.clone(),
         }
     }
 }

@@ -76,6 +76,7 @@ impl Front {
     /// # Errors
     /// If a port can't be opened or would be unprotected, or a certificate can't be used.
     pub async fn bind(config: Config) -> Result<Front, Failure> {
+        daemon::avoid_huge_pages();
         let own_files = config.tls.own.clone();
         let tls = config.tls.own.is_some().then(|| FileAcceptor::new(config.tls).map(Arc::new));
         let tls = tls.transpose().map_err(Failure::usage)?;

@@ -327,7 +327,12 @@ impl Primary {
                 follower.votes && (follower.matched < self.flushed || owes_round)
             };
             let unreachable = self.followers.iter().filter(is_silent).map(|follower| follower.node).collect();
-            local.outbox.push(Effect::ReportStuck { term: self.term, unreachable, holder: None });
+            local.outbox.push(Effect::ReportStuck {
+                term: self.term,
+                unreachable,
+                holder: None,
+                waited_ticks: self.stuck_ticks,
+            });
         }
         if !self.is_activated && self.stuck_ticks.is_multiple_of(settings.resend_ticks) {
             self.try_commit(local);

@@ -24,6 +24,7 @@ use daemon::health::Health;
 use replcore::{Event, VersionOffset};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -336,6 +337,8 @@ impl Session {
             damaged: storage.is_damaged,
             wants_compaction: compaction.is_wanted,
             compacting: compaction.is_running,
+            write_ms: self.reports.write_ms.load(Relaxed),
+            starting: !storage.has_caught_up,
             surplus: storage.surplus,
             surplus_at: storage.surplus_at.0,
             sizes: storage.sizes,

@@ -2,6 +2,7 @@
 
 use crate::basics::node_metrics;
 use crate::mail::reports::Reports;
+use crate::mail::shard_inbox::Shards;
 use crate::store::compaction::Compactor;
 use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
@@ -9,10 +10,12 @@ use crate::store::memory_account::MemoryAccount;
 use crate::store::scrub::Scrub;
 use engine::Engine;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
+use types::limits::HEARTBEAT_EVERY;
 use types::{Epoch, NodeId, PartitionId, View};
 use wire::v1;
 
@@ -37,6 +40,8 @@ pub(crate) struct Figures {
     /// When the last verification ended, and whether it has left damage.
     pub(crate) verified_at_ms: u64,
     pub(crate) is_damaged: bool,
+    /// Since the start, all replicas have.
+    pub(crate) has_caught_up: bool,
     /// Sizes of the partitions that this node serves. Each is reported once.
     pub(crate) sizes: Vec<v1::PartitionSize>,
 }
@@ -74,6 +79,7 @@ pub(crate) struct StorageCounter {
     pub(crate) log: Arc<WalSharedLog>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) shards: Shards,
     pub(crate) memory: Arc<MemoryAccount>,
     pub(crate) snapshot_reader: SnapshotReader,
     pub(crate) view: watch::Receiver<Arc<View>>,
@@ -83,12 +89,16 @@ pub(crate) struct StorageCounter {
 impl StorageCounter {
     /// Works until the node ends.
     pub(crate) async fn run(self) {
-        let (mut sizes, mut surplus) = (every(SIZES_EVERY), every(SURPLUS_EVERY));
+        let (mut sizes, mut surplus, mut disk) = (every(SIZES_EVERY), every(SURPLUS_EVERY), every(HEARTBEAT_EVERY));
         let mut log_before = wal::WalCounters::default();
         loop {
             tokio::select! {
                 _ = sizes.tick() => log_before = self.count(log_before),
                 _ = surplus.tick() => self.look_for_surplus(),
+                _ = disk.tick() => {
+                    let write_ms = self.log.writer().write_time().as_millis();
+                    self.reports.write_ms.store(write_ms.try_into().unwrap_or(u32::MAX), Relaxed);
+                }
             }
         }
     }
@@ -118,6 +128,7 @@ impl StorageCounter {
         figures.sent_bytes = self.snapshot_reader.sent_bytes();
         figures.verified_at_ms = self.scrub.record().verified_at_ms;
         figures.is_damaged = self.scrub.record().is_damaged();
+        figures.has_caught_up = self.shards.have_caught_up();
         if figures.surplus_at == view.epoch && figures.surplus == 0 {
             return;
         }

@@ -93,6 +93,7 @@ async fn live(
     stop: CancellationToken,
 ) -> Result<(), Error> {
     config.validate()?;
+    daemon::avoid_huge_pages();
     daemon::admin::begin_metrics()?;
     node_metrics::show_all(config);
     let directory = DataDirectory::open(&config.data_dir)?;

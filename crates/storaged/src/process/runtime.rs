@@ -164,6 +164,9 @@ impl NodeRuntime {
             shards: shards.clone(),
             applier: applier.clone(),
             disk: disk_monitor.space(),
+            reusable_bytes: disk_monitor.reusable_bytes(),
+            scrub: scrub.clone(),
+            failure: failure.clone(),
             memory: memory.clone(),
         };
         let node = AcceptedNode {
@@ -197,6 +200,7 @@ impl NodeRuntime {
             log: log.clone(),
             engine: engine.clone(),
             reports,
+            shards: shards.clone(),
             memory,
             snapshot_reader: snapshot_reader.clone(),
             view: durable_view.subscribe(),

@@ -21,12 +21,14 @@ use daemon::relay::RelayService;
 use door::{ClusterClient, Door};
 use redis_front::RedisPort;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic_health::server::HealthReporter;
 use types::limits::MESSAGE_BYTES_MAX;
+use types::{NodeId, NodeInfo, View};
 use wire::v1::kv_server::KvServer;
 use wire::v1::leaders_server::LeadersServer;
 use wire::v1::peer_server::PeerServer;
@@ -163,14 +165,24 @@ impl Servers {
 }
 
 fn readiness(admission: Arc<Admission>, health: Health) -> Readiness {
+    let was_filled = AtomicBool::new(false);
     Arc::new(move || {
         let (accepted, has_map) = match admission.node() {
             None => (Some("no viewleader has accepted this start of the node yet".to_owned()), None),
             Some(node) if node.view.borrow().has_map() => (None, None),
             Some(_) => (None, Some("too few storage nodes have registered for a partition map".to_owned())),
         };
-        let is_behind = admission.node().is_some_and(|node| !node.shards.have_caught_up());
-        let behind = is_behind.then(|| "some replicas have not caught up since the start".to_owned());
+        let behind = admission.node().and_then(|node| {
+            if !node.shards.have_caught_up() {
+                return Some("some replicas have not caught up since the start".to_owned());
+            }
+            let view = node.view.borrow();
+            let lacking = if was_filled.load(Relaxed) { 0 } else { lacking_replicas(&view, node.identity.node) };
+            was_filled.fetch_or(lacking == 0 && view.has_map(), Relaxed);
+            (lacking > 0).then(|| format!("{lacking} partitions are waiting for their replica on this node"))
+        });
+        let is_repairing = admission.node().is_some_and(|node| node.scrub.record().awaits_rebuild());
+        let damaged = is_repairing.then(|| "the store is damaged, and the node will restart to repair it".to_owned());
         let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
         let stalled = health.has(Source::StateStore).then(|| "a call to the state store hangs".to_owned());
         let sickness = health.disabling().or_else(|| admission.node()?.standing.sickness());
@@ -178,9 +190,19 @@ fn readiness(admission: Arc<Admission>, health: Health) -> Readiness {
             Check { name: "accepted", failing: accepted },
             Check { name: "partition-map", failing: has_map },
             Check { name: "caught-up", failing: behind },
-            Check { name: "state-store", failing: stalled },
+            Check { name: "state-store", failing: stalled.or(damaged) },
             Check { name: "health", failing: sickness },
             Check { name: "not-stopping", failing: stopping },
         ]
     })
+}
+
+/// How many partitions have too few replicas, and need this node for another one.
+fn lacking_replicas(view: &View, node: NodeId) -> usize {
+    let holds_data = |info: &&NodeInfo| !info.duty.leaves();
+    let replication = usize::from(view.replication);
+    let is_needed_by_all = view.nodes.get(&node).filter(holds_data).is_some()
+        && view.nodes.values().filter(holds_data).count() <= replication;
+    let short = view.configurations.iter().filter(|it| it.replicas.len() < replication && !it.replicas.contains(&node));
+    short.filter(|configuration| is_needed_by_all || configuration.learner == Some(node)).count()
 }

@@ -11,6 +11,7 @@ use door::{KeyCount, Peer, ResponseSlot, Status};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use types::{ClusterId, PartitionId};
 use wire::requests::ClientOperation;
@@ -49,6 +50,10 @@ impl door::Node for Admission {
     ) -> BoxFuture<'a, ()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
         send(self, visitor, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
+    }
+
+    fn write_time(&self) -> Duration {
+        Duration::from_millis(self.node().map_or(0, |node| node.reports.write_ms.load(Relaxed).into()))
     }
 
     fn count_keys(&self, partitions: BTreeSet<PartitionId>) -> BoxFuture<'_, KeyCount> {

@@ -1,7 +1,9 @@
 //! Carries out what replicas ask for: at once, or collected until the burst ends.
 
+use super::ticks::state::TICK_MS;
 use super::watch_feeds::LogReader;
 use super::worker::Shard;
+use crate::mail::reports::incidents::Stuck;
 use crate::mail::reports::serving::Followers;
 use crate::mail::shard_inbox::Completion;
 use crate::store::engine_threads::applier::SnapshotPart;
@@ -20,9 +22,10 @@ impl Shard {
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
                 Effect::Reply { token, answer } => self.reply(token, answer),
                 Effect::ReportActivated { term } => self.context.reports.incidents.activated(partition, term),
-                Effect::ReportStuck { term, unreachable, holder } => {
+                Effect::ReportStuck { term, unreachable, holder, waited_ticks } => {
                     tracing::warn!(%partition, %term, ?unreachable, ?holder, "the primary makes no progress");
-                    self.context.reports.incidents.stuck(partition, term, unreachable, holder);
+                    let waited_ms = waited_ticks.saturating_mul(TICK_MS as u32);
+                    self.context.reports.incidents.stuck(partition, Stuck { term, unreachable, holder, waited_ms });
                 }
                 Effect::ReportDamaged => {
                     self.replicas.awaiting_view.insert(slot);

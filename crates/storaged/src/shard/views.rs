@@ -19,7 +19,7 @@ impl Shard {
         self.tell_replicas(&view, 0..slots);
         let node = self.context.identity.node;
         let votes = |slot: &usize| view.configuration(self.partition_at(*slot)).is_some_and(|it| it.votes(node));
-        self.catch_up = CatchUp::begin((0..slots).filter(votes));
+        self.catch_up = CatchUp::begin((0..slots).filter(votes), view.replication);
     }
 
     /// Replicas whose configuration has not changed hear nothing, so most views of a large cluster cost next to nothing.

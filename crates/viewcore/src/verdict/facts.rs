@@ -48,6 +48,8 @@ pub struct Viewleader {
     pub http_address: String,
     /// Whether it answers and works.
     pub is_reachable: bool,
+    /// It answers, but has no vote yet.
+    pub is_joining: bool,
     /// Why it doesn't work although it answers, in its own words.
     pub disabled: Option<String>,
     /// A server of another cluster answers at its address.
@@ -71,7 +73,7 @@ pub struct Node {
     pub http_address: String,
     pub zone: String,
     pub alive: bool,
-    /// Whether the present leader has had a heartbeat from it.
+    /// Whether it has told the present leader, in a session that is still open, that it has caught up since its start.
     pub has_reported: bool,
     pub sickness: Option<Sickness>,
     pub duty: Duty,
@@ -104,6 +106,8 @@ pub struct Partitions {
     pub without_room: usize,
     /// Fewer replicas are alive than there should be.
     pub incomplete: usize,
+    /// The primary doesn't serve yet, or a replica is catching up.
+    pub unsettled: usize,
 }
 
 impl Facts {

@@ -1,12 +1,13 @@
 //! Is everything all right? One sentence about the cluster, what it means for users, and the command to type.
 //!
-//! `dhtctl status` and the web console show the same verdict. [`CASES`] lists what can be wrong, the worst first, and the
-//! first case that applies wins. Everything that a case needs is in [`Facts`].
+//! `dhtctl status` and the web console show the same verdict. Everything is all right only if [`whole`] finds all [`Facts`] good.
+//! Otherwise the first of the [`CASES`] that applies says what is wrong.
 
 mod commands;
 mod facts;
 mod sentence;
 mod sick_servers;
+mod whole;
 
 pub use facts::{Facts, Node, Partitions, Restore, Viewleader};
 pub use sentence::{Level, Verdict};
@@ -38,13 +39,18 @@ const CASES: &[Case] = &[
     node_behind,
     moves_paused,
     too_few_nodes,
+    whole::replicas_missing,
     other_alarm,
+    whole::viewleader_joining,
     reports_missing,
 ];
 
 /// The most important thing to know about the cluster.
 pub fn verdict(facts: &Facts) -> Verdict {
-    CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| all_right(facts))
+    if whole::is_all_right(facts) {
+        return all_right(facts);
+    }
+    CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| whole::unsettled(facts))
 }
 
 /// P30 (agreed time): the alarm for a server whose clock differs from those of the others.
@@ -253,7 +259,9 @@ fn other_alarm(facts: &Facts) -> Option<Verdict> {
 
 fn reports_missing(facts: &Facts) -> Option<Verdict> {
     let meaning = match named(facts.nodes.iter().filter(|node| node.alive && !node.has_reported)) {
-        (names, _) if !names.is_empty() => format!("The leader is new, and has not heard from {names} yet."),
+        (names, _) if !names.is_empty() => {
+            format!("The leader has not heard yet that all replicas on {names} are up to date.")
+        }
         _ => format!("No primary has reported for {} yet.", partitions(facts.partitions.unreported)),
     };
     let verdict = said(Level::Care, "Waiting for the storage nodes to report.", meaning);

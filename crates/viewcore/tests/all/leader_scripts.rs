@@ -251,6 +251,8 @@ impl goldenscript::Runner for World {
                     troubles: Vec::from_iter(args.take_key("disabled").map(|why| Severity::Disabling.because(why))),
                     unreachable_peers: list(args.take_key("unreachable").unwrap_or_default())?,
                     stuck_followers: list(args.take_key("stuck").unwrap_or_default())?,
+                    write_ms: args.take_key("write_ms").map_or(Ok(0), str::parse)?,
+                    is_damaged: args.take_key("damaged").is_some(),
                 };
                 args.reject_next()?;
                 self.symptoms.insert(node, symptoms);
@@ -316,7 +318,7 @@ impl goldenscript::Runner for World {
                     self.step(Event::Heartbeat(primary, self.heartbeat(primary, serving)), &mut out);
                 }
             }
-            // stuck PARTITION [term=N] [unreachable=N/N] [holder=N]: its primary reports that it is stuck in the
+            // stuck PARTITION [term=N] [unreachable=N/N] [holder=N] [waited_ms=N]: its primary reports that it is stuck in the
             // present term, or in the given one.
             "stuck" => {
                 let partition = PartitionId(args.next_pos().ok_or("no partition")?.parse()?);
@@ -326,8 +328,9 @@ impl goldenscript::Runner for World {
                 let term = Term(args.take_key("term").map_or(Ok(configuration.term.0), str::parse)?);
                 let unreachable = list(args.take_key("unreachable").unwrap_or_default())?;
                 let holder = args.take_key("holder").map(str::parse).transpose()?.map(NodeId);
+                let waited_ms = args.take_key("waited_ms").map(str::parse).transpose()?;
                 args.reject_next()?;
-                self.step(Event::Stuck { node, partition, term, unreachable, holder }, &mut out);
+                self.step(Event::Stuck { node, partition, term, unreachable, holder, waited_ms }, &mut out);
             }
             // activated PARTITION TERM; damage NODE PARTITION [TERM]
             "activated" => {
@@ -470,4 +473,10 @@ fn late_session() {
 #[test]
 fn sickness() {
     run("sickness");
+}
+
+/// P55 (slow disks). Guards against a failover that can't help, and against a node that gets primaries between its stalls.
+#[test]
+fn slow_disks() {
+    run("slow_disks");
 }

@@ -116,3 +116,47 @@ fn neither_a_wrong_calendar_nor_new_points_hide_the_trouble_of_a_backup() {
     assert_eq!(severity_after(Some(Severity::Failure), 1_000), Some(Severity::Warning));
     assert_eq!(severity_after(Some(Severity::Notice), 1_000), Some(Severity::Notice));
 }
+
+fn front_at(id: u64, address: &str) -> Program {
+    Program { tenants_address: address.to_owned(), ..front(id, None) }
+}
+
+/// Guards against a death that leaves no trace, and against an alarm that nothing ends.
+#[test]
+fn a_dead_front_is_named_until_it_is_replaced() {
+    let mut member = Member::default();
+    let dead = |member: &Member, now_ms| member.programs.dead_fronts(now_ms, u64::MAX).join(" ");
+    for now_ms in [0, 1_000] {
+        (1..=3).for_each(|id| member.hear(front_at(id, &format!("host{id}:1")), now_ms));
+    }
+    member.hear(Program { is_leaving: true, ..front_at(3, "host3:1") }, 2_000);
+    member.hear(front_at(1, "host1:1"), 20_000);
+    assert_eq!(dead(&member, 20_000), "host2:1");
+    assert_eq!(dead(&member, 30_000), "host2:1 host1:1");
+    assert_eq!(dead(&member, 3_700_000), "");
+    assert!(
+        member.programs.dead_fronts(20_000, 10_000).is_empty(),
+        "it may have left while another member was leading"
+    );
+    member.hear(front_at(4, "host1:1"), 30_000);
+    assert_eq!(dead(&member, 30_000), "host2:1", "a restart replaces only its own predecessor");
+    member.hear(front_at(5, "host5:1"), 31_000);
+    assert_eq!(dead(&member, 31_000), "");
+}
+
+/// Guards against 500 alarms that each blame a tenant.
+#[test]
+fn one_cause_is_one_line() {
+    let task = |number: u32| {
+        let trouble = (number > 0).then(|| Severity::Disabling.because("the store doesn't answer"));
+        Task { trouble, ..Task::new(Task::NAMESPACE, format!("t{number}")) }
+    };
+    let mut member = Member::default();
+    member.hear(Program { tasks: (0..500).map(task).collect(), ..front(1, None) }, 0);
+    let lines = |now_ms| {
+        let tasks = member.programs.tasks(&member.roster, (now_ms, now_ms), true);
+        Vec::from_iter(viewcore::tasks::lines(&tasks, &[]).into_iter().map(|line| line.what))
+    };
+    assert_eq!(lines(0), ["namespace t1: the store doesn't answer (the same goes for 498 others)"]);
+    assert!(matches!(&lines(60_000)[..], [line] if line.starts_with("no front serves 500 namespaces")));
+}

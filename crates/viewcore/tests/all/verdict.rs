@@ -1,5 +1,7 @@
 //! What operators are told first: each case with its sentence and its command.
 
+use proptest::collection::vec;
+use proptest::prelude::*;
 use types::health::Severity;
 use types::{Duty, NodeId, StartedBy};
 use viewcore::verdict::{Facts, Level, Node, Partitions, Restore, Viewleader};
@@ -267,4 +269,57 @@ fn on_a_single_machine_the_command_starts_the_same_server_again() {
         verdict(&facts).command,
         "dhtctl viewleader --data-dir='/tmp/a b/v2' --name=v2 --listen=127.0.0.1:39001 --http=127.0.0.1:39081"
     );
+}
+
+/// Each of these alone makes `dhtctl status` say something else than `healthy` or `whole`, or needs an operator.
+const FLAWS: &[fn(&mut Facts, usize)] = &[
+    |facts, _| facts.has_leader = false,
+    |facts, _| facts.halted = true,
+    |facts, _| facts.has_map = false,
+    |facts, _| facts.is_paused = true,
+    |facts, _| facts.replication = 4,
+    |facts, at| facts.restore = Some([Restore::Running, Restore::Interrupted][at % 2]),
+    |facts, at| facts.troubles.push(Severity::ALL[1 + at].because("look")),
+    |facts, at| facts.viewleaders[at].is_reachable = false,
+    |facts, at| facts.viewleaders[at].is_joining = true,
+    |facts, at| facts.nodes[at].alive = false,
+    |facts, at| facts.nodes[at].has_reported = false,
+    |facts, at| facts.nodes[at].low_space = true,
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Disabled("it hangs".into())),
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Unreachable(vec![NodeId(9)])),
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Crashing),
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Stalling),
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Damaged),
+    |facts, at| facts.nodes[at].sickness = Some(Sickness::Behind),
+    |facts, at| facts.partitions.without_majority = 1 + at,
+    |facts, at| facts.partitions.unreported = 1 + at,
+    |facts, at| facts.partitions.without_primary = 1 + at,
+    |facts, at| facts.partitions.without_room = 1 + at,
+    |facts, at| facts.partitions.incomplete = 1 + at,
+    |facts, at| facts.partitions.unsettled = 1 + at,
+];
+
+const HARMLESS: &[fn(&mut Facts, usize)] = &[
+    |facts, _| facts.troubles.push(Severity::Notice.because("a namespace is full")),
+    |facts, at| facts.nodes[at].arriving = 7,
+    |facts, at| facts.nodes[at].is_preferred = true,
+    |facts, at| facts.nodes[at].zone = "west".into(),
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4_000))]
+
+    /// P56 (all right). Guards against a flaw, or a mixture of flaws, that no case knows of.
+    #[test]
+    fn everything_is_all_right_exactly_if_nothing_is_wrong(
+        flaws in vec((0..FLAWS.len(), 0..3usize), 0..4),
+        harmless in vec((0..HARMLESS.len(), 0..3usize), 0..3),
+    ) {
+        let mut facts = healthy();
+        flaws.iter().for_each(|(flaw, at)| FLAWS[*flaw](&mut facts, *at));
+        harmless.iter().for_each(|(change, at)| HARMLESS[*change](&mut facts, *at));
+        let verdict = verdict(&facts);
+        prop_assert_eq!(verdict.level == Level::Fine, flaws.is_empty(), "{:?}", verdict);
+        prop_assert_eq!(verdict.sentence == "Everything is all right.", flaws.is_empty());
+    }
 }

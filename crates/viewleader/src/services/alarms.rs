@@ -2,9 +2,10 @@
 
 use super::LeadersService;
 use crate::leader_task::LeaderMemory;
+use std::collections::BTreeMap;
 use tls::Certificate;
-use types::NodeId;
 use types::health::{Program, Severity, Task, Trouble};
+use types::{NodeId, PartitionId};
 use viewcore::{ClusterState, verdict};
 
 /// From then on, the status reminds operators to replace the authority.
@@ -19,6 +20,7 @@ impl LeadersService {
         state: &ClusterState,
         memory: Option<&LeaderMemory>,
         (programs, tasks): (&[Program], &[Task]),
+        dead_fronts: &[String],
     ) -> Vec<Trouble> {
         let now_s = self.environment.calendar().now_ms() / 1_000;
         let (mut alarms, mut troubles) = (cluster_alarms(state, memory, now_s), Vec::new());
@@ -44,7 +46,7 @@ impl LeadersService {
             let name = format!("{} {}", program.kind, program.address);
             troubles.extend(program.troubles.iter().map(|trouble| of(name.trim_end(), trouble)));
         }
-        troubles.extend(tasks.iter().filter_map(|task| task.trouble.clone()));
+        troubles.extend(viewcore::tasks::lines(tasks, dead_fronts));
         troubles.splice(..0, alarms.into_iter().map(|alarm| Severity::Warning.because(alarm)));
         troubles.sort_by_key(|trouble| std::cmp::Reverse(trouble.severity));
         troubles
@@ -87,10 +89,19 @@ fn node_troubles(state: &ClusterState, memory: &LeaderMemory) -> Vec<Trouble> {
 
 fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u64) -> Vec<String> {
     let halted = state.halted().map(str::to_owned);
-    let damaged = state.out_of_service().map(|(partition, node, _)| {
+    let mut out_of_service: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+    for (partition, node, _) in state.out_of_service() {
+        out_of_service.entry(node).or_default().push(partition);
+    }
+    let damaged = out_of_service.into_iter().map(|(node, partitions)| {
+        let others = match partitions.len() - 1 {
+            0 => String::new(),
+            others => format!(", and so are {others} more"),
+        };
         format!(
-            "the replica of {partition} on {node} is damaged and out of service; it is replaced as soon as another node can \
-             take it"
+            "the replica of {} on {node} is damaged and out of service{others}; it is replaced as soon as another node can \
+             take it",
+            partitions[0]
         )
     });
     let held_back = memory.map(|memory| memory.leader.held_back()).filter(|nodes| !nodes.is_empty());
@@ -116,13 +127,9 @@ fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u6
             node.id, node.address
         )
     });
-    let report = |node| memory.and_then(|memory| memory.leader.heartbeats().report(node)).unwrap_or_default();
-    let rotten = state.nodes().filter(|node| report(node.id).is_damaged).map(|node| {
-        format!("{} has found damaged data on its disk, and has not repaired it yet; `dhtctl verify` says why", node.id)
-    });
     let slow = memory.into_iter().flat_map(|memory| memory.leader.heartbeats().slow_transactions());
     let expiring = expiring_authority(state, now_s);
-    let of_nodes = claims.chain(damaged).chain(rotten).chain(silent).chain(full);
+    let of_nodes = claims.chain(damaged).chain(silent).chain(full);
     halted.into_iter().chain(expiring).chain(of_nodes).chain(slow.map(str::to_owned)).collect()
 }
 

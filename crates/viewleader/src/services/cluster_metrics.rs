@@ -23,7 +23,7 @@ impl LeadersService {
     /// Brings the metrics up to date.
     pub(crate) async fn refresh_metrics(&self) {
         let memory = self.leader_memory_now().await;
-        let Assessment { state, health, facts, programs, tasks } =
+        let Assessment { state, health, facts, programs, tasks, .. } =
             self.assess(memory.as_ref(), &known_members(&self.introductions));
         let reachable = facts.viewleaders.iter().filter(|member| member.is_reachable).count();
         gauge!("viewleader_reachable_members").set(reachable as f64);

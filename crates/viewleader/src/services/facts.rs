@@ -2,7 +2,7 @@
 
 use super::LeadersService;
 use crate::leader_task::LeaderMemory;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::health::{Program, Severity, Task};
 use types::{NodeId, PartitionId};
@@ -17,7 +17,7 @@ use wire::v1;
 const PATIENCE_MS: u64 = 2_000;
 /// The role of a member that is silent, or answers but doesn't work.
 pub(super) const UNREACHABLE: &str = "unreachable";
-/// The most alarms, and the most notices. When the store is down, every namespace has one.
+/// The most alarms, and the most notices.
 const LINES_MAX: usize = 50;
 
 /// How the cluster is.
@@ -29,6 +29,7 @@ pub(super) struct Assessment {
     pub(super) facts: Facts,
     pub(super) programs: Vec<Program>,
     pub(super) tasks: Vec<Task>,
+    pub(super) dead_fronts: Vec<String>,
 }
 
 impl LeadersService {
@@ -40,6 +41,7 @@ impl LeadersService {
         let working = state.without(memory.into_iter().flat_map(|it| it.leader.sicknesses().grave(it.now_ms)));
         let health = partition_health::check(&working, heartbeats);
         let (programs, tasks) = self.introductions.tasks().survey(memory.is_some_and(|it| it.now_ms > SILENCE_MAX_MS));
+        let dead_fronts = self.introductions.tasks().dead_fronts(memory.map_or(0, |memory| memory.now_ms));
         let is_restore = |task: &Task| task.kind == Task::RESTORE;
         let is_restoring = programs.iter().any(|program| program.tasks.iter().any(is_restore));
         let all = view.map_or(0, |view| view.configurations.len());
@@ -58,6 +60,7 @@ impl LeadersService {
                 without_primary: self.overdue(&state).len(),
                 without_room: without_room(&state, memory),
                 incomplete: health.under_replicated.len(),
+                unsettled: BTreeSet::from_iter(health.not_serving.iter().chain(&health.catching_up)).len(),
             },
             tolerates: memory.map_or(0, |memory| memory.leader.tolerates(memory.now_ms, &state)),
             is_paused: state.policy().paused,
@@ -67,9 +70,9 @@ impl LeadersService {
             } else {
                 Restore::Interrupted
             }),
-            troubles: self.troubles(&state, memory, (&programs, &tasks)),
+            troubles: self.troubles(&state, memory, (&programs, &tasks), &dead_fronts),
         };
-        Assessment { state, health, facts, programs, tasks }
+        Assessment { state, health, facts, programs, tasks, dead_fronts }
     }
 
     /// Partitions that could be served, but have had no working primary for some time.
@@ -94,6 +97,7 @@ impl LeadersService {
                 address: member.address.clone(),
                 http_address: member.http_address.clone(),
                 is_reachable: member.role != UNREACHABLE,
+                is_joining: ![UNREACHABLE, "leader", "follower"].contains(&member.role.as_str()),
                 disabled,
                 has_stranger,
                 started_by,
@@ -129,7 +133,9 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<Node> {
         http_address: info.http_address.clone(),
         zone: info.zone.clone(),
         alive: info.alive,
-        has_reported: memory.is_some_and(|memory| memory.leader.heartbeats().report(info.id).is_some()),
+        has_reported: memory
+            .and_then(|memory| memory.leader.heartbeats().report(info.id))
+            .is_some_and(|it| !it.is_in_doubt),
         sickness: sick.get(&info.id).cloned(),
         duty: info.duty,
         dead_for_ms: memory

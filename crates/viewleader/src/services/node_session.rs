@@ -466,7 +466,7 @@ impl Session {
                     let news = self.leader.news.borrow();
                     (
                         news.low_space.iter().map(|node| node.0).collect(),
-                        news.sick.get(&self.node).map(ToString::to_string),
+                        news.sick.get(&self.node).filter(|it| it.concerns_clients()).map(ToString::to_string),
                         news.may_compact == Some(self.node),
                     )
                 };
@@ -499,7 +499,9 @@ impl Session {
                 tracing::info!(node = %self.node, %partition, term = stuck.term, ?unreachable, "a primary is stuck");
                 let holder = (stuck.holder != 0).then_some(NodeId(stuck.holder));
                 let term = Term(stuck.term);
-                self.tell_leader(Event::Stuck { node: self.node, partition, term, unreachable, holder }).await?;
+                let waited_ms = (stuck.waited_ms != 0).then_some(stuck.waited_ms.into());
+                self.tell_leader(Event::Stuck { node: self.node, partition, term, unreachable, holder, waited_ms })
+                    .await?;
             }
             FromNode::Damaged(v1::Damaged { partition, term }) => {
                 let command =

@@ -42,7 +42,7 @@ impl LeadersService {
                 (member.name, member.role) = (known.introduction.name.clone(), UNREACHABLE.to_owned());
             }
         }
-        let Assessment { state, health, facts, programs, tasks } = self.assess(memory, &members);
+        let Assessment { state, health, facts, programs, tasks, dead_fronts } = self.assess(memory, &members);
         let (alarms, notices) = alarms_and_notices(&facts);
         let numbers = |partitions: Vec<PartitionId>| partitions.into_iter().map(|partition| partition.0).collect();
         let stored = match memory {
@@ -75,6 +75,7 @@ impl LeadersService {
             programs: programs.into_iter().map(Into::into).collect(),
             tasks: tasks.into_iter().map(Into::into).collect(),
             awaits_reports: facts.awaits_reports(),
+            dead_fronts,
         }
     }
 }

@@ -254,7 +254,13 @@ async fn an_invalid_message_ends_only_its_session() {
         FromNode::Heartbeat(v1::Heartbeat { serving, ..Default::default() }),
         FromNode::Heartbeat(v1::Heartbeat { serving: many_behind, ..Default::default() }),
         FromNode::Activated(v1::Activated { partition: u32::MAX, term: 1 }),
-        FromNode::Stuck(v1::Stuck { partition: 16, term: u64::MAX, unreachable: vec![u64::MAX], holder: u64::MAX }),
+        FromNode::Stuck(v1::Stuck {
+            partition: 16,
+            term: u64::MAX,
+            unreachable: vec![u64::MAX],
+            holder: u64::MAX,
+            waited_ms: u32::MAX,
+        }),
         FromNode::Damaged(v1::Damaged { partition: 16, term: 1 }),
     ] {
         let mut session = cluster.join(node.register.clone()).await.session;
@@ -308,7 +314,7 @@ async fn reports_of_nodes_are_answered() {
     let moved = session.view_where(|view| view.configurations[damaged as usize].primary() != Some(own)).await;
     assert_eq!(moved.epoch, view.epoch.next());
 
-    let report = v1::Stuck { partition: stuck, term: configuration.term.0, unreachable: vec![], holder: 0 };
+    let report = v1::Stuck { partition: stuck, term: configuration.term.0, ..Default::default() };
     session.send(FromNode::Stuck(report)).await;
     let led_by_another = session.view_where(|view| view.configurations[stuck as usize].primary() != Some(own)).await;
 

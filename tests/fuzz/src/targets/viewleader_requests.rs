@@ -42,7 +42,7 @@ fn seeds() -> Vec<Vec<u8>> {
         low_space: true,
         ..Default::default()
     };
-    let stuck = v1::Stuck { partition: 1, term: 4, unreachable: vec![1], holder: 2 };
+    let stuck = v1::Stuck { partition: 1, term: 4, unreachable: vec![1], holder: 2, waited_ms: 500 };
     let from_nodes =
         [FromNode::Register(register), FromNode::Heartbeat(heartbeat), FromNode::Stuck(stuck)].map(|message| {
             let message = v1::NodeMessage { message: Some(message) };
@@ -126,7 +126,14 @@ fn check_node(message: FromNode) {
             let Ok(partition) = node_messages::existing(stuck.partition, count) else { return };
             let Ok(unreachable) = node_messages::nodes(stuck.unreachable) else { return };
             let (term, holder) = (Term(stuck.term), Some(NodeId(stuck.holder)));
-            let stuck = |node| Event::Stuck { node, partition, term, unreachable: unreachable.clone(), holder };
+            let stuck = |node| Event::Stuck {
+                node,
+                partition,
+                term,
+                unreachable: unreachable.clone(),
+                holder,
+                waited_ms: None,
+            };
             (1..=3).map(|node| stuck(NodeId(node))).collect()
         }
         _ => return,

@@ -270,12 +270,13 @@ impl Node {
                 let what = ToViewleaders::Activated { node: machine, start, partition, term };
                 ctx.send(here, Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
             }
-            Effect::ReportStuck { term, unreachable, holder } => {
+            Effect::ReportStuck { term, unreachable, holder, waited_ticks } => {
                 let node = ctx.disks[machine].id.unwrap_or_default();
                 ctx.trace.note(now, &[8, machine as u64, term.0], || {
                     format!("{name}: {partition} is stuck at {term}, {unreachable:?} do not answer")
                 });
-                let what = ToViewleaders::Stuck { node, partition, term, unreachable, holder };
+                let waited_ms = (waited_ticks != 0).then_some(u64::from(waited_ticks) * ctx.plan.tick_every / 1_000);
+                let what = ToViewleaders::Stuck { node, partition, term, unreachable, holder, waited_ms };
                 ctx.send(here, Endpoint::Viewleaders, WorldEvent::ToViewleaders(what));
             }
             Effect::ReportDamaged => {

@@ -62,6 +62,10 @@ pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'stati
         "under-replicated"
     } else if !details.sick.is_empty() {
         "sick"
+    } else if status.verdict.as_ref().is_some_and(|verdict| verdict.level == "bad") {
+        "failing"
+    } else if !details.dead_fronts.is_empty() {
+        "front-missing"
     } else if !status.not_serving.is_empty() || details.awaits_reports {
         "settling"
     } else {
@@ -211,6 +215,7 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "alarms": status.alarms,
         "notices": details.notices,
         "fronts": fronts(details).map(|front| json!({ "address": front.address, "namespaces": namespaces(front) })).collect::<Vec<_>>(),
+        "dead_fronts": details.dead_fronts,
         "backups": backups(details).map(|task| json!({ "target": task.name, "age_ms": task.age_ms })).collect::<Vec<_>>(),
         "verdict": status.verdict.as_ref().map(|verdict| json!({
             "level": verdict.level, "sentence": verdict.sentence, "meaning": verdict.meaning, "advice": verdict.advice,

@@ -126,7 +126,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
         Effect::Reply { token, answer } => format!("answers #{}: {}", token.0, self::answer(answer)),
         Effect::Serving { term: Some(term) } => format!("serves {term}"),
         Effect::Serving { term: None } => "stops serving".into(),
-        Effect::ReportStuck { term, unreachable, holder: None } => {
+        Effect::ReportStuck { term, unreachable, holder: None, .. } => {
             format!("is stuck in {term}, unreachable {unreachable:?}")
         }
         Effect::ReportStuck { term, holder: Some(holder), .. } => format!("is stuck in {term}, {holder} has the log"),

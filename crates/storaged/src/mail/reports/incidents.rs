@@ -14,10 +14,19 @@ pub(crate) struct Incidents {
     hurry: Arc<Notify>,
 }
 
+/// See [`replcore::Effect::ReportStuck`].
+#[derive(Debug, Default)]
+pub(crate) struct Stuck {
+    pub(crate) term: Term,
+    pub(crate) unreachable: Vec<NodeId>,
+    pub(crate) holder: Option<NodeId>,
+    pub(crate) waited_ms: u32,
+}
+
 #[derive(Debug, Default)]
 struct State {
     activated: BTreeMap<PartitionId, Term>,
-    stuck: BTreeMap<PartitionId, (Term, Vec<NodeId>, Option<NodeId>)>,
+    stuck: BTreeMap<PartitionId, Stuck>,
     damaged: BTreeMap<PartitionId, Term>,
     /// Peers that refused a connection, and have not come back since.
     suspects: BTreeSet<NodeId>,
@@ -40,8 +49,8 @@ impl Incidents {
     }
 
     /// P19 (failover): a primary here makes no progress.
-    pub(crate) fn stuck(&self, partition: PartitionId, term: Term, unreachable: Vec<NodeId>, holder: Option<NodeId>) {
-        self.lock().stuck.insert(partition, (term, unreachable, holder));
+    pub(crate) fn stuck(&self, partition: PartitionId, stuck: Stuck) {
+        self.lock().stuck.insert(partition, stuck);
         self.hurry.notify_one();
     }
 
@@ -83,10 +92,10 @@ impl Incidents {
                 Message::Damaged(v1::Damaged { partition: partition.0, term: term.0 })
             } else if let Some((partition, term)) = state.activated.pop_first() {
                 Message::Activated(v1::Activated { partition: partition.0, term: term.0 })
-            } else if let Some((partition, (term, unreachable, holder))) = state.stuck.pop_first() {
+            } else if let Some((partition, Stuck { term, unreachable, holder, waited_ms })) = state.stuck.pop_first() {
                 let unreachable = nodes_to_wire(&unreachable);
                 let holder = holder.unwrap_or_default().0;
-                Message::Stuck(v1::Stuck { partition: partition.0, term: term.0, unreachable, holder })
+                Message::Stuck(v1::Stuck { partition: partition.0, term: term.0, unreachable, holder, waited_ms })
             } else {
                 break;
             };
@@ -105,7 +114,7 @@ mod tests {
     fn repeated_reports_are_kept_once() {
         let incidents = Incidents::new(Arc::default());
         for term in 1..1000 {
-            incidents.stuck(PartitionId(1), Term(term), vec![NodeId(2)], None);
+            incidents.stuck(PartitionId(1), Stuck { term: Term(term), ..Stuck::default() });
             incidents.activated(PartitionId(1), Term(term));
         }
         assert_eq!(incidents.take(usize::MAX).len(), 2);

@@ -11,6 +11,7 @@ pub(crate) mod serving;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use tokio::sync::{Notify, watch};
 use types::NodeId;
 
@@ -27,6 +28,8 @@ pub(crate) struct Reports {
     pub(crate) silent_peers: watch::Sender<BTreeSet<NodeId>>,
     /// P37 (sick servers): the watched nodes that don't answer probes.
     pub(crate) unreachable_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// P55 (slow disks): how long a write to the log takes now.
+    pub(crate) write_ms: AtomicU32,
 }
 
 impl Reports {
@@ -40,6 +43,7 @@ impl Reports {
             requests: Default::default(),
             silent_peers: Default::default(),
             unreachable_peers: Default::default(),
+            write_ms: AtomicU32::new(0),
             hurry,
         }
     }
