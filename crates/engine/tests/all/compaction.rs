@@ -132,7 +132,7 @@ fn a_store_opens_wherever_version_0_4_has_crashed_in_a_compaction() {
     }
 }
 
-/// Guards against a store that silently moves to another disk. Other tests have a mount point, which needs root.
+/// Guards against a store that silently moves to another disk.
 #[test]
 fn a_store_behind_a_link_stays_there() {
     for kind in [EngineKind::Sled, EngineKind::Redb] {

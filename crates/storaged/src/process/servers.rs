@@ -206,3 +206,36 @@ fn lacking_replicas(view: &View, node: NodeId) -> usize {
     let short = view.configurations.iter().filter(|it| it.replicas.len() < replication && !it.replicas.contains(&node));
     short.filter(|configuration| is_needed_by_all || configuration.learner == Some(node)).count()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{ClusterId, Configuration, Duty, Epoch, Incarnation, PartitionCount, Term};
+
+    fn lacking(nodes: u64, replicas: &[u64], learner: Option<u64>) -> usize {
+        let mut view = View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 3);
+        let info = |id| NodeInfo {
+            id: NodeId(id),
+            address: String::new(),
+            http_address: String::new(),
+            zone: String::new(),
+            weight: 100,
+            incarnation: Incarnation(1),
+            accepted_at: Epoch(1),
+            alive: true,
+            duty: Duty::Active,
+        };
+        view.nodes = (1..=nodes).map(|id| (NodeId(id), info(id))).collect();
+        let replicas = replicas.iter().copied().map(NodeId).collect();
+        let configuration = Configuration { term: Term(1), replicas, learner: learner.map(NodeId), prior: Vec::new() };
+        view.configurations = [Arc::new(configuration)].into_iter().collect();
+        lacking_replicas(&view, NodeId(1))
+    }
+
+    /// Guards against a rollout that goes on while a node is filled again, and against a node that is blamed for another one.
+    #[test]
+    fn a_node_waits_only_for_replicas_that_nobody_else_can_supply() {
+        assert_eq!([lacking(3, &[2, 3], None), lacking(5, &[2, 3], Some(1))], [1, 1]);
+        assert_eq!([lacking(3, &[1, 2], None), lacking(5, &[2, 3], Some(4)), lacking(5, &[2, 3, 4], Some(1))], [0; 3]);
+    }
+}
