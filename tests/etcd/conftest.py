@@ -138,7 +138,7 @@ def cluster(request):
         @stack.callback
         def show_logs():
             """pytest prints this only after a failure."""
-            for log in sorted([*work.glob("*.log"), *work.glob("cluster/e*.log")]):
+            for log in sorted([*work.glob("*.log"), *work.glob("cluster/*.log")]):
                 print(f"== {log.name}", *log.read_text().splitlines()[-20:], sep="\n")
 
         yield Cluster(work, stack, request.param == "secure")

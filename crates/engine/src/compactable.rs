@@ -12,7 +12,7 @@ use crate::{ApplyBatch, Disk, Engine, EngineError, EngineOptions, Keyspace, Stat
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 const PAGE_RECORDS: usize = 512;
@@ -43,9 +43,16 @@ struct StoreCopy<E> {
     spoiled: OnceLock<String>,
 }
 
+/// Writers wait for as long as this lives.
+struct Pause<'a, E> {
+    copy: RwLockWriteGuard<'a, Option<StoreCopy<E>>>,
+    began: Instant,
+}
+
 impl<E: Engine> Compactable<E> {
     pub(crate) fn open(directory: &Path, options: EngineOptions, open: Open<E>) -> Result<Compactable<E>, EngineError> {
         let store = RwLock::new(Some(replacement::open(directory, || open(directory, &options))?.store));
+        replacement::clean_up(directory);
         Ok(Compactable {
             upkeep: Mutex::default(),
             copy: RwLock::default(),
@@ -72,11 +79,8 @@ impl<E: Engine> Compactable<E> {
         self.with(write)
     }
 
-    /// Makes a complete and durable copy. Writers wait for as long as the result lives.
-    fn copy_all(
-        &self,
-        go_on: &dyn Fn() -> Result<(), String>,
-    ) -> Result<RwLockWriteGuard<'_, Option<StoreCopy<E>>>, String> {
+    /// Makes a complete and durable copy. Writers wait from then on.
+    fn copy_all(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<Pause<'_, E>, String> {
         let text = |error: EngineError| error.to_string();
         let path = replacement::begin_copy(&self.directory).map_err(text)?;
         let store = (self.open)(&path, &EngineOptions { cache_bytes: COPY_CACHE_BYTES }).map_err(text)?;
@@ -98,7 +102,7 @@ impl<E: Engine> Compactable<E> {
         // Most of the work of the last checkpoints is done while writers go on.
         self.checkpoint().map_err(text)?;
         sound(&shared(&self.copy))?.checkpoint().map_err(text)?;
-        let copy = exclusive(&self.copy);
+        let (paused_at, copy) = (Instant::now(), exclusive(&self.copy));
         let store = sound(&copy)?;
         for keyspace in self.keyspaces().map_err(text)? {
             store.load(keyspace, Vec::new(), self.applied(keyspace).map_err(text)?).map_err(text)?;
@@ -106,7 +110,7 @@ impl<E: Engine> Compactable<E> {
         store.checkpoint().map_err(text)?;
         // The original may have to return, and the log is not replayed then.
         self.checkpoint().map_err(text)?;
-        Ok(copy)
+        Ok(Pause { copy, began: paused_at })
     }
 
     /// Returns the problem for the operator.
@@ -162,13 +166,15 @@ impl<E: Engine> Engine for Compactable<E> {
         if let Some(entry) = replacement::entry_elsewhere(&self.directory) {
             return Err(format!("{} is a link or a mount point; put the whole store on one volume", entry.display()));
         }
-        let outcome = self.copy_all(go_on).and_then(|mut copy| {
-            *copy = None;
-            self.exchange().map_err(|error| error.to_string())
+        let outcome = self.copy_all(go_on).and_then(|mut pause| {
+            *pause.copy = None;
+            self.exchange().map_err(|error| error.to_string())?;
+            tracing::info!(paused_ms = pause.began.elapsed().as_millis(), "the copy has replaced the store");
+            Ok(())
         });
         *exclusive(&self.copy) = None;
         if shared(&self.store).is_some() {
-            replacement::discard_copy(&self.directory);
+            replacement::clean_up(&self.directory);
         }
         outcome
     }

@@ -45,7 +45,7 @@ pub(crate) fn rebuild<E: Engine>(
         Ok(lost)
     };
     let completed = copy_all().and_then(|lost| replacement::complete_copy(directory).map(|()| lost));
-    completed.inspect_err(|_| replacement::discard_copy(directory))
+    completed.inspect_err(|_| replacement::clean_up(directory))
 }
 
 fn copy(

@@ -43,11 +43,10 @@ pub(crate) fn begin_copy(directory: &Path) -> Result<PathBuf, EngineError> {
     Ok(directory.join(UNFINISHED))
 }
 
-/// A copy that is given up must not take room.
-pub(crate) fn discard_copy(directory: &Path) {
-    let discard = || remove(&directory.join(UNFINISHED));
-    if let Err(error) = discard().or_else(|_| discard()) {
-        tracing::warn!(%error, "an unfinished copy of the store stays until the next start");
+/// Removes an unfinished copy, and what the store has replaced. That store must be open. This takes long if they are large.
+pub(crate) fn clean_up(directory: &Path) {
+    if let Err(error) = tidy(directory).or_else(|_| tidy(directory)) {
+        tracing::warn!(%error, "a copy of the store stays until the next start");
     }
 }
 
@@ -76,7 +75,8 @@ pub(crate) fn places(directory: &Path) -> [PathBuf; 4] {
     [directory.to_owned(), directory.join(COMPLETE), directory.join(ARRIVING), beside(directory, COMPLETE)]
 }
 
-/// Opens the store in `directory` with `open_store`. If there is a complete copy, that takes its place first.
+/// Opens the store in `directory` with `open_store`. If there is a complete copy, that takes its place first. Call [`clean_up`]
+/// afterwards.
 pub(crate) fn open<E>(
     directory: &Path,
     open_store: impl Fn() -> Result<E, EngineError>,
@@ -89,22 +89,17 @@ pub(crate) fn open<E>(
         sync_file(directory)?;
         Ok(store)
     };
-    let opened = if !directory.join(COMPLETE).exists() && !directory.join(ARRIVING).exists() {
-        Opened { store: open_store()?, setback: None }
-    } else {
-        match replace().or_else(|_| replace()) {
-            Ok(store) => Opened { store, setback: None },
-            Err(error @ (EngineError::Io { .. } | EngineError::Corrupt { .. })) if go_back(directory)? => {
-                tracing::warn!(%error, "the copy of the store can't be used, so the original stays");
-                Opened { store: replace()?, setback: Some(error) }
-            }
-            Err(error) => return Err(error),
-        }
-    };
-    if let Err(error) = tidy(directory).or_else(|_| tidy(directory)) {
-        tracing::warn!(%error, "an earlier version of the store stays until the next start");
+    if !directory.join(COMPLETE).exists() && !directory.join(ARRIVING).exists() {
+        return Ok(Opened { store: open_store()?, setback: None });
     }
-    Ok(opened)
+    match replace().or_else(|_| replace()) {
+        Ok(store) => Ok(Opened { store, setback: None }),
+        Err(error @ (EngineError::Io { .. } | EngineError::Corrupt { .. })) if go_back(directory)? => {
+            tracing::warn!(%error, "the copy of the store can't be used, so the original stays");
+            Ok(Opened { store: replace()?, setback: Some(error) })
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Continues wherever an earlier call has ended.
@@ -146,7 +141,6 @@ fn go_back(directory: &Path) -> Result<bool, EngineError> {
     Ok(has_original)
 }
 
-/// Removes what the store in `directory` has replaced. That store must be open.
 fn tidy(directory: &Path) -> Result<(), EngineError> {
     let previous = directory.join(PREVIOUS);
     if previous.join(KEEP).exists() {
