@@ -194,7 +194,8 @@ fn an_interrupted_rebuild_leaves_one_whole_store(kind: EngineKind) {
     assert_eq!(engine.rebuild().unwrap(), []);
     assert!(matches!(open(kind, &path("state"), CACHE_BYTES), Err(EngineError::InUse { .. })));
     drop(engine);
-    // Between the two renames. Without a choice of engine, this must not become a new store.
+    // Between the two renames of version 0.4. Without a choice of engine, this must not become a new store.
+    fs::rename(path("state/rebuilt"), path("state.rebuilt")).unwrap();
     fs::rename(path("state"), path("state.replaced")).unwrap();
     assert_whole(engine::open(&path("state"), None, &Default::default()).unwrap().as_ref(), 7);
     // While the copy is written.
