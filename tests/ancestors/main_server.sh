@@ -6,6 +6,9 @@
 set -euo pipefail
 source "$(dirname "$0")/session.sh"
 
+# Ten nodes of a debug build take both cores while they join. Beside another test, a request then waits for more than the usual 10 s.
+export DHT_TIMEOUT=60s
+
 background viewleader --data-dir "$directory/main"
 background storaged --count 10 --listen 127.0.0.1:3000 --data-dir "$directory/servers"
 

@@ -232,9 +232,10 @@ async fn increments_and_lifetimes_survive_a_failover() {
         assert_eq!(first.insist(&format!("SET long:{n} x EX 1000")).await, "OK");
         long_lived.push(first.insist(&format!("PEXPIRETIME long:{n}")).await.parse::<u64>().unwrap());
     }
-    let keys: Vec<String> = (0..8).map(|n| format!("short:{n}")).collect();
-    for key in &keys {
-        assert_eq!(first.ask(&format!("SET {key} x PX 1500")).await, "OK");
+    let mut short_lived = Vec::new();
+    for n in 0..8 {
+        short_lived.push((format!("short:{n}"), now_ms() + 1_500));
+        assert_eq!(first.ask(&format!("SET short:{n} x PX 1500")).await, "OK");
     }
     let end_ms = now_ms() + 1_500;
     let counting = addresses[..2].iter().cloned().map(|address| {
@@ -267,12 +268,12 @@ async fn increments_and_lifetimes_survive_a_failover() {
     for (n, end_ms) in long_lived.iter().enumerate() {
         assert_eq!(first.insist(&format!("PEXPIRETIME long:{n}")).await, end_ms.to_string());
     }
-    for key in &keys {
+    for (key, earliest_end_ms) in &short_lived {
         while first.ask(&format!("EXISTS {key}")).await != "0" {
             assert!(now_ms() < end_ms + 1_000, "{key} should be gone");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert!(now_ms() + 50 > end_ms, "{key} is gone too early");
+        assert!(now_ms() + 50 > *earliest_end_ms, "{key} is gone too early");
     }
 }
 
