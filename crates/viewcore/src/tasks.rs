@@ -108,7 +108,7 @@ pub struct Programs {
 #[derive(Clone, Debug)]
 struct Front {
     address: String,
-    /// When it was first heard. 0 if it has taken the place of a front at the same address, and so can't take another.
+    /// When it was first heard. 0 once it has taken the place of a front, so that it takes no other.
     new_since_ms: u64,
     heard_ms: u64,
 }
@@ -148,6 +148,7 @@ impl Programs {
 
     fn note_front(&mut self, program: &Program, now_ms: u64) {
         self.fronts.retain(|_, front| now_ms.saturating_sub(front.heard_ms) <= DEAD_NAMED_MS);
+        forget_replaced(&mut self.fronts, now_ms);
         let address = if program.address.is_empty() { &program.tenants_address } else { &program.address };
         let new_since_ms = match self.fronts.remove(&program.id) {
             Some(known) => known.new_since_ms,
@@ -165,16 +166,12 @@ impl Programs {
     /// The addresses of the fronts that have died since this member began to lead, `leading_ms` ago. A front is replaced by one at its
     /// address, or by any that has started after its death.
     pub fn dead_fronts(&self, now_ms: u64, leading_ms: u64) -> Vec<String> {
-        let silent_ms = |front: &Front| now_ms.saturating_sub(front.heard_ms);
-        let (running, mut dead): (Vec<&Front>, Vec<&Front>) =
-            self.fronts.values().partition(|front| silent_ms(front) <= SILENCE_MAX_MS);
-        dead.retain(|front| silent_ms(front) <= leading_ms.min(DEAD_NAMED_MS));
+        let mut fronts = self.fronts.clone();
+        forget_replaced(&mut fronts, now_ms);
+        let named_ms = SILENCE_MAX_MS + 1..=leading_ms.min(DEAD_NAMED_MS);
+        let mut dead =
+            Vec::from_iter(fronts.values().filter(|it| named_ms.contains(&now_ms.saturating_sub(it.heard_ms))));
         dead.sort_by_key(|front| front.heard_ms);
-        for successor in running {
-            if let Some(place) = dead.iter().rposition(|front| front.heard_ms < successor.new_since_ms) {
-                dead.remove(place);
-            }
-        }
         dead.into_iter().map(|front| front.address.clone()).collect()
     }
 
@@ -242,6 +239,21 @@ impl Programs {
             Task { note: entry.note.clone(), trouble, usage, age_ms, ..Task::new(kind, name) }
         };
         open.map(task).collect()
+    }
+}
+
+/// Each new front takes the place of the last one that died before it, even if it has died itself since.
+fn forget_replaced(fronts: &mut BTreeMap<u64, Front>, now_ms: u64) {
+    let mut newcomers = Vec::from_iter(fronts.iter().map(|(id, front)| (front.new_since_ms, *id)));
+    newcomers.sort_unstable();
+    for (new_since_ms, id) in newcomers {
+        let has_died_before =
+            |front: &Front| front.heard_ms < new_since_ms && now_ms.saturating_sub(front.heard_ms) > SILENCE_MAX_MS;
+        let last = fronts.iter().filter(|(_, front)| has_died_before(front)).max_by_key(|(_, front)| front.heard_ms);
+        if let Some(predecessor) = last.map(|(id, _)| *id) {
+            fronts.remove(&predecessor);
+            fronts.entry(id).and_modify(|front| front.new_since_ms = 0);
+        }
     }
 }
 

@@ -144,6 +144,20 @@ fn a_dead_front_is_named_until_it_is_replaced() {
     assert_eq!(dead(&member, 31_000), "");
 }
 
+/// Guards against an alarm that grows with each restart of a front that gets a new address, as pods do.
+#[test]
+fn a_series_of_fronts_leaves_only_its_last_one() {
+    for lifetime_ms in [1_000, 5_000, 20_000] {
+        let mut member = Member::default();
+        for now_ms in (0..10 * lifetime_ms).step_by(500) {
+            let id = now_ms / lifetime_ms;
+            member.hear(front_at(id, &format!("host{id}:1")), now_ms);
+            assert!(member.programs.dead_fronts(now_ms, u64::MAX).is_empty(), "{lifetime_ms}, {now_ms}");
+        }
+        assert_eq!(member.programs.dead_fronts(1_000_000, u64::MAX), ["host9:1"]);
+    }
+}
+
 /// Guards against 500 alarms that each blame a tenant.
 #[test]
 fn one_cause_is_one_line() {
