@@ -197,7 +197,7 @@ fn value_files_are_emptied_one_by_one_when_the_disk_is_nearly_full() {
     assert_eq!(stores.real.take_damage(), None);
 }
 
-/// P3 (damage). Guards against damage that the engine has seen, and nobody hears of.
+/// P3 (damage). Guards against an engine that finds damage and doesn't report it.
 #[test]
 fn damage_is_reported_wherever_it_is_found() {
     let nearly_full = Disk { free_bytes: 1 << 30, is_nearly_full: true };
