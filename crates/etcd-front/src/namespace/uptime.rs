@@ -4,12 +4,13 @@
 
 use crate::storage::Log;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use types::PartitionId;
 
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
@@ -32,8 +33,14 @@ pub(crate) struct Contact {
 impl Contact {
     /// Returns whether the store has answered.
     pub(crate) async fn probe(&self, answers: impl Future<Output = bool>) -> bool {
-        let began = Instant::now();
-        let has_answered = answers.await;
+        let (began, mut answers) = (Instant::now(), pin!(answers));
+        // Other calls may get through while this one is stuck, and their commits must already know of the lapse.
+        let has_answered = loop {
+            match timeout(LAPSE, &mut answers).await {
+                Ok(has_answered) => break has_answered,
+                Err(_) => self.lapses.fetch_add(1, Relaxed),
+            };
+        };
         if has_answered {
             *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
