@@ -174,8 +174,8 @@ impl Sizes {
 struct Judge {
     /// The most that the contents have needed since the last compaction, or since the start.
     peak_bytes: u64,
-    /// What the last compaction has left of the store. `None` before the first.
-    compacted_bytes: Option<u64>,
+    /// What the last compaction has left of the store. 0 before the first.
+    compacted_bytes: u64,
     paying_looks: u32,
     /// In a row.
     failures: u32,
@@ -184,10 +184,8 @@ struct Judge {
 impl Judge {
     fn look(&mut self, Sizes { store, needed }: Sizes) -> bool {
         self.peak_bytes = self.peak_bytes.max(needed);
-        let is_due = self.compacted_bytes.is_none_or(|compacted_bytes| {
-            let is_bloated = store > WASTE_FACTOR * needed.max(compacted_bytes) + UNUSED_BYTES_MIN;
-            2 * needed < self.peak_bytes || is_bloated
-        });
+        let is_bloated = store > WASTE_FACTOR * needed.max(self.compacted_bytes) + UNUSED_BYTES_MIN;
+        let is_due = 2 * needed < self.peak_bytes || is_bloated;
         let pays = is_due && store.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
         self.paying_looks = if pays { self.paying_looks.saturating_add(1) } else { 0 };
         self.paying_looks >= PAYING_LOOKS_MIN << self.failures.min(DOUBLINGS_MAX)
@@ -203,7 +201,7 @@ impl Judge {
         self.paying_looks = 0;
         match sizes {
             Some(Sizes { store, needed }) => {
-                *self = Judge { peak_bytes: needed, compacted_bytes: Some(store), ..Judge::default() };
+                *self = Judge { peak_bytes: needed, compacted_bytes: store, ..Judge::default() };
             }
             None => self.failures = self.failures.saturating_add(1),
         }
@@ -221,6 +219,7 @@ mod tests {
         let lasting = |judge: &mut Judge, sizes| (0..PAYING_LOOKS_MIN).filter(|_| judge.look(sizes)).count() > 0;
         let mut judge = Judge::default();
         assert!(!lasting(&mut judge, sizes(60, 0)) && !lasting(&mut judge, sizes(1_000, 600)));
+        assert!(!lasting(&mut Judge::default(), sizes(1_000, 400)), "a new store is being filled");
         assert!(!judge.look(sizes(1_000, 100)) && !judge.look(sizes(1_000, 600)), "the space was used again");
         assert!(lasting(&mut judge, sizes(1_000, 100)));
         for failures in 1..=3 {
