@@ -9,7 +9,7 @@ mod layout;
 mod reader;
 mod writer;
 
-pub use reader::{ReadAt, read};
+pub use reader::{ReadAt, is_database, read};
 pub use writer::{Bucket, Plan};
 
 #[cfg(test)]

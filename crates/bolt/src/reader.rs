@@ -94,6 +94,11 @@ impl<'f, F: ReadAt> Pages<'f, F> {
     }
 }
 
+/// Whether a file of this length begins like one of bbolt.
+pub fn is_database(file: &impl ReadAt, bytes: u64) -> bool {
+    Pages { file, bytes, page_bytes: 0, seen: HashSet::new() }.meta(0).is_some()
+}
+
 /// Gives `visit` the name of each bucket with each of its keys and values, in the order of the file. `bytes` is its length.
 ///
 /// # Errors

@@ -6,6 +6,7 @@ use crate::commands::etcd::{front, namespace};
 use crate::commands::help::{completion, examples, groups, man};
 use crate::commands::inspection::{doctor, leaders, nodes, partitions, ring, status, top, verify};
 use crate::commands::keys::{batch, incr, prefixes, range, scan, scratch, single_key, ttl, txn, watch};
+use crate::commands::kubernetes;
 use crate::commands::operation::{cluster_settings, node, rebalance, recover, servers};
 use crate::commands::transfer::{backup, export, import, restore};
 use crate::commands::trial::{bench, playground};
@@ -15,7 +16,7 @@ use clap::{Parser, Subcommand};
 use daemon::{Exit, Failure};
 use std::ffi::OsString;
 
-/// Reads and writes keys in a Ringleader cluster, and manages the cluster.
+/// Reads and writes keys in a Ringleader cluster, gives each tenant an etcd, undoes mistakes, and manages the cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "dhtctl",
@@ -70,9 +71,9 @@ enum Command {
     Export(export::ExportFlags),
     /// Bring keys from an export, a spreadsheet, etcd, Consul or Redis.
     Import(import::ImportFlags),
-    /// Copy all keys, as they are at one instant, into a directory.
+    /// Back up into a directory or a bucket, once or continuously.
     Backup(backup::BackupFlags),
-    /// Bring a backup back, into a new cluster.
+    /// Undo: bring a tenant, a prefix or the whole cluster back to an earlier time.
     Restore(restore::RestoreFlags),
     /// Print changes of keys as they happen.
     Watch(watch::WatchFlags),
@@ -86,9 +87,9 @@ enum Command {
     /// Check the data on every node's disk, and repair what is damaged.
     #[command(after_help = verify::HELP)]
     Verify(verify::VerifyFlags),
-    /// Show nodes, requests and moves, live.
+    /// Show tenants, nodes, requests and moves, live.
     #[command(after_help = top::HELP)]
-    Top(ClusterFlags),
+    Top(top::TopFlags),
     /// List the viewleaders, or remove one.
     Leaders(leaders::LeadersFlags),
     /// List the storage nodes, and how much each of them stores.
@@ -151,13 +152,16 @@ enum Command {
     Token(cert::TokenAction),
     /// Serve etcd's API, for Kubernetes, Patroni, etcdctl and other clients of etcd.
     Etcd(front::EtcdFlags),
-    /// Create, list, change and remove namespaces. Each is one whole etcd.
+    /// Give tenants an etcd each: create, show, change and remove namespaces.
     #[command(subcommand)]
     Namespace(namespace::NamespaceAction),
     /// Measure throughput and latency.
     Bench(bench::BenchFlags),
     /// Start a cluster on this machine, to try things out.
     Playground(playground::PlaygroundFlags),
+    /// Do a job of the Helm chart, from within a pod.
+    #[command(subcommand)]
+    Kubernetes(kubernetes::KubernetesAction),
     /// Print a completion script for your shell.
     Completion(completion::CompletionFlags),
     /// Write manual pages for all commands.
@@ -188,7 +192,10 @@ pub(crate) fn main(arguments: Vec<OsString>) -> std::process::ExitCode {
     daemon::main_on("dhtctl", threads, async { run(cli?).await })
 }
 
-async fn run(Cli { globals, command }: Cli) -> Result<Exit, Failure> {
+async fn run(Cli { mut globals, command }: Cli) -> Result<Exit, Failure> {
+    if globals.json {
+        globals.output = output::Format::Json;
+    }
     if std::env::var_os("RUST_LOG").is_some() && !matches!(command, Command::Etcd(_)) {
         daemon::logging::init(None, daemon::logging::LogFormat::Text)?;
     }
@@ -259,6 +266,7 @@ async fn run_command(globals: &GlobalFlags, command: Command) -> Result<Exit, Fa
         Command::Namespace(action) => namespace::run(globals, action).await,
         Command::Bench(flags) => bench::run(globals, flags).await,
         Command::Playground(flags) => playground::run(&flags).await,
+        Command::Kubernetes(action) => kubernetes::run(globals, action).await,
         Command::Man(flags) => man::run(globals.output, &flags, daemon::settings::command_of::<Cli>()),
         Command::Version => {
             let version = env!("CARGO_PKG_VERSION");

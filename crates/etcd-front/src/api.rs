@@ -1,11 +1,26 @@
 //! etcd's messages, and clients for its services.
 
 #[allow(clippy::all, reason = "generated")]
-mod generated {
+mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
-pub use generated::*;
+pub use etcdserverpb::*;
+
+#[allow(clippy::all, reason = "generated")]
+pub mod election {
+    tonic::include_proto!("v3electionpb");
+}
+
+#[allow(clippy::all, reason = "generated")]
+pub mod health {
+    tonic::include_proto!("grpc.health.v1");
+}
+
+#[allow(clippy::all, reason = "generated")]
+pub mod lock {
+    tonic::include_proto!("v3lockpb");
+}
 
 /// Describes the messages, for the JSON gateway.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -17,14 +32,20 @@ pub fn header(revision: i64) -> Option<ResponseHeader> {
 
 /// The answer to a call.
 pub(crate) trait Answer: prost::Message + 'static {
-    fn header_mut(&mut self) -> &mut ResponseHeader;
+    fn header_mut(&mut self) -> Option<&mut ResponseHeader> {
+        None
+    }
 }
+
+impl Answer for health::HealthCheckResponse {}
+/// etcd leaves its header out.
+impl Answer for DefragmentResponse {}
 
 macro_rules! answers {
     ($($message:ty),*) => {$(
         impl Answer for $message {
-            fn header_mut(&mut self) -> &mut ResponseHeader {
-                self.header.get_or_insert_default()
+            fn header_mut(&mut self) -> Option<&mut ResponseHeader> {
+                Some(self.header.get_or_insert_default())
             }
         }
     )*};
@@ -33,7 +54,8 @@ macro_rules! answers {
 answers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, WatchResponse);
 answers!(LeaseGrantResponse, LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 answers!(MemberListResponse, AlarmResponse, StatusResponse, AuthenticateResponse);
-answers!(SnapshotResponse);
+answers!(SnapshotResponse, lock::LockResponse, lock::UnlockResponse);
+answers!(election::CampaignResponse, election::ProclaimResponse, election::LeaderResponse, election::ResignResponse);
 answers!(AuthResponse, AuthStatusResponse, AuthUsersResponse, AuthRolesResponse, AuthPermissionsResponse);
 
 impl User {

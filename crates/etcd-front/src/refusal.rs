@@ -73,6 +73,19 @@ pub(crate) enum Refusal {
     /// A write may or may not take effect.
     #[error("etcdserver: request timed out")]
     Timeout,
+    /// [`Refusal::LeaseNotFound`], with the code that the Lock and Election services give it.
+    #[error("etcdserver: requested lease not found")]
+    SessionNotFound,
+    #[error("mutex: session is expired")]
+    PlaceLost,
+    #[error("election: not leader")]
+    NotElected,
+    #[error("election: no leader")]
+    NobodyElected,
+    #[error("\"leader\" field must be provided")]
+    LeaderMissing,
+    #[error("unknown service")]
+    UnknownService,
 
     #[error("the transaction reads the same keys too often; split it")]
     TooMuchWork,
@@ -108,7 +121,8 @@ impl Refusal {
             NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooManyConnections | TooMuchWork => {
                 Code::ResourceExhausted
             }
-            LeaseNotFound => Code::NotFound,
+            LeaseNotFound | UnknownService => Code::NotFound,
+            SessionNotFound | PlaceLost | NotElected | NobodyElected | LeaderMissing => Code::Unknown,
             NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
             | PermissionNotGranted | LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
             InvalidToken => Code::Unauthenticated,

@@ -85,6 +85,27 @@ impl Restore<'_> {
         Ok(restored)
     }
 
+    /// Makes the checks of [`Restore::whole`] and counts its keys, but changes nothing.
+    ///
+    /// # Errors
+    /// Those that would stop it before it writes.
+    pub async fn rehearse_whole(&self) -> Result<RestoredCluster, Error> {
+        self.open_journal().await?;
+        let keys = self.source.fetch(Bytes::new(), self.operator).await?;
+        let mut counted = RestoredCluster::default();
+        for index in 0..self.source.partitions() {
+            let mut lines = keys.lines(index);
+            while let Some(line) = lines.try_next().await? {
+                if line.lease().is_some() {
+                    counted.of_leases += 1;
+                } else if !matches!(Name::of_key(&line.key), Some((_, Part::Hint))) {
+                    counted.keys += 1;
+                }
+            }
+        }
+        Ok(counted)
+    }
+
     async fn open_journal(&self) -> Result<Journal<'_>, Error> {
         let journal = Journal::open(self).await?;
         if !journal.is_continued {

@@ -82,7 +82,7 @@ pub struct Usage {
     pub watchers: u64,
     /// Calls that change nothing.
     pub reads_per_minute: u64,
-    /// Calls that may change something, and renewals of leases.
+    /// Calls that may change something, and renewals of leases. Refused ones don't count.
     pub writes_per_minute: u64,
     /// Calls that were delayed or refused because of a limit.
     pub limited_per_minute: u64,

@@ -21,8 +21,11 @@ const LAST_LINES_MAX: Duration = Duration::from_secs(2);
 const BLOCKED_MAX: Duration = Duration::from_secs(3);
 /// For how long `dhtctl status` mentions dropped lines and errors.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+/// The servers of a cluster usually start within this time of each other.
+const START_TIME: Duration = Duration::from_secs(60);
 
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
+static BEGAN_AT: OnceLock<Instant> = OnceLock::new();
 /// The message of the last error, without its fields: they may contain keys.
 static LAST_ERROR: Mutex<Option<(String, Instant)>> = Mutex::new(None);
 
@@ -34,6 +37,11 @@ pub enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// Whether this process has only just begun. Then a server that it has not reached yet is no reason for a warning.
+pub fn is_starting() -> bool {
+    BEGAN_AT.get().is_some_and(|at| at.elapsed() < START_TIME)
 }
 
 /// Starts logging. Without a `filter` (from `--log`), `RUST_LOG` applies; the default is `info`.
@@ -54,6 +62,7 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Result<(), Error> {
     }
     let queue = LogQueue::before(io::stderr()).map_err(|source| Error::Thread { job: "writes the log", source })?;
     let queue = QUEUE.get_or_init(|| queue);
+    BEGAN_AT.get_or_init(Instant::now);
     let layer = tracing_subscriber::fmt::layer();
     let layer = match format {
         LogFormat::Text => {

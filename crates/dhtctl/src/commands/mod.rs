@@ -6,6 +6,7 @@ pub(crate) mod etcd;
 pub(crate) mod help;
 pub(crate) mod inspection;
 pub(crate) mod keys;
+pub(crate) mod kubernetes;
 pub(crate) mod operation;
 pub(crate) mod transfer;
 pub(crate) mod trial;

@@ -47,6 +47,9 @@ pub(crate) struct GlobalFlags {
     /// How to print results.
     #[arg(long, value_enum, global = true, default_value_t)]
     pub(crate) output: Format,
+    /// The same as --output json.
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
     /// How long to keep trying before giving up.
     #[arg(long, value_name = "TIME", global = true, value_parser = daemon::settings::duration, default_value = "10s")]
     pub(crate) timeout: Duration,

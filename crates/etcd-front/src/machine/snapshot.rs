@@ -1,7 +1,7 @@
 //! A state as a snapshot of etcd: a file of bbolt, followed by its SHA-256.
 //!
 //! The bucket `key` has every version under its revision, `meta` the last compaction, `lease` the leases, and three more the users
-//! and roles. `etcdctl snapshot restore` writes the rest, such as the members.
+//! and roles. `etcdutl snapshot restore` writes the rest, such as the members.
 
 use super::change::{Change, Kind, Replay};
 use super::leases::TTL_MAX_S;
@@ -107,15 +107,52 @@ fn check_hash(file: &impl ReadAt, bytes: u64) -> io::Result<bool> {
     file.fill(&mut stored, bytes).map(|()| hash.finalize()[..] == stored)
 }
 
+/// A member's own `snap/db` has no hash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum HashCheck {
+    Required,
+    Skipped,
+}
+
+/// Says what a file without a valid hash is, and what to do.
+fn explain_wrong_hash(file: &impl ReadAt, bytes: u64) -> &'static str {
+    if bytes.is_multiple_of(512) && bolt::is_database(file, bytes) {
+        "it has no hash; if it is a member's own snap/db, add --skip-hash-check, otherwise it is cut off"
+    } else if bolt::is_database(file, bytes) {
+        "its hash is wrong, so it is cut off or damaged; make another one with: etcdctl snapshot save"
+    } else {
+        "it is no snapshot of etcd; make one with: etcdctl snapshot save"
+    }
+}
+
+fn refuse_packed(file: &impl ReadAt) -> Result<(), String> {
+    let mut first = [0; 4];
+    let program = match file.fill(&mut first, 0).map(|()| first) {
+        Ok([b'P', b'K', 3, 4]) => "unzip",
+        Ok([0x1f, 0x8b, ..]) => "gunzip",
+        Ok([0xfd, b'7', b'z', b'X']) => "unxz",
+        Ok([0x28, 0xb5, 0x2f, 0xfd]) => "unzstd",
+        _ => return Ok(()),
+    };
+    Err(format!("it is compressed; unpack it with {program} first"))
+}
+
 /// Reads a snapshot of this length. It is checked like a log, so any state that comes of it can be served.
-pub(crate) fn read_snapshot(file: &impl ReadAt, bytes: u64, quota_bytes: u64) -> Result<State, String> {
-    let Some(bytes) = bytes.checked_sub(HASH_BYTES).filter(|bytes| check_hash(file, *bytes).unwrap_or(false)) else {
-        return Err(
-            "its hash is wrong, so it is cut off, damaged, or no snapshot; make one with: etcdctl snapshot save"
-                .to_owned(),
-        );
+pub(crate) fn read_snapshot(
+    file: &impl ReadAt,
+    bytes: u64,
+    quota_bytes: u64,
+    hash: HashCheck,
+) -> Result<State, String> {
+    refuse_packed(file)?;
+    let has_valid_hash = || bytes >= HASH_BYTES && check_hash(file, bytes - HASH_BYTES).unwrap_or(false);
+    let bytes = match hash {
+        HashCheck::Skipped if bolt::is_database(file, bytes) => bytes,
+        HashCheck::Required if has_valid_hash() => bytes - HASH_BYTES,
+        _ => return Err(explain_wrong_hash(file, bytes).to_owned()),
     };
     let (mut replay, mut revision, mut compacted) = (Replay::new(State::default()), 1, 0);
+    let (mut bumped, mut is_of_etcd) = (0, false);
     let mut auth = AuthStatusResponse { auth_revision: 1, ..AuthStatusResponse::default() };
     let mut apply = |revision: i64, kind: Kind| {
         let mut change = Vec::new();
@@ -129,7 +166,10 @@ pub(crate) fn read_snapshot(file: &impl ReadAt, bytes: u64, quota_bytes: u64) ->
     };
     let malformed = |error: prost::DecodeError| error.to_string();
     bolt::read(file, bytes, |bucket, key, value| {
+        is_of_etcd |= matches!(bucket, b"key" | b"meta" | b"auth" | b"members");
         let kind = match (bucket, key) {
+            // `etcdutl snapshot restore --bump-revision` leaves this entry.
+            (b"key", _) if value.is_empty() => return number_in(key).map(|at| bumped = at.max(bumped)),
             (b"key", _) => {
                 let (version, at) = (KeyValue::decode(value).map_err(malformed)?, number_in(key)?);
                 revision = at.max(revision);
@@ -161,6 +201,11 @@ pub(crate) fn read_snapshot(file: &impl ReadAt, bytes: u64, quota_bytes: u64) ->
         };
         apply(revision, kind)
     })?;
+    if !is_of_etcd {
+        return Err("it is a bbolt database of another program than etcd".to_owned());
+    }
+    // The revisions that a bump skips have no history.
+    compacted = compacted.max(bumped);
     if auth.enabled {
         auth.auth_revision = auth.auth_revision.max(2);
     }
@@ -168,4 +213,37 @@ pub(crate) fn read_snapshot(file: &impl ReadAt, bytes: u64, quota_bytes: u64) ->
         [(auth.auth_revision > 1).then_some(Kind::Auth(auth)), (compacted > 0).then_some(Kind::Begin(compacted))];
     last.into_iter().flatten().try_for_each(|kind| apply(revision.max(compacted), kind))?;
     replay.finish().ok_or_else(|| "it ends within a change".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(bucket: &'static str, entries: &[(Vec<u8>, Vec<u8>)]) -> Result<State, String> {
+        let buckets = || -> Vec<Bucket<'_>> { vec![(bucket, Box::new(entries.iter().cloned()))] };
+        let mut file = Vec::new();
+        Plan::of(buckets(), 4096).write(buckets(), &mut file).unwrap();
+        read_snapshot(&&file[..], file.len() as u64, u64::MAX, HashCheck::Skipped)
+    }
+
+    fn put(key: &'static str, at: i64) -> (Vec<u8>, Vec<u8>) {
+        let version =
+            KeyValue { key: key.into(), create_revision: at, mod_revision: at, version: 1, ..Default::default() };
+        (revision_key(at, 0, false), version.encode_to_vec())
+    }
+
+    #[test]
+    fn a_bumped_revision_is_kept_with_or_without_later_writes() {
+        let entries = [put("a", 2), (revision_key(1_000, 0, false), Vec::new()), put("b", 1_001)];
+        for (count, revision, keys) in [(2, 1_000, 1), (3, 1_001, 2)] {
+            let state = read("key", &entries[..count]).unwrap();
+            assert_eq!((state.revision, state.keys.compacted(), state.present().count()), (revision, 1_000, keys));
+        }
+    }
+
+    /// Guards against an empty namespace that is reported as a copy.
+    #[test]
+    fn the_database_of_another_program_is_refused() {
+        assert!(read("logs", &[put("a", 2)]).unwrap_err().contains("another program"));
+    }
 }

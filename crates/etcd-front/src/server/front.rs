@@ -40,6 +40,8 @@ pub struct Tenants {
     pub address: String,
     /// As [`Config::advertise`], for this port.
     pub advertise: Vec<String>,
+    /// The front's own certificate has these names, too.
+    pub certificate_hosts: Vec<String>,
     /// A namespace leaves the memory when it has had no client for this long.
     pub unload_after: Duration,
 }
@@ -52,6 +54,8 @@ pub struct Config {
     pub metrics: Option<String>,
     /// Under which hosts clients reach this front and the others of its namespaces. Each may have a port.
     pub advertise: Vec<String>,
+    /// Operators know the front by this address. `None`: by that of its first port.
+    pub status_address: Option<String>,
     /// With a certificate, all ports are encrypted.
     pub tls: CertificateFiles,
     /// Other machines may connect without encryption.
@@ -67,6 +71,7 @@ pub struct Front {
     tenants: Option<(Tenants, TcpListener, SocketAddr)>,
     metrics: Option<TcpListener>,
     advertise: Vec<String>,
+    status_address: Option<String>,
     own_files: Option<(PathBuf, PathBuf)>,
     tls: Option<Arc<FileAcceptor>>,
     memory_bytes: Option<u64>,
@@ -109,6 +114,7 @@ impl Front {
             tenants,
             metrics,
             advertise: config.advertise,
+            status_address: config.status_address,
             own_files,
             tls,
             memory_bytes: config.memory_bytes,
@@ -120,12 +126,11 @@ impl Front {
         self.listeners.iter().map(|(_, _, address)| *address)
     }
 
-    /// Operators know a front by its first port.
     fn reporter(&self, leaders: Leaders) -> Reporter {
         let for_tenants = self.tenants.as_ref().map(|(port, _, address)| public_address(&port.advertise, *address));
         let first = self.addresses().next().map(|address| public_address(&self.advertise, address));
-        let reporter = Reporter::new(leaders, Program::FRONT, &first.or(for_tenants.clone()).unwrap_or_default());
-        reporter.with_tenants_at(for_tenants.unwrap_or_default())
+        let address = self.status_address.clone().or(first).or(for_tenants.clone()).unwrap_or_default();
+        Reporter::new(leaders, Program::FRONT, &address).with_tenants_at(for_tenants.unwrap_or_default())
     }
 
     /// Waits for the cluster, creates the namespaces that have a port and don't exist, and serves until `stop` resolves.
@@ -164,9 +169,12 @@ impl Front {
                 Ok::<_, Failure>(())
             });
             let serve_tenants = async {
-                let Some((Tenants { advertise, .. }, listener, address)) = self.tenants else { return Ok(()) };
+                let Some((Tenants { advertise, certificate_hosts, .. }, listener, address)) = self.tenants else {
+                    return Ok(());
+                };
                 tracing::info!(%address, "listening for tenants");
-                let (members, hosts) = (Arc::new(Members::new(&advertise, address)), hosts(&advertise, address));
+                let members = Arc::new(Members::new(&advertise, address));
+                let hosts = hosts(&[advertise, certificate_hosts].concat(), address);
                 let port = TenantsPort { interior: interior.clone(), files, members, own: self.own_files, hosts };
                 Err::<(), _>(port.serve(listener, interior.logins.subscribe()).await)
             };

@@ -8,7 +8,7 @@ use super::log::{Precedence, Swap};
 use super::name::{HEAD, Name};
 use super::namespaces::{Namespaces, Summary};
 use crate::blocking;
-use crate::machine::{Replay, State, read_snapshot};
+use crate::machine::{HashCheck, Replay, State, read_snapshot};
 use bytes::Bytes;
 use client::Found;
 use std::collections::BTreeMap;
@@ -44,10 +44,11 @@ impl Contents {
     ///
     /// # Errors
     /// [`Error::Source`].
-    pub fn of_snapshot(path: &Path, quota_bytes: u64) -> Result<Contents, Error> {
+    pub fn of_snapshot(path: &Path, quota_bytes: u64, skips_hash: bool) -> Result<Contents, Error> {
+        let hash = if skips_hash { HashCheck::Skipped } else { HashCheck::Required };
         let opened =
             File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))).map_err(|error| error.to_string());
-        let state = opened.and_then(|(bytes, file)| read_snapshot(&file, bytes, quota_bytes));
+        let state = opened.and_then(|(bytes, file)| read_snapshot(&file, bytes, quota_bytes, hash));
         state.map(Contents::from).map_err(|why| Error::Source { url: path.display().to_string(), why })
     }
 

@@ -2,7 +2,7 @@
 
 use super::etcd_logs::{read_everything, sample};
 use crate::Target;
-use crate::machine::{Draft, Snapshot, State, read_snapshot};
+use crate::machine::{Draft, HashCheck, Snapshot, State, read_snapshot};
 use sha2::{Digest, Sha256};
 
 pub(super) const TARGET: Target = Target { name: "etcd_snapshots", seeds, check };
@@ -21,7 +21,7 @@ fn seeds() -> Vec<Vec<u8>> {
 /// It gets its hash here, because no damaged input would have the right one.
 fn read(file: &[u8]) -> Result<State, String> {
     let whole = [file, &Sha256::digest(file)].concat();
-    read_snapshot(&&whole[..], whole.len() as u64, u64::MAX)
+    read_snapshot(&&whole[..], whole.len() as u64, u64::MAX, HashCheck::Required)
 }
 
 fn check(input: &[u8]) {

@@ -12,6 +12,8 @@ mod hoards;
 mod intruders;
 mod leases;
 #[cfg(test)]
+mod locks;
+#[cfg(test)]
 mod lost_checkpoints;
 mod operator;
 mod registers;

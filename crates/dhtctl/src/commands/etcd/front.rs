@@ -42,6 +42,12 @@ pub(crate) struct EtcdFlags {
     /// client has used]
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = host)]
     advertise: Vec<String>,
+    /// More names for the certificate that the front issues itself for --tenants.
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = host, env = "DHT_CERTIFICATE_HOSTS")]
+    certificate_hosts: Vec<String>,
+    /// The address of this front in `dhtctl status`, if all fronts advertise the same. [default: the first of --advertise]
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::address, env = "DHT_STATUS_ADDRESS")]
+    status_address: Option<String>,
     /// Encrypt with this certificate (PEM). It is read again when it changes.
     #[arg(long, value_name = "FILE", requires = "key_file")]
     cert_file: Option<PathBuf>,
@@ -130,9 +136,11 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: EtcdFlags) -> Result<Exit,
         given if given.is_empty() => flags.advertise.iter().map(without_port).collect(),
         given => given,
     };
+    let (certificate_hosts, unload_after) = (flags.certificate_hosts, flags.unload_after);
     let config = Config {
         ports,
-        tenants: flags.tenants.map(|address| Tenants { address, advertise, unload_after: flags.unload_after }),
+        tenants: flags.tenants.map(|address| Tenants { address, advertise, certificate_hosts, unload_after }),
+        status_address: flags.status_address,
         metrics: flags.metrics,
         advertise: flags.advertise,
         tls: CertificateFiles { own: flags.cert_file.zip(flags.key_file), authority: flags.trusted_ca_file },

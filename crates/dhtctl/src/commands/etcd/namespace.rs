@@ -20,7 +20,11 @@ pub(crate) enum NamespaceAction {
     /// Create an empty namespace.
     Create(SettingsFlags),
     /// List the namespaces, and how full they are.
+    #[command(alias = "ls")]
     List(ClusterFlags),
+    /// Show one namespace, with its credentials.
+    #[command(aliases = ["get", "describe"])]
+    Show(ShowFlags),
     /// Change a namespace's limits, or how much history it keeps.
     Set(SettingsFlags),
     /// Issue, list or revoke the certificates of a tenant.
@@ -28,7 +32,16 @@ pub(crate) enum NamespaceAction {
     /// Create a namespace with the keys and leases of a running etcd, or from its snapshot.
     Copy(Box<CopyFlags>),
     /// Delete a namespace with all its keys.
+    #[command(visible_alias = "delete", alias = "rm")]
     Remove(RemoveFlags),
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ShowFlags {
+    /// The namespace.
+    name: Name,
+    #[command(flatten)]
+    cluster: ClusterFlags,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -62,6 +75,9 @@ pub(crate) struct CopyFlags {
     /// has the history, the users and the roles.
     #[arg(long, value_name = "URL|FILE")]
     from: String,
+    /// Read a file that has no hash, such as a stopped member's own snap/db.
+    #[arg(long)]
+    skip_hash_check: bool,
     /// The authority of its certificate.
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -140,7 +156,7 @@ impl NamespaceAction {
                 return Some((format!("remove namespace {}", flags.name), &flags.cluster));
             }
             NamespaceAction::Credentials(flags) => return Some((flags.change()?, &flags.cluster)),
-            NamespaceAction::List(_) => return None,
+            NamespaceAction::List(_) | NamespaceAction::Show(_) => return None,
         };
         Some((format!("{verb} namespace {}{}", flags.name, flags.text()), &flags.cluster))
     }
@@ -179,6 +195,11 @@ async fn carry_out(globals: &GlobalFlags, action: NamespaceAction) -> Result<Exi
             let changed = changed.map_err(failure)?;
             show(globals.output, &changed, table(std::slice::from_ref(&changed)))
         }
+        NamespaceAction::Show(flags) => {
+            let summary = connect(&flags.cluster).await?.summary(&flags.name).await.map_err(failure)?;
+            let (row, issued) = (table(std::slice::from_ref(&summary)), credentials::table(&summary));
+            show(globals.output, &summary, format!("{row}\n\n{issued}"))
+        }
         NamespaceAction::List(cluster) => {
             let (mut all, mut unreadable) = (Vec::new(), Vec::new());
             for listed in connect(&cluster).await?.list().await.map_err(failure)? {
@@ -216,8 +237,8 @@ async fn copy(format: Format, namespaces: &Namespaces, flags: CopyFlags) -> Resu
     if !flags.from.contains(':') || Path::new(&flags.from).exists() {
         let (name, path) = (&flags.settings.name, Path::new(&flags.from));
         let settings = flags.settings.over(namespaces.settings_if_empty(name).await.map_err(failure)?);
-        let contents =
-            Contents::of_snapshot(path, settings.quota_bytes).map_err(|error| Failure::usage(error.to_string()))?;
+        let contents = Contents::of_snapshot(path, settings.quota_bytes, flags.skip_hash_check)
+            .map_err(|error| Failure::usage(error.to_string()))?;
         let (keys, leases) = (contents.keys().count() as u64, contents.leases());
         let revision = namespaces.fill(name, contents, settings, Recipient::Owner).await.map_err(failure)?.revision;
         return show_copy(format, name, Copied { keys, leases, revision, revisions_missed: 0 });

@@ -5,14 +5,14 @@ use clap::Command;
 /// A test in [`cli`](crate::cli) checks that each command is here once.
 pub(crate) const ALL: [(&str, &str); 10] = [
     ("First steps", "playground setr getr delr scan status"),
+    ("Tenants, backups and undo", "namespace etcd backup restore"),
     ("Keys", "ls count ttl incr txn batch watch"),
-    ("Moving data", "import export backup restore"),
+    ("Moving data", "import export"),
     ("Locks and leases", "lock elect observe lock_get lock_release locks lease"),
     ("Inspecting the cluster", "doctor top verify nodes leaders partitions ring route query_servers"),
     ("Changing the cluster", "add_server rm_server node cluster rebalance recover"),
-    ("etcd's API", "etcd namespace"),
     ("Access", "user context cert token"),
-    ("Tools", "bench range_insert range_search completion man version"),
+    ("Tools", "bench range_insert range_search kubernetes completion man version"),
     ("Scratch memory of one node", "print set get query_all_keys"),
 ];
 

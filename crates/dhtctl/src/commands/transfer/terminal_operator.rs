@@ -3,14 +3,19 @@
 use crate::terminal::output::{self, counted};
 use crate::terminal::progress::Progress;
 use crate::terminal::question;
-use daemon::Failure;
+use daemon::{Exit, Failure};
 use restore::{Changes, Group, Meter, Operator, Plan, Stage};
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct TerminalOperator {
     /// `--yes`.
     pub(super) is_confirmed: bool,
+    /// `--dry-run`: it agrees to nothing.
+    pub(super) is_dry_run: bool,
+    /// The plan that it has declined for that reason, also as text.
+    pub(super) declined: OnceCell<(Changes, String)>,
 }
 
 impl Operator for TerminalOperator {
@@ -20,7 +25,12 @@ impl Operator for TerminalOperator {
 
     fn confirm(&self, plan: &Plan<'_>) -> Result<(), Failure> {
         let remark = plan.remark.map(|remark| format!("\n  {remark}")).unwrap_or_default();
-        output::note(&format!("{}:\n{}{remark}", plan.heading, describe(plan.changes)));
+        let text = format!("{}:\n{}{remark}", plan.heading, describe(plan.changes));
+        if self.is_dry_run {
+            self.declined.get_or_init(|| (plan.changes.clone(), text));
+            return Err(Failure::new(Exit::Done, ""));
+        }
+        output::note(&text);
         if self.is_confirmed { Ok(()) } else { question::confirm("", "restore", "restored") }
     }
 

@@ -106,7 +106,7 @@ impl Interior {
 pub(crate) async fn insist<T, F: Future<Output = Result<T, client::Error>>>(
     call: impl Fn() -> F,
 ) -> Result<T, Failure> {
-    let mut has_warned = false;
+    let (mut has_said, mut has_warned) = (false, false);
     loop {
         match call().await {
             Ok(answer) => return Ok(answer),
@@ -116,8 +116,13 @@ pub(crate) async fn insist<T, F: Future<Output = Result<T, client::Error>>>(
             Err(error @ (client::Error::Usage(_) | client::Error::NotAServer { .. })) => {
                 return Err(Failure::usage(error.to_string()));
             }
-            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+            Err(error) if !has_warned && !daemon::logging::is_starting() => {
                 tracing::warn!(%error, "waiting for the cluster");
+                (has_said, has_warned) = (true, true);
+            }
+            Err(error) if !has_said => {
+                tracing::info!(%error, "waiting for the cluster");
+                has_said = true;
             }
             Err(_) => {}
         }

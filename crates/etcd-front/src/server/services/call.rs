@@ -67,6 +67,16 @@ pub(crate) enum Method {
     RoleDelete,
     RoleGrantPermission,
     RoleRevokePermission,
+    Defragment,
+    Lock,
+    Unlock,
+    Campaign,
+    Proclaim,
+    Leader,
+    Observe,
+    Resign,
+    HealthCheck,
+    HealthWatch,
 }
 
 pub(crate) const READ: &[Permission] = &[Permission::Read];
@@ -74,10 +84,12 @@ pub(crate) const READ: &[Permission] = &[Permission::Read];
 pub(crate) const WRITE: &[Permission] = &[Permission::Read, Permission::Write];
 /// A watch can begin in the past.
 pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
+/// It watches those who are ahead.
+const QUEUE_UP: &[Permission] = &[Permission::Read, Permission::Write, Permission::Watch];
 
-/// Each method with its gRPC name, its JSON route, and the permissions that it needs at least. Patroni may list the
-/// members before it authenticates.
-pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 32] = [
+/// Each method with its gRPC name, its JSON route if it has one, and the permissions that it needs at least. Patroni may
+/// list the members before it authenticates.
+pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 42] = [
     (Method::Range, "KV/Range", "kv/range", READ),
     (Method::Put, "KV/Put", "kv/put", WRITE),
     (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
@@ -110,9 +122,32 @@ pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 32] = [
     (Method::RoleDelete, "Auth/RoleDelete", "auth/role/delete", WRITE),
     (Method::RoleGrantPermission, "Auth/RoleGrantPermission", "auth/role/grant", WRITE),
     (Method::RoleRevokePermission, "Auth/RoleRevokePermission", "auth/role/revoke", WRITE),
+    (Method::Defragment, "Maintenance/Defragment", "maintenance/defragment", READ),
+    (Method::Lock, "Lock/Lock", "lock/lock", QUEUE_UP),
+    (Method::Unlock, "Lock/Unlock", "lock/unlock", WRITE),
+    (Method::Campaign, "Election/Campaign", "election/campaign", QUEUE_UP),
+    (Method::Proclaim, "Election/Proclaim", "election/proclaim", WRITE),
+    (Method::Leader, "Election/Leader", "election/leader", READ),
+    (Method::Observe, "Election/Observe", "election/observe", WATCH),
+    (Method::Resign, "Election/Resign", "election/resign", WRITE),
+    (Method::HealthCheck, "Health/Check", "", &[]),
+    (Method::HealthWatch, "Health/Watch", "", &[]),
 ];
 
 impl Method {
+    /// `path` is `/PACKAGE.SERVICE/METHOD`.
+    pub(crate) fn of_grpc_path(path: &str) -> Option<Method> {
+        let (package, name) = path.strip_prefix('/')?.rsplit_once('.')?;
+        let (method, ..) = METHODS.iter().find(|(_, known, ..)| *known == name)?;
+        Some(*method).filter(|method| method.package() == package)
+    }
+
+    /// `route` is what follows `/v3/`.
+    pub(crate) fn of_json_route(route: &str) -> Option<Method> {
+        let (method, ..) = METHODS.iter().find(|(_, _, known, _)| *known == route && !known.is_empty())?;
+        Some(*method)
+    }
+
     fn row(self) -> (Method, &'static str, &'static str, &'static [Permission]) {
         METHODS[self as usize]
     }
@@ -130,13 +165,31 @@ impl Method {
         self.row().1.split_once('/').unwrap_or_default()
     }
 
+    pub(crate) fn package(self) -> &'static str {
+        match self.names().0 {
+            "Lock" => "v3lockpb",
+            "Election" => "v3electionpb",
+            "Health" => "grpc.health.v1",
+            _ => "etcdserverpb",
+        }
+    }
+
+    /// Whether it has many answers.
     pub(crate) fn is_stream(self) -> bool {
-        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Snapshot)
+        matches!(
+            self,
+            Method::Watch | Method::LeaseKeepAlive | Method::Snapshot | Method::Observe | Method::HealthWatch
+        )
+    }
+
+    /// Whether it waits for other clients, so that its duration says nothing about the front.
+    pub(crate) fn waits_for_turn(self) -> bool {
+        matches!(self, Method::Lock | Method::Campaign)
     }
 
     pub(crate) fn descriptor(self) -> MethodDescriptor {
         let (service, method) = self.names();
-        let service = SCHEMA.get_service_by_name(&format!("etcdserverpb.{service}"));
+        let service = SCHEMA.get_service_by_name(&format!("{}.{service}", self.package()));
         service.and_then(|service| service.methods().find(|it| it.name() == method)).expect("it is in the schema")
     }
 }
@@ -205,8 +258,10 @@ impl Call {
         cluster_id: u64,
         limits: &Limits,
     ) -> (Encoded, usize) {
-        let (header, member_id) = (answer.header_mut(), self.connection.members.own_id());
-        *header = ResponseHeader { cluster_id, member_id, revision: header.revision, raft_term: TERM };
+        if let Some(header) = answer.header_mut() {
+            let member_id = self.connection.members.own_id();
+            *header = ResponseHeader { cluster_id, member_id, revision: header.revision, raft_term: TERM };
+        }
         let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
         let (bytes, whole_bytes_max) = match encoding {
             Encoding::Grpc => (length, PIECE_BYTES),
@@ -234,7 +289,11 @@ mod tests {
     #[test]
     fn each_method_has_its_row_and_its_descriptor() {
         for (method, ..) in METHODS {
-            assert_eq!(method.descriptor().name(), format!("{method:?}"));
+            let descriptor = method.descriptor();
+            assert!(format!("{method:?}").ends_with(descriptor.name()), "{method:?}");
+            assert_eq!(method.is_stream(), descriptor.is_server_streaming(), "{method:?}");
+            let path = format!("/{}/{}", descriptor.parent_service().full_name(), descriptor.name());
+            assert_eq!(Method::of_grpc_path(&path), Some(method));
         }
         assert_eq!(SCHEMA.services().map(|service| service.methods().len()).sum::<usize>(), METHODS.len());
     }

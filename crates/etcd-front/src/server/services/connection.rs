@@ -1,6 +1,7 @@
 //! What a front knows about one client's connection, and how it notices that the client has stopped reading.
 
 use super::members::Members;
+use crate::refusal::Refusal;
 use crate::server::admission::sender::{Certificate, Sender, Token};
 use crate::server::limits::permits::Permit;
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tls::Holder;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
 /// How long a client may read nothing of an answer. All of it may take a second more for each megabyte.
@@ -19,6 +20,7 @@ const SEND_MAX: Duration = Duration::from_secs(30);
 /// The same while another client waits for the answer's room.
 const PRESSED_SEND_MAX: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+const HEALTH_WATCHES_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -31,6 +33,7 @@ pub(crate) struct Connection {
     /// The answers that have not been sent, by a serial number.
     unsent: Mutex<BTreeMap<u64, Progress>>,
     serial: AtomicU64,
+    health_watches: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -63,7 +66,14 @@ impl Connection {
     pub(crate) fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
         let certificate = Certificate::Missing { is_encrypted: false };
         let sender = Sender { address: client, certificate, token: Token::Missing };
-        Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0) }
+        let health_watches = Arc::new(Semaphore::new(HEALTH_WATCHES_MAX));
+        Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0), health_watches }
+    }
+
+    /// Such a watch has no user and never ends. Among the calls of strangers, it would soon keep all logins out.
+    pub(crate) fn admit_health_watch(&self) -> Result<Permit, Refusal> {
+        let permit = self.health_watches.clone().try_acquire_owned().map_err(|_| Refusal::TooManyRequests)?;
+        Ok((permit, None))
     }
 
     pub(crate) fn encrypted(mut self, holder: Option<Holder>) -> Connection {

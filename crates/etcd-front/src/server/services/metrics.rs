@@ -44,24 +44,28 @@ impl Page<'_> {
         let (mut handled, mut durations) = (String::new(), String::new());
         for (label, counters) in loaded() {
             for ((method, code), count) in counters.handled() {
-                let (service, name) = method.names();
+                let (package, (service, name)) = (method.package(), method.names());
                 let kind = match method {
-                    Method::Snapshot => "server_stream",
-                    _ if method.is_stream() => "bidi_stream",
+                    Method::Watch | Method::LeaseKeepAlive => "bidi_stream",
+                    _ if method.is_stream() => "server_stream",
                     _ => "unary",
                 };
                 let code = if code == 0 { "OK".to_owned() } else { format!("{:?}", Code::from(code)) };
                 let _infallible = writeln!(
                     handled,
                     "grpc_server_handled_total{{{label},grpc_code=\"{code}\",grpc_method=\"{name}\",\
-                     grpc_service=\"etcdserverpb.{service}\",grpc_type=\"{kind}\"}} {count}"
+                     grpc_service=\"{package}.{service}\",grpc_type=\"{kind}\"}} {count}"
                 );
             }
             counters.durations.render("front_call_duration_seconds", &label, &mut durations);
         }
         self.begin("grpc_server_handled_total", "counter", "Calls that have ended, and streams that have failed");
         self.text += &handled;
-        self.begin("front_call_duration_seconds", "histogram", "How long calls took, without streams");
+        self.begin(
+            "front_call_duration_seconds",
+            "histogram",
+            "How long calls took, without streams and waits for locks",
+        );
         self.text += &durations;
     }
 }

@@ -3,6 +3,8 @@
 pub(super) mod call;
 pub(super) mod connection;
 pub(super) mod counters;
+mod health;
+mod locks;
 pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod pieces;

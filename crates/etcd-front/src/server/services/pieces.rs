@@ -111,6 +111,10 @@ divisible! {
     LeaseTimeToLiveResponse { keys = 5 }
     LeaseLeasesResponse { leases = 2 }
     SnapshotResponse { blob = 3 }
+    election::LeaderResponse { kv = 2 }
+    election::CampaignResponse {} election::ProclaimResponse {} election::ResignResponse {}
+    lock::LockResponse { key = 2 }
+    lock::UnlockResponse {} health::HealthCheckResponse {} DefragmentResponse {}
     LeaseStatus {} CompactionResponse {} LeaseGrantResponse {} LeaseRevokeResponse {} LeaseKeepAliveResponse {}
     MemberListResponse {} AlarmResponse {} StatusResponse {} AuthenticateResponse {}
     AuthResponse {} AuthStatusResponse {} AuthUsersResponse {} AuthRolesResponse {} AuthPermissionsResponse {}

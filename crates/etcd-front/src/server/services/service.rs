@@ -87,12 +87,14 @@ impl Service {
         if call.method.is_stream() {
             return Ok(answers?.inspect_err(move |why| self.note_refusal(&call, why)).boxed());
         }
-        self.counters.durations.record(began.elapsed());
+        if !call.method.waits_for_turn() {
+            self.counters.durations.record(began.elapsed());
+        }
         answers.inspect(|_| self.counters.note_end(call.method, Code::Ok))
     }
 
     /// Checks the permissions before it reads a message.
-    async fn begin(self: Arc<Self>, call: Arc<Call>, mut input: Input) -> Result<Output, Refusal> {
+    async fn begin(self: Arc<Self>, call: Arc<Call>, input: Input) -> Result<Output, Refusal> {
         if call.requires_leader && self.namespace.has_outage() {
             return Err(Refusal::NoLeader);
         }
@@ -101,19 +103,40 @@ impl Service {
             Method::Watch => self.until_outage(call.requires_leader, self.clone().watch(call, input)),
             Method::LeaseKeepAlive => self.until_outage(call.requires_leader, self.clone().keep_alive(call, input)),
             Method::Snapshot => self.clone().snapshot(call).await?,
+            Method::Observe => {
+                let request = self.only_request(&call, input).await?.decode()?;
+                self.until_outage(call.requires_leader, self.clone().observe(call, &request))
+            }
+            Method::HealthWatch => {
+                let request = self.only_request(&call, input).await?.decode()?;
+                self.clone().watch_health(call, &request)
+            }
+            Method::Lock | Method::Campaign => {
+                let request = self.only_request(&call, input).await?;
+                let answer = tokio::select! {
+                    biased;
+                    answer = Box::pin(self.clone().queue_up(call.clone(), request)) => answer?,
+                    () = self.namespace.outage(), if call.requires_leader => return Err(Refusal::NoLeader),
+                };
+                stream::iter([Ok(answer)]).boxed()
+            }
             _ => {
-                let request =
-                    tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
-                let request = request.ok_or_else(|| Refusal::malformed("it has no message"))?;
-                // Strangers must not use up the namespace's rates.
-                if !call.method.needs().is_empty() {
-                    self.wait(self.receive(&request, Excess::Refused)?).await;
-                }
+                let request = self.only_request(&call, input).await?;
                 stream::iter([Ok(Box::pin(self.unary(&call, &request)).await?)]).boxed()
             }
         };
         // The permit lasts as long as the stream.
         Ok(answers.map(move |answer| (answer, &permit).0).boxed())
+    }
+
+    async fn only_request(&self, call: &Call, mut input: Input) -> Result<Incoming, Refusal> {
+        let request = tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
+        let request = request.ok_or_else(|| Refusal::malformed("it has no message"))?;
+        // Strangers must not use up the namespace's rates.
+        if !call.method.needs().is_empty() {
+            self.wait(self.receive(&request, Excess::Refused)?).await;
+        }
+        Ok(request)
     }
 
     /// As [`Throttle::charge`].
@@ -136,7 +159,7 @@ impl Service {
     }
 
     /// For a stream, just before it sends. Another one may have sent meanwhile, and debts are soon forgotten, so it asks again.
-    async fn until_paid(&self) -> Result<(), Refusal> {
+    pub(super) async fn until_paid(&self) -> Result<(), Refusal> {
         loop {
             match self.charge([0, 0], Excess::Owed)? {
                 Duration::ZERO => return Ok(()),
@@ -161,7 +184,7 @@ impl Service {
         stream::unfold(Some((answers, Box::pin(self.namespace.outage()))), next).boxed()
     }
 
-    fn rights(&self, call: &Call, needs: &[Permission], at: &Snapshot) -> Result<Rights, Refusal> {
+    pub(super) fn rights(&self, call: &Call, needs: &[Permission], at: &Snapshot) -> Result<Rights, Refusal> {
         self.gate.rights(&call.sender, needs, &at.head, &at.state)
     }
 
@@ -172,7 +195,7 @@ impl Service {
     }
 
     /// Whether the sender is known, by the state that this front has. The request itself is judged by the state that answers it.
-    fn check(&self, call: &Call, needs: &[Permission]) -> Result<(), Refusal> {
+    pub(super) fn check(&self, call: &Call, needs: &[Permission]) -> Result<(), Refusal> {
         match self.namespace.published() {
             Ok(snapshot) => self.rights(call, needs, &snapshot).map(drop),
             Err(_) => self.gate.check_without_state(&call.sender, needs),
@@ -182,7 +205,9 @@ impl Service {
     /// Strangers have a limit of their own, so they can't keep users out.
     pub(crate) async fn admit(&self, call: &Call) -> Result<Permit, Refusal> {
         let needs = call.method.needs();
-        if needs.is_empty() {
+        if call.method == Method::HealthWatch {
+            return call.connection.admit_health_watch();
+        } else if needs.is_empty() {
             return self.limits.stranger();
         }
         self.check_patiently(call, needs).await?;
@@ -291,7 +316,15 @@ impl Service {
                 let audit = |why: &Refusal| self.gate.audit(&call.sender, Some(&name), "Authenticate", why);
                 self.authenticate(call, &name, password).await.inspect_err(audit)
             }
-            Method::Watch | Method::LeaseKeepAlive | Method::Snapshot => unreachable!("these are streams"),
+            Method::Defragment => {
+                self.read(call, false, |_, rights| rights.manage().map(|()| DefragmentResponse { header: None })).await
+            }
+            Method::Unlock => self.unlock(call, request.decode()?).await,
+            Method::Proclaim => self.proclaim(call, request.decode()?).await,
+            Method::Resign => self.resign(call, request.decode()?).await,
+            Method::Leader => self.leader(call, request.decode()?).await,
+            Method::HealthCheck => self.check_health(call, request.decode()?).await,
+            method if method.is_stream() || method.waits_for_turn() => unreachable!("`begin` serves these"),
             _ => Box::pin(self.users_and_roles(call, request)).await,
         }
     }
@@ -405,6 +438,17 @@ impl Service {
         scans: bool,
         request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
+        let (answer, snapshot, _permit) = self.look(call, scans, request).await?;
+        Ok(self.encode(call, answer, snapshot.head.id).await)
+    }
+
+    /// Keep the permit while you keep a long answer.
+    pub(super) async fn look<T: Send + 'static>(
+        &self,
+        call: &Call,
+        scans: bool,
+        request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<(T, Arc<Snapshot>, Arc<Option<Permit>>), Refusal> {
         self.counters.reads.add(1);
         let (gate, sender, needs) = (self.gate.clone(), call.sender.clone(), call.method.needs());
         let request =
@@ -415,22 +459,32 @@ impl Service {
         let kept = permit.clone();
         let (answer, snapshot) = self.namespace.read(scans, move |draft, head| (request(draft, head), kept).0).await?;
         drop(share);
-        Ok(self.encode(call, answer, snapshot.head.id).await)
+        Ok((answer, snapshot, permit))
     }
 
-    async fn write<T: Answer + Divisible>(
+    pub(super) async fn write<T: Answer + Divisible>(
         &self,
         call: &Call,
         scans: bool,
         request: impl Fn(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
-        self.counters.writes.add(1);
+        let (answer, snapshot, _permit) = self.change(call, scans, request).await?;
+        Ok(self.encode(call, answer, snapshot.head.id).await)
+    }
+
+    /// Keep the permit while you keep a long answer.
+    pub(super) async fn change<T: Send + 'static>(
+        &self,
+        call: &Call,
+        scans: bool,
+        request: impl Fn(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<(T, Arc<Snapshot>, Option<Permit>), Refusal> {
         let (gate, sender) = (self.gate.clone(), call.sender.clone());
         let request =
             move |draft: &mut Draft, head: &Head| request(draft, &gate.rights(&sender, WRITE, head, &draft.state)?);
         let share = self.throttle.share(true).await;
         // The writer evaluates one request at a time, so only the answer needs the permit.
-        let _permit = self.limits.scan(scans, true).await?;
+        let permit = self.limits.scan(scans, true).await?;
         let written = self.namespace.write(request).await;
         drop(share);
         match written {
@@ -439,11 +493,12 @@ impl Service {
             _ => {}
         }
         let (answer, snapshot) = written?;
-        Ok(self.encode(call, answer, snapshot.head.id).await)
+        self.counters.writes.add(1);
+        Ok((answer, snapshot, permit))
     }
 
     /// `id` is that of the namespace.
-    async fn encode(&self, call: &Call, answer: impl Answer + Divisible, id: u64) -> Encoded {
+    pub(super) async fn encode(&self, call: &Call, answer: impl Answer + Divisible, id: u64) -> Encoded {
         let (encoded, bytes) = call.encode(answer, id, &self.limits).await;
         self.counters.sent_bytes.add(bytes);
         if !call.method.needs().is_empty() {
@@ -501,7 +556,6 @@ impl Service {
         let id_in =
             |request: Incoming| self.receive(&request, Excess::Forgiven).and(request.decode::<LeaseKeepAliveRequest>());
         let ids: Arc<[i64]> = requests.into_iter().map(|it| Ok(id_in(it?)?.id)).collect::<Result<_, Refusal>>()?;
-        self.counters.writes.add(ids.len());
         self.check(&call, WRITE)?;
         if let Ok(snapshot) = self.namespace.published() {
             let rights = self.rights(&call, WRITE, &snapshot)?;
@@ -510,6 +564,7 @@ impl Service {
         let sender = call.sender.clone();
         let admits: Admits = Arc::new(move |head| check_credentials(&sender, head));
         let Renewed { ttls_s, revision, id } = self.namespace.renew(ids.clone(), admits).await?;
+        self.counters.writes.add(ids.len());
         let responses =
             ids.iter().zip(ttls_s).map(|(id, ttl)| LeaseKeepAliveResponse { header: header(revision), id: *id, ttl });
         let responses: Vec<_> = responses.collect();

@@ -5,7 +5,7 @@
 use super::headers;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
-use crate::server::services::call::{Body, Incoming, METHODS, Method, Output};
+use crate::server::services::call::{Body, Incoming, Method, Output};
 use crate::server::services::connection::Connection;
 use crate::server::services::pieces::{Encoding, GRPC_PREFIX_BYTES};
 use crate::server::services::service::Service;
@@ -60,8 +60,7 @@ async fn begin(
     request: Request<body::Incoming>,
 ) -> Result<Output, Refusal> {
     let (parts, body) = request.into_parts();
-    let name = parts.uri.path().strip_prefix("/etcdserverpb.");
-    let Some((method, ..)) = METHODS.into_iter().find(|(_, known, ..)| Some(*known) == name) else {
+    let Some(method) = Method::of_grpc_path(parts.uri.path()) else {
         return Err(Refusal::Unimplemented(format!("{:.100}", parts.uri.path())));
     };
     let call = headers::call(method, Encoding::Grpc, &parts, connection);

@@ -5,7 +5,7 @@ use super::json_requests;
 use crate::blocking;
 use crate::namespace::CALL_TIMEOUT;
 use crate::refusal::Refusal;
-use crate::server::services::call::{Body, Encoded, Incoming, LONG_MESSAGE_BYTES, METHODS, Method};
+use crate::server::services::call::{Body, Encoded, Incoming, LONG_MESSAGE_BYTES, Method};
 use crate::server::services::connection::Connection;
 use crate::server::services::metrics;
 use crate::server::services::pieces::Encoding;
@@ -135,7 +135,7 @@ async fn gateway(
     let (parts, body) = request.map(DrainedBody::new).into_parts();
     let route = ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| parts.uri.path().strip_prefix(prefix));
     let route = route.map(|route| if route.starts_with("kv/lease/") { &route["kv/".len()..] } else { route });
-    let Some((method, ..)) = METHODS.into_iter().find(|(_, _, known, _)| Some(*known) == route) else {
+    let Some(method) = route.and_then(Method::of_json_route) else {
         let refusal = Refusal::Unimplemented(format!("{:.100}", parts.uri.path()));
         return if route.is_some() {
             Err(refusal)
@@ -203,6 +203,7 @@ fn status_of(code: Code) -> StatusCode {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     }

@@ -86,6 +86,7 @@ impl Fronts {
 async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>) {
     let ports = vec![Port { namespace: "chaos".parse().expect("it is a name"), address: "127.0.0.1:0".to_owned() }];
     let config = Config {
+        status_address: None,
         ports,
         tenants: None,
         metrics: None,

@@ -3,12 +3,15 @@
 //! The figures are those of the web console, but they come from calls that every user may make.
 
 mod page;
+mod tenants;
+mod view;
 
 use crate::commands::inspection::status::{fronts, health};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, Format};
 use crate::terminal::waiting;
+use clap::Args;
 use client::{ClusterStatus, Moves, StatusDetails};
 use daemon::{Exit, Failure};
 use page::Page;
@@ -17,31 +20,42 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::time::Duration;
+use tenants::Selection;
 use tokio::sync::mpsc;
-use types::health::{Usage, busiest_namespaces};
+use types::health::Usage;
+use view::View;
 
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll through the nodes and namespaces. Without a terminal, one page is printed.\n\n\
+pub(crate) const HELP: &str = "Keys: q quits, the arrows scroll, / filters the namespaces, and s sorts them. Without a terminal, one page is printed.\n\n\
     Requests are counted and timed at the storage nodes, so the way from and to the client is not included.";
 
-pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let admin = Admin::new(globals, flags)?;
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TopFlags {
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit, Failure> {
+    let admin = Admin::new(globals, &flags.cluster)?;
+    let view = View { selection: flags.selection.clone(), ..View::default() };
     let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves(None))?;
     let health = health(&status, &details);
     let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if globals.output != Format::Table || !is_live {
         return output::print(
             globals.output,
-            || Page::new(&status, &details, &moves).to_text(),
-            || as_json(&status, &details, health, &moves),
+            || Page::new(&status, &details, &moves, &view).to_text(),
+            || as_json(&status, &details, health, &moves, &view.selection),
             || vec![health.to_owned()],
         );
     }
     let cannot = |error: std::io::Error| Failure::unavailable(format!("cannot use this terminal: {error}"));
     waiting::end();
     let mut terminal = ratatui::try_init().map_err(cannot)?;
-    let outcome = watch(&mut terminal, &admin, (status, details), moves).await;
+    let outcome = watch(&mut terminal, &admin, (status, details), moves, view).await;
     ratatui::restore();
     outcome.map_err(cannot)
 }
@@ -55,51 +69,48 @@ async fn watch(
     admin: &Admin,
     (mut status, mut details): (ClusterStatus, StatusDetails),
     mut moves: Moves,
+    mut view: View,
 ) -> std::io::Result<Exit> {
     let mut events = read_events();
-    let (mut scrolled, mut failure) = (0usize, None);
+    let mut failure = None;
+    let fetch_soon = || async {
+        tokio::time::sleep(REFRESH_EVERY).await;
+        fetch(admin).await
+    };
+    let mut next = Box::pin(fetch_soon());
     loop {
         terminal.draw(|frame| {
-            Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &details, &moves) }
-                .draw(frame);
+            let page = Page::new(&status, &details, &moves, &view);
+            Page { failure: failure.as_deref(), is_live: true, ..page }.draw(frame);
         })?;
-        let next = async {
-            tokio::time::sleep(REFRESH_EVERY).await;
-            fetch(admin).await
-        };
-        tokio::pin!(next);
         // Keys are answered at once, also while the cluster is not.
-        loop {
-            tokio::select! {
-                fetched = &mut next => {
-                    match fetched {
-                        Ok(fetched) => (((status, details), moves), failure) = (fetched, None),
-                        Err(why) => failure = Some(why.message),
+        tokio::select! {
+            fetched = &mut next => {
+                next = Box::pin(fetch_soon());
+                match fetched {
+                    Ok(fetched) => {
+                        ((status, details), moves) = fetched;
+                        failure = None;
                     }
-                    break;
+                    Err(why) => failure = Some(why.message),
                 }
-                event = events.recv() => match event {
-                    None => return Ok(Exit::Done),
-                    Some(Event::Key(key)) if quits(&key) => return Ok(Exit::Done),
-                    Some(Event::Key(KeyEvent { code: KeyCode::Down, .. })) => {
-                        scrolled = (scrolled + 1).min(status.nodes.len().max(details.tasks.len()).saturating_sub(1));
-                    }
-                    Some(Event::Key(KeyEvent { code: KeyCode::Up, .. })) => scrolled = scrolled.saturating_sub(1),
-                    Some(Event::Resize(..)) => {}
-                    Some(_) => continue,
-                },
             }
-            terminal.draw(|frame| {
-                Page { scrolled, failure: failure.as_deref(), is_live: true, ..Page::new(&status, &details, &moves) }
-                    .draw(frame);
-            })?;
+            event = events.recv() => match event {
+                None => return Ok(Exit::Done),
+                Some(Event::Key(key)) if quits(&key, &view) => return Ok(Exit::Done),
+                Some(Event::Key(key)) => {
+                    let rows = view.selection.apply(&details.tasks, None).len().max(status.nodes.len());
+                    view.press(key.code, rows);
+                }
+                Some(_) => {}
+            },
         }
     }
 }
 
-fn quits(key: &KeyEvent) -> bool {
+fn quits(key: &KeyEvent, view: &View) -> bool {
     let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-    is_interrupt || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
+    is_interrupt || !view.is_typing && matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
 }
 
 /// Reads keys on a thread of its own, because that blocks. The thread ends with the process.
@@ -122,7 +133,13 @@ fn with_usage(field: &str, value: &str, usage: Usage) -> Value {
     fields
 }
 
-fn as_json(status: &ClusterStatus, details: &StatusDetails, health: &str, moves: &Moves) -> Value {
+fn as_json(
+    status: &ClusterStatus,
+    details: &StatusDetails,
+    health: &str,
+    moves: &Moves,
+    selection: &Selection,
+) -> Value {
     let now = status.traffic.last().copied().unwrap_or_default();
     let node = |node: &client::NodeStatus| {
         json!({
@@ -134,7 +151,7 @@ fn as_json(status: &ClusterStatus, details: &StatusDetails, health: &str, moves:
         "health": health, "reads": now.reads, "writes": now.writes, "p50_us": now.p50_us, "p99_us": now.p99_us,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "fronts": fronts(details).map(|front| with_usage("address", &front.address, front.usage())).collect::<Vec<_>>(),
-        "namespaces": busiest_namespaces(&details.tasks).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
+        "namespaces": selection.apply(&details.tasks, None).into_iter().map(|(name, usage)| with_usage("name", name, usage)).collect::<Vec<_>>(),
         "moves": { "underway": moves.underway.len(), "planned": moves.planned.len() },
     })
 }

@@ -1,5 +1,7 @@
 //! Draws the page of `top`. It fits into 80 columns and 24 lines, and uses more if there is more.
 
+use super::tenants::{Order, state};
+use super::view::View;
 use crate::commands::inspection::nodes::duty_name;
 use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
@@ -11,46 +13,60 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 use ratatui::{Frame, Terminal};
 use types::Duty;
-use types::health::{Usage, busiest_namespaces};
+use types::health::Usage;
 
 /// The size of the page without a terminal.
 const COLUMNS: u16 = 80;
 const LINES_MIN: u16 = 24;
 /// The most moves that are listed.
 const MOVES_SHOWN: usize = 4;
+/// The columns after a namespace's name, with their widths. The last is left out if names would not fit otherwise.
+const FIGURES: [(&str, u16); 7] =
+    [("state", 11), ("size", 10), ("quota", 10), ("reads/s", 7), ("writes/s", 8), ("p99", 7), ("watchers", 8)];
+/// All of them, with their gaps.
+const FIGURES_COLUMNS: u16 = 68;
 
 #[derive(Clone, Copy)]
 pub(super) struct Page<'a> {
     pub(super) status: &'a ClusterStatus,
     pub(super) details: &'a StatusDetails,
     pub(super) moves: &'a Moves,
-    /// The first node and the first namespace that are shown.
-    pub(super) scrolled: usize,
+    pub(super) view: &'a View,
     /// Why the figures are old.
     pub(super) failure: Option<&'a str>,
     pub(super) is_live: bool,
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn new(status: &'a ClusterStatus, details: &'a StatusDetails, moves: &'a Moves) -> Page<'a> {
-        Page { status, details, moves, scrolled: 0, failure: None, is_live: false }
+    pub(super) fn new(
+        status: &'a ClusterStatus,
+        details: &'a StatusDetails,
+        moves: &'a Moves,
+        view: &'a View,
+    ) -> Page<'a> {
+        Page { status, details, moves, view, failure: None, is_live: false }
     }
 
-    /// The page as text, long enough for all nodes and namespaces.
+    fn namespaces(self) -> Vec<(&'a str, Usage)> {
+        self.view.selection.apply(&self.details.tasks, Some(Order::State))
+    }
+
+    /// The page as text, large enough for all nodes and namespaces.
     pub(super) fn to_text(self) -> String {
         let lines = self.heights().into_iter().fold(15, u16::saturating_add).max(LINES_MIN);
-        let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, lines));
+        let longest_name = self.namespaces().iter().map(|(name, _)| name.len().min(200) as u16).max();
+        let columns = COLUMNS.max(longest_name.unwrap_or(0) + FIGURES_COLUMNS);
+        let Ok(mut terminal) = Terminal::new(TestBackend::new(columns, lines));
         let Ok(_) = terminal.draw(|frame| self.draw(frame));
         let buffer = terminal.backend().buffer();
         let line = |row: &[ratatui::buffer::Cell]| row.iter().map(|cell| cell.symbol()).collect::<String>();
-        let lines = buffer.content().chunks(COLUMNS.into()).map(|row| line(row).trim_end().to_owned());
+        let lines = buffer.content().chunks(columns.into()).map(|row| line(row).trim_end().to_owned());
         lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
     }
 
     /// The lines of the tables of nodes, fronts and namespaces.
     fn heights(self) -> [u16; 3] {
-        let rows =
-            [self.status.nodes.len(), fronts(self.details).count(), busiest_namespaces(&self.details.tasks).len()];
+        let rows = [self.status.nodes.len(), fronts(self.details).count(), self.namespaces().len()];
         rows.map(|rows| if rows == 0 { 0 } else { rows.min(20_000) as u16 + 2 })
     }
 
@@ -61,16 +77,17 @@ impl<'a> Page<'a> {
             (self.heights(), frame.area().height.saturating_sub(8 + moves.len() as u16));
         let for_fronts = for_fronts.min(free.saturating_sub(for_nodes + for_namespaces).max(free / 4));
         let for_nodes = for_nodes.min((free - for_fronts).saturating_sub(for_namespaces).max(free / 3));
+        let for_namespaces = for_namespaces.min(free.saturating_sub(for_nodes + for_fronts));
         let heights = [
             Constraint::Length(3),
             Constraint::Length(4),
-            Constraint::Length(for_nodes),
+            Constraint::Length(for_namespaces),
             Constraint::Length(for_fronts),
             Constraint::Fill(1),
             Constraint::Length(moves.len() as u16),
             Constraint::Length(1),
         ];
-        let [head, traffic, nodes, of_fronts, of_namespaces, moving, foot] =
+        let [head, traffic, of_namespaces, of_fronts, nodes, moving, foot] =
             Layout::vertical(heights).areas(frame.area());
         frame.render_widget(Paragraph::new(self.head_lines()), head);
         self.draw_traffic(frame, traffic);
@@ -80,7 +97,7 @@ impl<'a> Page<'a> {
         frame.render_widget(Paragraph::new(moves), moving);
         let foot_line = match self.failure {
             Some(why) => Line::from(format!("old figures: {why}")).red(),
-            None if self.is_live => Line::from("q quits, ↑ ↓ scroll").dim(),
+            None if self.is_live => Line::from(self.view.hint()).dim(),
             None => Line::default(),
         };
         frame.render_widget(foot_line, foot);
@@ -137,7 +154,7 @@ impl<'a> Page<'a> {
 
     /// Scrolling ends when the last row is visible.
     fn visible<T>(self, rows: &[T], area: Rect) -> &[T] {
-        &rows[self.scrolled.min(rows.len().saturating_sub(usize::from(area.height.saturating_sub(1))))..]
+        &rows[self.view.scrolled.min(rows.len().saturating_sub(usize::from(area.height.saturating_sub(1))))..]
     }
 
     fn draw_fronts(self, frame: &mut Frame<'_>, area: Rect) {
@@ -157,19 +174,20 @@ impl<'a> Page<'a> {
     }
 
     fn draw_namespaces(self, frame: &mut Frame<'_>, area: Rect) {
-        let all = busiest_namespaces(&self.details.tasks);
-        let rows = self.visible(&all, area).iter().map(|(name, usage)| {
-            let [used, quota] = [usage.used_bytes, usage.quota_bytes].map(|bytes| ByteSize(bytes).to_string());
-            let is_held_back = usage.used_bytes >= usage.quota_bytes || usage.limited_per_minute > 0;
-            usage_row([(*name).to_owned(), used, quota], usage).style(if is_held_back {
-                Style::new().yellow()
-            } else {
-                Style::new()
-            })
-        });
-        if !all.is_empty() {
-            frame.render_widget(usage_table(["namespace", "size", "quota"], rows), area);
-        }
+        let all = self.namespaces();
+        let longest_name = all.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+        let is_wide = usize::from(area.width.saturating_sub(FIGURES_COLUMNS)) >= longest_name;
+        let figures = &FIGURES[..FIGURES.len() - usize::from(!is_wide)];
+        let name_width = area.width.saturating_sub(figures.iter().map(|(_, width)| width + 1).sum());
+        // The last line parts it from the next table.
+        let area = Rect { height: area.height.saturating_sub(1), ..area };
+        let rows = self
+            .visible(&all, area)
+            .iter()
+            .map(|(name, usage)| namespace_row(shortened(name, name_width.into()), usage, figures.len()));
+        let widths = [name_width].into_iter().chain(figures.iter().map(|(_, width)| *width));
+        let header = Row::new(["namespace"].into_iter().chain(figures.iter().map(|(title, _)| *title)));
+        frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
     }
 
     fn moves_lines(self) -> Vec<Line<'static>> {
@@ -209,6 +227,36 @@ fn node_row(node: &NodeStatus) -> Row<'static> {
     ])
 }
 
+/// Names often differ only in their ends, so the middle is left out.
+fn shortened(name: &str, width: usize) -> String {
+    let letters: Vec<char> = name.chars().collect();
+    if letters.len() <= width || width < 3 {
+        return name.to_owned();
+    }
+    let (first, last) = (width / 3, width - width / 3 - 1);
+    letters[..first].iter().chain(&['…']).chain(&letters[letters.len() - last..]).collect()
+}
+
+/// With the first `count` of [`FIGURES`].
+fn namespace_row(name: String, usage: &Usage, count: usize) -> Row<'static> {
+    let (_, trouble) = state(usage);
+    let figures = [
+        trouble.to_owned(),
+        ByteSize(usage.used_bytes).to_string(),
+        ByteSize(usage.quota_bytes).to_string(),
+        per_second(usage.reads_per_minute),
+        per_second(usage.writes_per_minute),
+        time(usage.p99_us.try_into().unwrap_or(u32::MAX)),
+        usage.watchers.to_string(),
+    ];
+    let style = if trouble.is_empty() { Style::new() } else { Style::new().yellow() };
+    Row::new([name].into_iter().chain(figures.into_iter().take(count))).style(style)
+}
+
+fn per_second(per_minute: u64) -> String {
+    format!("{:.1}", per_minute as f64 / 60.0)
+}
+
 fn usage_table(first: [&'static str; 3], rows: impl Iterator<Item = Row<'static>>) -> Table<'static> {
     let widths = [Constraint::Fill(1)].into_iter().chain([10, 10, 8, 8, 8, 7].map(Constraint::Length));
     Table::new(rows, widths)
@@ -216,7 +264,7 @@ fn usage_table(first: [&'static str; 3], rows: impl Iterator<Item = Row<'static>
 }
 
 fn usage_row(first: [String; 3], usage: &Usage) -> Row<'static> {
-    let rates = [usage.reads_per_minute, usage.writes_per_minute].map(|calls| format!("{:.1}", calls as f64 / 60.0));
+    let rates = [usage.reads_per_minute, usage.writes_per_minute].map(per_second);
     let rest = [usage.watchers.to_string(), time(usage.p99_us.try_into().unwrap_or(u32::MAX))];
     Row::new(first.into_iter().chain(rates).chain(rest))
 }
@@ -246,13 +294,15 @@ mod tests {
     use super::*;
     use crate::commands::inspection::status::tests::status;
     use client::TrafficSecond;
+    use ratatui::crossterm::event::KeyCode;
+    use types::health::Task;
 
     /// Guards against a page whose figures are cut off in an ordinary terminal.
     #[test]
     fn the_page_fits_into_80_columns() {
         let busy = TrafficSecond { reads: 123_456, writes: 98_765, p50_us: 840, p99_us: 12_345 };
         let status = ClusterStatus { traffic: vec![busy; 60], ..status() };
-        let text = Page::new(&status, &StatusDetails::default(), &Moves::default()).to_text();
+        let text = Page::new(&status, &StatusDetails::default(), &Moves::default(), &View::default()).to_text();
         assert!(text.lines().count() <= LINES_MIN.into(), "{text}");
         for part in [
             "n2 is dead. Nothing is lost.",
@@ -269,5 +319,40 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part:?} is missing in\n{text}");
         }
+    }
+
+    /// The lines of a terminal of the usual size, after these keys.
+    fn screen(details: &StatusDetails, keys: &str) -> Vec<String> {
+        let (status, moves, mut view) = (status(), Moves::default(), View::default());
+        for key in keys.chars() {
+            view.press(if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) }, details.tasks.len());
+        }
+        let Ok(mut terminal) = Terminal::new(TestBackend::new(COLUMNS, LINES_MIN));
+        let Ok(_) = terminal.draw(|frame| Page::new(&status, details, &moves, &view).draw(frame));
+        let lines = terminal.backend().buffer().content().chunks(COLUMNS.into());
+        lines.map(|line| line.iter().map(ratatui::buffer::Cell::symbol).collect()).collect()
+    }
+
+    #[test]
+    fn the_one_tenant_in_trouble_is_found_among_500() {
+        let task = |number: u64| {
+            let usage = Usage {
+                used_bytes: if number == 77 { 1 << 20 } else { number },
+                quota_bytes: 1 << 20,
+                reads_per_minute: number * 60,
+                limited_per_minute: (number == 300).into(),
+                ..Usage::default()
+            };
+            Task { usage: Some(usage), ..Task::new(Task::NAMESPACE, format!("customer-production-europe-{number:03}")) }
+        };
+        let mut details = StatusDetails::default();
+        details.tasks.extend((0..500).map(task));
+        let has = |line: &str, parts: [&str; 2]| parts.iter().all(|part| line.contains(part));
+        let lines = screen(&details, "");
+        assert!(has(&lines[8], ["-077", "full"]) && has(&lines[9], ["-300", "throttled"]), "{lines:#?}");
+        assert!(has(&lines[10], ["-499", "499.0"]) && lines.iter().any(|line| line.contains("dead ")), "{lines:#?}");
+        assert!(screen(&details, "s")[8].contains("-000"));
+        let found = screen(&details, "/pe-12\n");
+        assert!(found[8].contains("-129") && found.iter().all(|line| !line.contains("-077")), "{found:#?}");
     }
 }

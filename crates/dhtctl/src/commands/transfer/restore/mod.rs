@@ -54,6 +54,9 @@ pub(crate) struct RestoreFlags {
     /// Don't ask.
     #[arg(long)]
     yes: bool,
+    /// Only show what would change.
+    #[arg(long, conflicts_with_all = ["list", "check", "give_up"])]
+    dry_run: bool,
     /// The key that the backup is encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -84,7 +87,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     } else if flags.check {
         return inspection::check(globals.output, &backup).await;
     }
-    let operator = TerminalOperator { is_confirmed: flags.yes };
+    let operator = TerminalOperator { is_confirmed: flags.yes, is_dry_run: flags.dry_run, ..Default::default() };
     let source = backup.at(flags.at, &operator).await.map_err(failure)?;
     // A single backup in files has nothing to choose from.
     if let Some(time_ms) = source.time_ms().filter(|_| flags.at.is_some() || source.point_ms().is_some()) {
@@ -93,22 +96,52 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     let restore =
         Restore { store: globals.connect(&flags.cluster).await?.into(), source: &source, operator: &operator };
     let point = source.time_ms().map(time_text);
+    let outcome = carry_out(globals.output, &flags, &restore, point.as_deref()).await;
+    match operator.declined.get() {
+        Some((changes, plan)) => print_dry_run(globals.output, plan, changes_json(changes, point.as_deref())),
+        None => outcome,
+    }
+}
+
+async fn carry_out(
+    format: Format,
+    flags: &RestoreFlags,
+    restore: &Restore<'_>,
+    point: Option<&str>,
+) -> Result<Exit, Failure> {
     match (&flags.prefix, &flags.namespace) {
         (Some(prefix), _) => {
             let changes = Box::pin(restore.prefix(prefix, flags.delete)).await.map_err(failure)?;
-            print_prefix(globals.output, prefix, &changes, point.as_deref())
+            if flags.dry_run {
+                let plan = format!("nothing would change in the prefix {prefix:?}:\n{}", describe(&changes));
+                return print_dry_run(format, &plan, changes_json(&changes, point));
+            }
+            print_prefix(format, prefix, &changes, point)
         }
         (None, Some(name)) => {
             let target = flags.new_name.as_ref().unwrap_or(name);
             let recipient = if flags.give_to_another_tenant { Recipient::AnyTenant } else { Recipient::Owner };
             let restored = Box::pin(restore.namespace(name, target, recipient)).await.map_err(failure)?;
-            print_namespace(globals.output, target, &restored, point.as_deref())
+            print_namespace(format, target, &restored, point)
+        }
+        (None, None) if flags.dry_run => {
+            let RestoredCluster { keys, of_leases, .. } = Box::pin(restore.rehearse_whole()).await.map_err(failure)?;
+            let (restored, left_out) = (counted(keys as usize, "key"), counted(of_leases as usize, "key"));
+            let plan = format!("this would restore {restored}, and leave out {left_out} that depended on leases");
+            print_dry_run(format, &plan, json!({ "restored": keys, "left_out": of_leases, "point": point }))
         }
         (None, None) => {
             let restored = Box::pin(restore.whole(flags.keys_only)).await.map_err(failure)?;
-            print_cluster(globals.output, &restored, point.as_deref())
+            print_cluster(format, &restored, point)
         }
     }
+}
+
+/// `fields` are those of the real restore.
+fn print_dry_run(format: Format, plan: &str, mut fields: Value) -> Result<Exit, Failure> {
+    let restored = fields["restored"].to_string();
+    fields["dry_run"] = true.into();
+    output::print(format, || format!("{plan}\nnothing was changed"), || fields, || vec![restored])
 }
 
 fn failure(error: Error) -> Failure {

@@ -1,0 +1,266 @@
+//! The Lock and Election services. Their state is in the namespace's keys, so a call that waits can be repeated at any front.
+
+use super::call::{Call, Encoded, Incoming, Method, Output};
+use super::service::Service;
+use super::watch_stream::WatchStream;
+use crate::api::election::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
+};
+use crate::api::event::EventType;
+use crate::api::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use crate::api::watch_create_request::FilterType;
+use crate::api::watch_request::RequestUnion;
+use crate::api::{DeleteRangeRequest, Event, KeyValue, WatchCreateRequest, WatchRequest, header};
+use crate::machine::{Joined, Place, Queue, Standing, checks};
+use crate::namespace::Snapshot;
+use crate::refusal::Refusal;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use prost::Message;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// As in etcd, a caller without a lease gets one.
+const DEFAULT_TTL_S: i64 = 60;
+
+/// A call's lease in a queue. If this is dropped before its turn has come, the lease leaves the queue.
+struct Waiter {
+    service: Arc<Service>,
+    call: Arc<Call>,
+    queue: Queue,
+    lease: i64,
+    has_turn: bool,
+}
+
+/// A watch that the front keeps for a call, with that call's rights.
+struct Events {
+    stream: WatchStream,
+    unread: VecDeque<Event>,
+}
+
+impl Service {
+    /// Returns when it is the caller's turn.
+    pub(super) async fn queue_up(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
+        if call.method == Method::Lock { self.lock(call, request).await } else { self.campaign(call, request).await }
+    }
+
+    async fn lock(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
+        let LockRequest { name, lease } = request.decode()?;
+        let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
+        let joined = waiter.join(None).await?;
+        drop((name, request));
+        let (place, revision, id) = waiter.wait_for_turn(joined, None).await?;
+        Ok(self.encode(&call, LockResponse { header: header(revision), key: place.key }, id).await)
+    }
+
+    async fn campaign(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
+        let CampaignRequest { name, lease, value } = request.decode()?;
+        let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
+        // Copies, so that a waiting call keeps no room for requests. They count as the memory of its watchers.
+        let (name, value) = (Bytes::copy_from_slice(&name), Bytes::copy_from_slice(&value));
+        let joined = waiter.join(Some(value.clone())).await?;
+        let (revision, room) = (joined.revision, self.limits.watchers(name.len() + value.len())?);
+        drop(request);
+        let (place, _, id) = waiter.wait_for_turn(joined, Some(value)).await?;
+        drop(room);
+        let leader = LeaderKey { name, key: place.key, rev: place.create_revision, lease: waiter.lease };
+        Ok(self.encode(&call, CampaignResponse { header: header(revision), leader: Some(leader) }, id).await)
+    }
+
+    pub(super) async fn unlock(&self, call: &Call, request: UnlockRequest) -> Result<Encoded, Refusal> {
+        let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
+        checks::delete(&delete)?;
+        self.write(call, false, move |draft, rights| {
+            rights.delete(&delete)?;
+            Ok(UnlockResponse { header: draft.delete(&delete)?.header })
+        })
+        .await
+    }
+
+    pub(super) async fn proclaim(&self, call: &Call, request: ProclaimRequest) -> Result<Encoded, Refusal> {
+        let (place, lease) = place_of(request.leader)?;
+        self.write(call, false, move |draft, rights| {
+            place.proclaim(draft, rights, lease, &request.value)?;
+            Ok(ProclaimResponse { header: header(draft.state.revision) })
+        })
+        .await
+    }
+
+    pub(super) async fn resign(&self, call: &Call, request: ResignRequest) -> Result<Encoded, Refusal> {
+        let (place, _) = place_of(request.leader)?;
+        self.write(call, false, move |draft, rights| {
+            place.leave(draft, rights)?;
+            Ok(ResignResponse { header: header(draft.state.revision) })
+        })
+        .await
+    }
+
+    pub(super) async fn leader(&self, call: &Call, request: LeaderRequest) -> Result<Encoded, Refusal> {
+        let (leader, revision, id) = self.first_in(call, &Queue::named(&request.name)).await?;
+        let response = LeaderResponse { header: header(revision), kv: Some(leader.ok_or(Refusal::NobodyElected)?) };
+        Ok(self.encode(call, response, id).await)
+    }
+
+    /// Also returns the revision, and the namespace's ID.
+    async fn first_in(&self, call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, i64, u64), Refusal> {
+        let queue = queue.clone();
+        let (first, at, _permit) = self.look(call, true, move |draft, rights| queue.first(draft, rights)).await?;
+        Ok((first, at.state.revision, at.head.id))
+    }
+
+    /// Sends the leader, each of its proclamations, and then the same of the next leader.
+    pub(super) fn observe(self: Arc<Self>, call: Arc<Call>, request: &LeaderRequest) -> Output {
+        let observer = Observer { service: self, call, queue: Queue::named(&request.name), followed: None };
+        stream::try_unfold(observer, |mut observer| async {
+            let (leader, revision, id) = Box::pin(observer.next()).await?;
+            let Observer { service, call, .. } = &observer;
+            service.until_paid().await?;
+            service.check(call, call.method.needs())?;
+            let answer = service.encode(call, LeaderResponse { header: header(revision), kv: Some(leader) }, id).await;
+            Ok(Some((answer, observer)))
+        })
+        .boxed()
+    }
+}
+
+/// With its lease.
+fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Refusal> {
+    let LeaderKey { key, rev, lease, .. } = leader.ok_or(Refusal::LeaderMissing)?;
+    Ok((Place { key, create_revision: rev }, lease))
+}
+
+impl Waiter {
+    async fn new(service: &Arc<Service>, call: &Arc<Call>, name: &[u8], lease: i64) -> Result<Waiter, Refusal> {
+        let lease = match lease {
+            0 => {
+                let id = service.namespace.new_id().cast_signed();
+                service.change(call, false, move |draft, _| draft.grant(id, DEFAULT_TTL_S)).await?;
+                id
+            }
+            given => given,
+        };
+        Ok(Waiter { service: service.clone(), call: call.clone(), queue: Queue::named(name), lease, has_turn: false })
+    }
+
+    async fn join(&self, value: Option<Bytes>) -> Result<Joined, Refusal> {
+        let (queue, lease) = (self.queue.clone(), self.lease);
+        let join = self
+            .service
+            .change(&self.call, false, move |draft, rights| queue.join(draft, rights, lease, value.as_ref()));
+        Ok(join.await?.0)
+    }
+
+    /// Returns its place, a revision at which that was first, and the namespace's ID.
+    async fn wait_for_turn(&mut self, mut joined: Joined, value: Option<Bytes>) -> Result<(Place, i64, u64), Refusal> {
+        loop {
+            let (standing, revision, id) = self.standing(&joined.place).await?;
+            match standing {
+                Standing::First => {
+                    self.has_turn = true;
+                    return Ok((joined.place, revision, id));
+                }
+                Standing::Behind(ahead) => {
+                    let deletions = [ahead, joined.place.key.clone()].map(|key| WatchCreateRequest {
+                        key,
+                        start_revision: revision + 1,
+                        filters: vec![FilterType::Noput.into()],
+                        ..WatchCreateRequest::default()
+                    });
+                    Events::new(&self.service, deletions)?.next(&self.service, &self.call).await?;
+                }
+                Standing::Gone if joined.is_new => return Err(Refusal::PlaceLost),
+                // The client has given up an earlier call, and that has only now left the queue.
+                Standing::Gone => joined = self.join(value.clone()).await?,
+            }
+        }
+    }
+
+    async fn standing(&self, place: &Place) -> Result<(Standing, i64, u64), Refusal> {
+        let (queue, place) = (self.queue.clone(), place.clone());
+        let look = self.service.look(&self.call, true, move |draft, rights| queue.standing(draft, rights, &place));
+        let (standing, at, _permit) = look.await?;
+        Ok((standing, at.state.revision, at.head.id))
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if self.has_turn {
+            return;
+        }
+        let (service, call, queue, lease) = (self.service.clone(), self.call.clone(), self.queue.clone(), self.lease);
+        tokio::spawn(async move {
+            let _ends_with_its_lease =
+                service.change(&call, true, move |draft, rights| queue.withdraw(draft, rights, lease)).await;
+        });
+    }
+}
+
+struct Observer {
+    service: Arc<Service>,
+    call: Arc<Call>,
+    queue: Queue,
+    /// The events of the leader that was sent last, and the namespace's ID.
+    followed: Option<(Events, u64)>,
+}
+
+impl Observer {
+    /// The leader's key, its revision, and the namespace's ID.
+    async fn next(&mut self) -> Result<(KeyValue, i64, u64), Refusal> {
+        let Observer { service, call, queue, followed } = self;
+        if let Some((events, id)) = followed
+            && let Some(proclaimed) = events.next(service, call).await?.and_then(written)
+        {
+            let revision = proclaimed.mod_revision;
+            return Ok((proclaimed, revision, *id));
+        }
+        let (leader, revision, id) = loop {
+            let (first, revision, id) = service.first_in(call, queue).await?;
+            if let Some(first) = first {
+                break (first, revision, id);
+            }
+            let (key, range_end) = (queue.prefix.clone(), queue.end.clone());
+            let all = WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
+            if let Some(first) = Events::new(service, [all])?.next(service, call).await?.and_then(written) {
+                let revision = first.mod_revision;
+                break (first, revision, id);
+            }
+        };
+        let own = WatchCreateRequest { key: leader.key.clone(), start_revision: revision + 1, ..Default::default() };
+        *followed = Some((Events::new(service, [own])?, id));
+        Ok((leader, revision, id))
+    }
+}
+
+/// `None` for a deletion.
+fn written(event: Event) -> Option<KeyValue> {
+    let is_put = event.r#type() == EventType::Put;
+    event.kv.filter(|_| is_put)
+}
+
+impl Events {
+    fn new(service: &Service, watchers: impl IntoIterator<Item = WatchCreateRequest>) -> Result<Events, Refusal> {
+        let mut requests = Vec::new();
+        for watcher in watchers {
+            let bytes = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watcher)) }.encode_to_vec();
+            requests.push(Ok(Incoming { _room: service.limits.request(bytes.len())?, bytes: bytes.into() }));
+        }
+        let input = stream::iter(requests).boxed();
+        let stream = WatchStream::new(&service.namespace, input, service.counters.watchers.clone());
+        Ok(Events { stream, unread: VecDeque::new() })
+    }
+
+    /// `None` if a watcher has ended, because its revision was compacted or its rights were taken away.
+    async fn next(&mut self, service: &Service, call: &Call) -> Result<Option<Event>, Refusal> {
+        let rights = |at: &Snapshot| service.rights(call, call.method.needs(), at);
+        while self.unread.is_empty() {
+            let (response, ..) = self.stream.next(&service.namespace, &service.limits, &rights).await?;
+            if response.canceled {
+                return Ok(None);
+            }
+            self.unread.extend(response.events);
+        }
+        Ok(self.unread.pop_front())
+    }
+}
