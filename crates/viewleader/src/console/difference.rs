@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use std::collections::HashMap;
 
 /// Lists, and the field that tells their items apart.
-const LISTS: &[(&str, &str)] = &[("nodes", "id"), ("history", "first"), ("traffic", "second")];
+const LISTS: &[(&str, &str)] = &[("nodes", "id"), ("history", "first"), ("traffic", "second"), ("tenants", "name")];
 
 pub(super) fn difference(before: &Overview, now: &Overview) -> Overview {
     let (mut news, mut gone) = (Map::new(), Map::new());
@@ -35,10 +35,8 @@ pub(super) fn difference(before: &Overview, now: &Overview) -> Overview {
 
 /// Items that are new or different, and the keys of those that are gone.
 fn changes(before: &[Value], now: &[Value], key: &str) -> (Vec<Value>, Vec<Value>) {
-    // The keys are numbers.
-    let number = |item: &Value| item[key].as_u64().unwrap_or_default();
-    let mut known: HashMap<u64, &Value> = before.iter().map(|item| (number(item), item)).collect();
-    let changed = now.iter().filter(|item| known.remove(&number(item)) != Some(*item)).cloned().collect();
+    let mut known: HashMap<&Value, &Value> = before.iter().map(|item| (&item[key], item)).collect();
+    let changed = now.iter().filter(|item| known.remove(&item[key]) != Some(*item)).cloned().collect();
     let missing = known.into_values().map(|item| item[key].clone()).collect();
     (changed, missing)
 }

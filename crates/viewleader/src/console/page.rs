@@ -22,6 +22,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("ring.js", SCRIPT, include_str!("page/ring.js")),
     ("rows.js", SCRIPT, include_str!("page/rows.js")),
     ("sha1.js", SCRIPT, include_str!("page/sha1.js")),
+    ("tenants.js", SCRIPT, include_str!("page/tenants.js")),
 ];
 
 /// The page itself. It may connect to the viewleaders at these addresses.

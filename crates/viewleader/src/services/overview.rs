@@ -13,7 +13,7 @@ use crate::raft::LockTable;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-use types::health::{Program, Task, busiest_namespaces};
+use types::health::{Program, Task};
 use types::limits::MESSAGE_BYTES_MAX;
 use types::{Duty, LeaseId, PartitionId};
 use viewcore::coordination::Lock;
@@ -29,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// The most locks that are shown, and clients that wait for one of them.
 const LOCKS_MAX: usize = 20;
 const WAITING_MAX: usize = 5;
-/// The most namespaces that are shown.
+/// The most namespaces that are named for a front.
 const NAMESPACES_MAX: usize = 50;
 /// The most partitions whose problem is explained.
 const STUCK_MAX: usize = 5;
@@ -72,7 +72,7 @@ impl LeadersService {
             "alarms": alarms,
             "notices": notices,
             "fronts": programs.iter().filter(|program| program.kind == Program::FRONT).map(front).collect::<Vec<_>>(),
-            "namespaces": namespaces(&tasks),
+            "tenants": tenants(&tasks),
             "backups": tasks.iter().filter(|task| task.kind == Task::BACKUP).map(|task| backup(task, now_ms)).collect::<Vec<_>>(),
             "stuck": self.stuck(&state, memory),
             "history": self.history_json(),
@@ -190,12 +190,9 @@ fn front(front: &Program) -> Value {
     json!({ "address": front.address, "namespaces": names, "count": front.tasks.len(), "usage": front.usage() })
 }
 
-/// The busiest first. Full ones are shown, too, however idle they are.
-fn namespaces(tasks: &[Task]) -> Value {
-    let all = busiest_namespaces(tasks);
-    let full = all.iter().skip(NAMESPACES_MAX).filter(|(_, usage)| usage.used_bytes >= usage.quota_bytes);
-    let shown = all.iter().take(NAMESPACES_MAX).chain(full.take(NAMESPACES_MAX));
-    json!({ "count": all.len(), "shown": shown.map(|(name, usage)| json!({ "name": name, "usage": usage })).collect::<Vec<_>>() })
+/// All of them, because the page filters and sorts. After the first message it gets only those that have changed.
+fn tenants(tasks: &[Task]) -> Vec<Value> {
+    tasks.iter().filter_map(|task| Some(json!({ "name": task.name, "usage": task.usage? }))).collect()
 }
 
 /// `current_at` can lie before the beginning of the console's clock.

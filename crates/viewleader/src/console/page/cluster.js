@@ -5,7 +5,7 @@ import { nodeName } from "./format.js";
 export const LANES_MAX = 8;       // lanes of the ring, and colours
 const SECONDS_MAX = 60;
 
-export const cluster = { nodes: [], partitions: [], history: [], traffic: [], viewleaders: [] };
+export const cluster = { nodes: [], partitions: [], history: [], traffic: [], tenants: [], viewleaders: [] };
 
 /** Items with the same key are replaced, new ones added, and those whose keys are in `gone` dropped. */
 function merge(known, news, key, gone = []) {
@@ -14,12 +14,13 @@ function merge(known, news, key, gone = []) {
 }
 
 /** Takes in a message. Returns the partitions that got another primary, each with the former one. */
-export function learn({ all, nodes = [], history = [], traffic = [], gone = {}, partitions, ...rest }) {
+export function learn({ all, nodes = [], history = [], traffic = [], tenants = [], gone = {}, partitions, ...rest }) {
   const moved = new Map(), before = cluster.partitions;
-  if (all) Object.assign(cluster, { nodes: [], history: [], traffic: [] });
+  if (all) Object.assign(cluster, { nodes: [], history: [], traffic: [], tenants: [] });
   cluster.nodes = merge(cluster.nodes, nodes, "id", gone.nodes).sort((a, b) => a.id - b.id);
   cluster.history = merge(cluster.history, history, "first", gone.history).sort((a, b) => b.first - a.first);
   cluster.traffic = merge(cluster.traffic, traffic, "second").sort((a, b) => a.second - b.second).slice(-SECONDS_MAX);
+  cluster.tenants = merge(cluster.tenants, tenants, "name", gone.tenants);
   if (Array.isArray(partitions)) cluster.partitions = partitions;
   for (const id in partitions) {
     const was = before[id]?.[0];

@@ -22,3 +22,5 @@ export function span(ms) {
   return s < 60 ? `${s} s` : s < 3600 ? `${Math.floor(s / 60)} min${s % 60 && s < 600 ? ` ${s % 60} s` : ""}`
     : s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} days`;
 }
+
+export const perSecond = perMinute => perMinute < 600 ? (perMinute / 60).toFixed(1) : number(Math.round(perMinute / 60));

@@ -1,6 +1,6 @@
 // Everything below and beside the ring that is a plain list.
 
-import { counted, latency, list, number, size, span } from "./format.js";
+import { counted, latency, list, number, perSecond, span } from "./format.js";
 import { $, put, rows } from "./rows.js";
 
 const SECONDS = 60;
@@ -31,7 +31,6 @@ export function showAlarms({ alarms = [], notices = [] }) {
 
 const NAMESPACES_MAX = 6;
 
-const perSecond = perMinute => perMinute < 600 ? (perMinute / 60).toFixed(1) : number(Math.round(perMinute / 60));
 const calls = ({ usage }) => usage ? usage.reads_per_minute + usage.writes_per_minute : 0;
 
 export function showFronts({ fronts = [] }) {
@@ -41,20 +40,6 @@ export function showFronts({ fronts = [] }) {
     const { address, namespaces, count = namespaces.length, usage } = front;
     return { address, connections: number(usage?.connections), calls: perSecond(calls(front)),
       namespaces: count > NAMESPACES_MAX ? `${number(count)}, ${number(usage?.loaded)} in memory` : namespaces.join(", ") };
-  });
-}
-
-export function showNamespaces({ namespaces: { count, shown } = { count: 0, shown: [] } }) {
-  $("namespaces").hidden = !count;
-  put($("namespaces-sum"), `the busiest first${count > shown.length ? `; ${number(count - shown.length)} more: dhtctl top` : ""}`);
-  rows("namespace-rows", shown, namespace => namespace.name, ({ name, usage }, row) => {
-    const trouble = !usage.quota_bytes ? "not loaded" : usage.used_bytes >= usage.quota_bytes ? "full"
-      : usage.limited_per_minute ? "at its limit" : usage.used_bytes >= 0.8 * usage.quota_bytes ? "nearly full" : "";
-    row.className = trouble ? "held" : "";
-    return { name, state: trouble || (usage.connections ? counted(usage.connections, "connection") : calls({ usage }) ? "in use" : "idle"),
-      size: size(usage.used_bytes), quota: size(usage.quota_bytes), reads: perSecond(usage.reads_per_minute),
-      writes: perSecond(usage.writes_per_minute), bytes: size(usage.bytes_per_second), watchers: number(usage.watchers),
-      p99: latency(usage.p99_us) };
   });
 }
 

@@ -4,11 +4,12 @@ import { cluster, learn } from "./cluster.js";
 import { connect, learnOrigins } from "./connection.js";
 import { span } from "./format.js";
 import { browseKeys } from "./keys.js";
-import { showAlarms, showBackups, showFronts, showHistory, showLocks, showNamespaces, showTraffic, showViewleaders } from "./lists.js";
+import { showAlarms, showBackups, showFronts, showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
 import { $, put } from "./rows.js";
 import { sha1 } from "./sha1.js";
+import { browseTenants, showTenants } from "./tenants.js";
 
 const SILENT_MS = 3000;
 const SIGNS = {                   // three shapes, not only three colours
@@ -45,7 +46,7 @@ function render() {
   showAlarms(cluster);
   showNodes(cluster);
   showFronts(cluster);
-  showNamespaces(cluster);
+  showTenants(cluster);
   showBackups(cluster);
   showViewleaders(cluster);
   showTraffic(cluster);
@@ -80,6 +81,7 @@ connect(message => {
 });
 setInterval(show, 1000);
 browseKeys();
+browseTenants(show);
 
 $("key").addEventListener("input", () => {
   const key = $("key").value, tag = cluster.hash_tags && key.match(/^[^{]*\{([^}]+)\}/);

@@ -1,0 +1,81 @@
+// The etcd namespaces: those in trouble first, unless the reader filters or sorts them.
+
+import { counted, latency, number, perSecond, size } from "./format.js";
+import { $, put, rows } from "./rows.js";
+
+const ROWS_MAX = 200;
+const TROUBLES = ["full", "throttled", "nearly full", "not loaded"];      // the worst first
+
+const calls = usage => usage.reads_per_minute + usage.writes_per_minute;
+const largest = field => (a, b) => b.usage[field] - a.usage[field];
+const rank = tenant => tenant.trouble ? TROUBLES.indexOf(tenant.trouble) : TROUBLES.length;
+const byName = (a, b) => a.name.localeCompare(b.name, "en", { numeric: true });
+
+const ORDERS = {
+  name: byName,
+  state: (a, b) => rank(a) - rank(b) || calls(b.usage) - calls(a.usage),
+  size: largest("used_bytes"),
+  quota: largest("quota_bytes"),
+  reads: largest("reads_per_minute"),
+  writes: largest("writes_per_minute"),
+  bytes: largest("bytes_per_second"),
+  watchers: largest("watchers"),
+  p99: largest("p99_us"),
+};
+
+let order = "state";
+
+function troubleOf(usage) {
+  if (!usage.quota_bytes) return "not loaded";
+  if (usage.used_bytes >= usage.quota_bytes) return "full";
+  if (usage.limited_per_minute) return "throttled";
+  return usage.used_bytes >= 0.8 * usage.quota_bytes ? "nearly full" : "";
+}
+
+function activity(usage) {
+  if (usage.connections) return counted(usage.connections, "connection");
+  return calls(usage) ? "in use" : "idle";
+}
+
+function summary(all, matching) {
+  const troubles = TROUBLES.map(trouble => [all.filter(tenant => tenant.trouble === trouble).length, trouble]);
+  const parts = [number(all.length), ...troubles.filter(([count]) => count).map(([count, trouble]) => `${number(count)} ${trouble}`)];
+  if (matching.length < all.length) parts.push(`${number(matching.length)} found`);
+  if (matching.length > ROWS_MAX) parts.push(`the first ${ROWS_MAX} are listed`);
+  return parts.join(" · ");
+}
+
+export function showTenants({ tenants }) {
+  $("namespaces").hidden = !tenants.length;
+  const filter = $("tenant").value.trim().toLowerCase();
+  const all = tenants.map(tenant => ({ ...tenant, trouble: troubleOf(tenant.usage) }));
+  const matching = all.filter(({ name, trouble }) => name.toLowerCase().includes(filter) || trouble.includes(filter));
+  matching.sort((a, b) => ORDERS[order](a, b) || byName(a, b));
+  put($("namespaces-sum"), summary(all, matching));
+  rows("namespace-rows", matching.slice(0, ROWS_MAX), tenant => tenant.name, ({ name, usage, trouble }, row) => {
+    row.className = trouble ? "held" : "";
+    return {
+      name, state: trouble || activity(usage), size: size(usage.used_bytes), quota: size(usage.quota_bytes),
+      reads: perSecond(usage.reads_per_minute), writes: perSecond(usage.writes_per_minute), bytes: size(usage.bytes_per_second),
+      watchers: number(usage.watchers), p99: latency(usage.p99_us),
+    };
+  });
+}
+
+/** `show` draws the page again. */
+export function browseTenants(show) {
+  const update = () => {
+    $("tenant-list").scrollTop = 0;
+    show();
+  };
+  $("tenant").addEventListener("input", update);
+  const buttons = $("namespaces").querySelectorAll("th button");
+  for (const button of buttons) {
+    button.addEventListener("click", () => {
+      order = button.value;
+      for (const other of buttons) other.parentElement.removeAttribute("aria-sort");
+      button.parentElement.setAttribute("aria-sort", order === "name" ? "ascending" : "descending");
+      update();
+    });
+  }
+}
