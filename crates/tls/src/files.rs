@@ -32,8 +32,14 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> String {
     format!("can't use {}: {why}", path.display())
 }
 
+/// Editors on Windows begin a file with a byte order mark. In files that were joined, each part has one.
+fn read_pem(path: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(path).map_err(|error| unusable(path, error))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+}
+
 fn read_chain(path: &Path) -> Result<Chain, String> {
-    let chain = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Chain, _>>);
+    let chain: Result<Chain, _> = CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect();
     let chain = chain.map_err(|error| unusable(path, error))?;
     if chain.is_empty() { Err(unusable(path, "it has no certificate in PEM format")) } else { Ok(chain) }
 }
@@ -41,7 +47,7 @@ fn read_chain(path: &Path) -> Result<Chain, String> {
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let advice =
         |error| unusable(path, format!("{error}; it must have a private key in PEM format, without a passphrase"));
-    PrivateKeyDer::from_pem_file(path).map_err(advice)
+    PrivateKeyDer::from_pem_slice(read_pem(path)?.as_bytes()).map_err(advice)
 }
 
 fn read_roots(path: &Path) -> Result<Arc<RootCertStore>, String> {

@@ -7,6 +7,7 @@
 
 use crate::network::bounded_stream::BoundedStream;
 use crate::network::places::{Places, open_connections};
+use crate::network::plain_refusal;
 use crate::observation::audit::AuditLog;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -17,7 +18,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tls::{Credentials, Protocol};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
@@ -27,10 +28,6 @@ pub use crate::network::places::ConnectionHandle;
 
 /// The first byte of each TLS handshake. No request without encryption begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-const ENCRYPTED_PORT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
-    this port is encrypted: write https:// instead of http://\n";
-
-const ENCRYPTED_REDIS_PORT: &[u8] = b"-ERR this port is encrypted; connect with TLS, for example rediss://\r\n";
 
 /// Hundreds of nodes and thousands of clients need one or two connections each.
 const GRPC: Limits = Limits {
@@ -191,35 +188,11 @@ async fn open(
         Some(TLS_HANDSHAKE) => credentials.accept(stream, protocol).await,
         Some(_) if credentials.accepts_plain() => Ok(credentials.plain(stream)),
         Some(_) => {
-            let answer = match protocol {
-                Protocol::Http1 => ENCRYPTED_PORT.to_vec(),
-                Protocol::Http2 => encrypted_grpc_port(),
-                Protocol::Redis => ENCRYPTED_REDIS_PORT.to_vec(),
-            };
-            // The answer gets lost if the request was not read before the connection is closed.
-            let _length = stream.read(&mut [0; 4096]).await?;
-            stream.write_all(&answer).await?;
-            stream.shutdown().await?;
+            plain_refusal::refuse(&mut stream, protocol).await?;
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "the client does not encrypt"))
         }
         None => Err(io::ErrorKind::UnexpectedEof.into()),
     }
-}
-
-/// What a gRPC client without encryption hears: a frame with settings, which comes first on every connection, and one that
-/// ends the connection with the reason.
-fn encrypted_grpc_port() -> Vec<u8> {
-    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    const GOAWAY: u8 = 7;
-    const INADEQUATE_SECURITY: u32 = 0xc;
-    let why = b"this port is encrypted; give your token, or a certificate with --identity-dir";
-    let length = (8 + why.len()) as u8;
-    let mut answer = SETTINGS.to_vec();
-    answer.extend([0, 0, length, GOAWAY, 0, 0, 0, 0, 0]);
-    answer.extend(0_u32.to_be_bytes());
-    answer.extend(INADEQUATE_SECURITY.to_be_bytes());
-    answer.extend(why);
-    answer
 }
 
 impl AsyncRead for Connection {
@@ -285,6 +258,7 @@ mod tests {
     use super::*;
     use futures::{FutureExt, StreamExt};
     use tls::{Authority, Identity, now_s};
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpStream;
     use types::{ClusterId, NodeId};
 

@@ -10,4 +10,5 @@ pub(crate) mod examiner;
 mod http_server;
 pub mod listen;
 mod places;
+mod plain_refusal;
 pub mod relay;

@@ -61,6 +61,17 @@ async fn only_the_trusted_authority_names_clients() {
     assert_eq!((connect(&server, &ann).await, connect(&server, &eve).await), (None, Some(Some("eve".to_owned()))));
 }
 
+#[tokio::test]
+async fn files_may_begin_with_a_byte_order_mark() {
+    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let [server, ann] = ["server", "ann"].map(|name| authority.issue(directory.path(), name, &authority));
+    for file in std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()) {
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    }
+    assert_eq!(connect(&FileAcceptor::new(server).unwrap(), &ann).await, Some(Some("ann".to_owned())));
+}
+
 #[test]
 fn an_error_names_the_file() {
     let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());

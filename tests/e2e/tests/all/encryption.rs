@@ -293,3 +293,13 @@ async fn join_and_revoke(playground: &Playground) -> Result<()> {
     joined.wait()?;
     outcome
 }
+
+/// Guards against a refusal that overtakes the call, so that the port looks dead.
+#[test]
+fn an_encrypted_port_is_always_named_as_such() -> Result<()> {
+    let playground = Playground::start(&["--secure", "--leaders", "1", "--storage", "1"], &[("DHT_REPLICATION", "1")])?;
+    for _ in 0..40 {
+        e2e::dhtctl_commands::run_refused(&playground.leaders()?, "status", DENIED, &["encrypted"])?;
+    }
+    Ok(())
+}

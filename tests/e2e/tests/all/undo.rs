@@ -96,6 +96,8 @@ fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
     for words in ["the point is", "bring back 1 key: u/deleted", "change 1 key: u/changed", "keep 1 key", "add --yes"] {
         ensure!(plan.contains(words), "{words:?} is missing in: {plan}");
     }
+    let rehearsed = json(&leaders, &format!("{line} --dry-run --yes"))?;
+    ensure!(rehearsed["restored"] == 2 && rehearsed["kept"] == 1 && rehearsed["dry_run"] == true, "{rehearsed}");
     ensure!(versions()? == before, "it has not waited for the answer");
 
     change(&leaders, &[&format!("{line} --yes")])?;
@@ -130,7 +132,9 @@ fn a_new_cluster_gets_any_point_although_followers_were_killed() -> Result<()> {
 
     for (at, expected) in [(format!("--at {first}"), "k/a=top-secret k/b=1"), (String::new(), "k/b=2")] {
         let (_new, new_leaders, _) = cluster()?;
-        change(&new_leaders, &[&format!("restore {target} {at}")])?;
+        let rehearsed = json(&new_leaders, &format!("restore {target} {at} --dry-run"))?;
+        ensure!(contents(&new_leaders, "k/")?.is_empty());
+        ensure!(json(&new_leaders, &format!("restore {target} {at}"))?["restored"] == rehearsed["restored"]);
         ensure!(contents(&new_leaders, "k/")? == expected);
         ensure!(json(&new_leaders, "getr k/b")?["version"].as_u64() > version);
     }

@@ -4,6 +4,7 @@ mod bad_input;
 mod budgets;
 mod etcdctl;
 mod in_status;
+mod locks;
 mod namespaces;
 mod outages;
 mod random_requests;

@@ -239,7 +239,7 @@ async fn limits_and_json_are_those_of_etcd() -> Result<()> {
     Ok(())
 }
 
-fn without_ids(value: Value) -> Value {
+pub(super) fn without_ids(value: Value) -> Value {
     let Value::Object(fields) = value else { return value };
     let fields =
         fields.into_iter().filter(|(name, _)| !["cluster_id", "member_id", "raft_term"].contains(&name.as_str()));

@@ -2,6 +2,8 @@
 
 use super::support::*;
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use e2e::browser::Browser;
 use e2e::dhtctl_commands::exit_code::{DENIED, NOT_FOUND, USAGE};
 use e2e::dhtctl_commands::{command, json, run, run_refused};
@@ -233,6 +235,36 @@ async fn only_operators_read_the_authority_and_a_backup_has_it() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn printed_credentials_work() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let (leaders, ports, files) = (playground.leaders()?, ports(&playground)?, playground.directory());
+    run(&leaders, "namespace create shop", 0)?;
+    let printed = run(&leaders, "namespace credentials shop - --valid 6m", 0)?;
+    ensure!(String::from_utf8(printed.stderr)?.contains("they expire in 6m, at 20"));
+    let printed: Value = serde_json::from_slice(&printed.stdout)?;
+    let secret: Value = serde_json::from_slice(&run(&leaders, "namespace credentials shop --secret db", 0)?.stdout)?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().as_bytes().to_vec();
+    for contents in [
+        ["cacert_pem", "cert_pem", "key_pem"].map(|field| text(&printed[field])),
+        ["ca.crt", "tls.crt", "tls.key"]
+            .map(|key| BASE64_STANDARD.decode(text(&secret["data"][key])).unwrap_or_default()),
+    ] {
+        for (name, content) in ["ca.pem", "client.pem", "client.key"].into_iter().zip(contents) {
+            std::fs::write(files.join(name), content)?;
+        }
+        eventually("they work", async || is_let_in(&ports[0], files).await).await?;
+    }
+    run_refused(&leaders, "namespace credentials shop --secret My_Secret", USAGE, &["lower-case"])?;
+    run_refused(&leaders, "namespace credentials shop dir --secret db", USAGE, &["leave the directory out"])?;
+    let nowhere = std::fs::File::options().write(true).open("/dev/full")?;
+    ensure!(!command(&leaders, "namespace credentials shop -").stdout(nowhere).output()?.status.success());
+    let shown: Value = serde_json::from_slice(&run(&leaders, "namespace show shop --json", 0)?.stdout)?;
+    ensure!(shown["credentials"] == 2, "credentials that nobody has got are valid: {shown}");
+    run(&leaders, "namespace delete shop --yes", 0)?;
+    run_refused(&leaders, "namespace show shop", NOT_FOUND, &["shop"])
+}
+
 /// Returns a watch that must stay open.
 async fn busy_shop_and_full_bank(playground: &Playground) -> Result<Watch> {
     let ports = ports(playground)?;
@@ -241,7 +273,7 @@ async fn busy_shop_and_full_bank(playground: &Playground) -> Result<Watch> {
     bank.put("a", vec![0; 2000]).await?;
     let watch = shop.watch(watch_all_from(0)).await?;
     tokio::spawn(async move {
-        while shop.put("a", "1").await.is_ok() {
+        while shop.put("a", "1").await.is_ok() && bank.put("b", "1").await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
@@ -262,7 +294,11 @@ async fn operators_see_all_tenants_and_a_tenant_sees_itself() -> Result<()> {
     };
     eventually("top has the busiest first", async || json(&leaders, "top").is_ok_and(is_shown)).await?;
     let page = String::from_utf8(run(&leaders, "top", 0)?.stdout)?;
-    ensure!(page.lines().any(|line| line.starts_with("bank") && line.contains("1.0 KiB")), "{page}");
+    ensure!(page.lines().any(|line| line.starts_with("bank") && line.contains(" full ")), "{page}");
+    let is_counted =
+        |top: Value| top["namespaces"][0]["name"] == "bank" && top["namespaces"][0]["writes_per_minute"] == 0;
+    eventually("refused writes don't count", async || json(&leaders, "top --filter full").is_ok_and(is_counted))
+        .await?;
 
     let front = playground.of(Role::Etcd)?.remove(1);
     let all = front.metrics.context("no port for metrics")?;
@@ -285,7 +321,13 @@ async fn the_console_lists_namespaces_and_shows_names_as_text() -> Result<()> {
     tokio::spawn(async move { reporter.keep_reporting(|| (vec![task.clone()], Vec::new())).await });
     browser.open(&format!("http://{}/", playground.of(Role::Viewleader)?[0].http))?;
     browser.await_text("#namespace-rows", |text| {
-        text.starts_with("shop") && text.contains("full") && text.contains("<b>x</b>")
+        text.starts_with("bank") && text.contains("full") && text.contains("shop") && text.contains("<b>x</b>")
     })?;
+    browser.evaluate("document.querySelector('#namespaces [value=writes]').click()")?;
+    browser.await_text("#namespace-rows", |text| text.starts_with("shop"))?;
+    browser.evaluate(
+        "Object.assign(document.getElementById('tenant'), { value: 'AN' }).dispatchEvent(new Event('input'))",
+    )?;
+    browser.await_text("#namespace-rows", |text| text.starts_with("bank") && !text.contains("shop"))?;
     browser.await_text("#front-rows", |text| text.contains("<i>y</i>")).map(drop)
 }

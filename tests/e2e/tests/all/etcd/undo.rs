@@ -54,6 +54,8 @@ async fn a_namespace_is_opened_at_an_earlier_time_and_rewound_under_its_clients(
     run(&leaders, &format!("{line} --as bank --yes"), NOT_FOUND)?;
     run(&leaders, &format!("restore {target} --namespace ghost --yes"), NOT_FOUND)?;
     ensure!(String::from_utf8(run(&leaders, &line, USAGE)?.stderr)?.contains("delete 1 key: new"));
+    ensure!(String::from_utf8(run(&leaders, &format!("{line} --dry-run"), 0)?.stdout)?.contains("delete 1 key: new"));
+    ensure!(contents(&fronts[0]).await? == "changed=2 leased= new=2");
 
     run(&leaders, &format!("{line} --yes"), 0)?;
     for front in &fronts {
@@ -122,12 +124,23 @@ async fn a_snapshot_is_read_back_unless_it_is_damaged() -> Result<()> {
     let file: Vec<u8> = pieces.map_ok(|piece| piece.blob.to_vec()).try_concat().await?;
     let (line, mut flipped) = (format!("namespace copy copy --from {}", path.display()), file.clone());
     flipped[file.len() / 2] ^= 1;
-    for damaged in [&flipped[..], &file[..file.len() - 32], &file[..file.len() / 2 + 1], b"", b"text\n"] {
+    let (without_hash, half, skipping) = (&file[..file.len() - 32], &file[..file.len() / 2 + 1], "--skip-hash-check");
+    for (damaged, flag, cause) in [
+        (&flipped[..], "", "hash is wrong"),
+        (without_hash, "", skipping),
+        (half, "", "cut off"),
+        (half, skipping, "beyond its end"),
+        (b"", "", "no snapshot"),
+        (b"text\n", skipping, "no snapshot"),
+        (b"PK\x03\x04 and so on", "", "unzip"),
+    ] {
         std::fs::write(&path, damaged)?;
-        run_refused(&leaders, &line, USAGE, &["saved.db"])?;
+        run_refused(&leaders, &format!("{line} {flag}"), USAGE, &["saved.db", cause])?;
     }
     ensure!(json(&leaders, "namespace list")?["namespaces"].as_array().map(Vec::len) == Some(1));
-    std::fs::write(&path, file)?;
+    std::fs::write(&path, without_hash)?;
+    ensure!(json(&leaders, &format!("namespace copy bare --from {} {skipping}", path.display()))?["keys"] == 3_002);
+    std::fs::write(&path, &file)?;
     run(&leaders, &line, 0)?;
     ensure_same(&front, &Etcd::of_tenant(&ports(&playground)?[1], &issue(&playground, "copy", "")?.1).await?, compacted)
         .await
