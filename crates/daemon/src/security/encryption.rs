@@ -13,6 +13,7 @@ use crate::process::data_directory::{DataDirectory, check_format, read_small};
 use crate::process::environment::{Environment, HostIdentity};
 use crate::security::identity_directory::{Holder, IdentityDirectory};
 use bytes::Bytes;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tls::{Credentials, CredentialsFile, JoinToken, PrivateKey, now_s};
@@ -145,10 +146,15 @@ fn token(host: &HostIdentity) -> Result<Option<JoinToken>, Error> {
     text.parse().map(Some).map_err(|error| unusable(&path, &error))
 }
 
-/// Keeps the certificate of this host valid, for servers that are started here later. Ends at once if there is none.
+/// Keeps the certificate of this host valid, for servers that are started here later. Ends at once if there is none, or if its
+/// file system is read-only, as that of a secret in Kubernetes.
 pub async fn keep_host_valid(environment: Environment, viewleaders: Vec<String>) {
     let Some(directory) = IdentityDirectory::new(environment.host_identity.directory.clone()) else { return };
     let Ok(Some(file)) = directory.read(Holder::Host) else { return };
+    if statvfs(directory.path()).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY)) {
+        tracing::info!(directory = %directory.path().display(), "it is read-only, so this host's certificate is not renewed");
+        return;
+    }
     let connector = Connector::new(environment.local_address, Credentials::default());
     if let Err(error) = connector.credentials.install_file(&file) {
         tracing::warn!(%error, directory = %directory.path().display(), "can't use the certificate of this host");

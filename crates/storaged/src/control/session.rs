@@ -21,6 +21,7 @@ use crate::mail::reports::Reports;
 use crate::mail::standing::StandingWriter;
 use crate::store::disk_space::{DiskSpace, Room};
 use daemon::health::Health;
+use daemon::logging::is_starting;
 use replcore::{Event, VersionOffset};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -122,6 +123,7 @@ impl Session {
     pub(crate) async fn run(mut self) {
         // Since a viewleader last accepted the node.
         let mut failed_attempts = 0;
+        let mut has_warned = false;
         while !self.events.is_closed() {
             self.viewleaders.forget_silence(|address| self.routes.relay_to(address).is_some());
             let address = self.viewleaders.next();
@@ -140,8 +142,13 @@ impl Session {
                 SessionEnd::ForGood => return,
                 SessionEnd::Broken(why) if failed_attempts == 0 => {
                     tracing::warn!(address, why, "the session with the viewleader ended; the node goes on serving");
+                    has_warned = false;
                 }
-                SessionEnd::Broken(why) if failed_before == count => {
+                SessionEnd::Broken(why) if failed_before == count && is_starting() => {
+                    tracing::info!(address, why, "waiting for the viewleaders");
+                }
+                SessionEnd::Broken(why) if failed_before >= count && !has_warned && !is_starting() => {
+                    has_warned = true;
                     tracing::warn!(address, why, "no viewleader accepts this node; it keeps trying");
                 }
                 SessionEnd::Broken(why) => tracing::debug!(address, why, "no session with this viewleader"),

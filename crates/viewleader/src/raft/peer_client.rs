@@ -198,7 +198,10 @@ impl PeerClient {
                 content.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
             }
             Err(error) => {
-                if answered_before {
+                if daemon::logging::is_starting() {
+                    // It may be starting, too. If it stays silent, the warning comes later.
+                    self.answers = true;
+                } else if answered_before {
                     tracing::warn!(member = self.target, ?method, %error, "a viewleader does not answer");
                 }
                 Err(match error {
