@@ -57,7 +57,8 @@ for suite in "${suites[@]}"; do
         upgrade) # from the last release and back to it, under load
             run cargo build --release --locked -p dhtctl
             run tests/upgrade/run.py 38026a86
-            run tests/upgrade/fronts.py 38026a86 ;;
+            run tests/upgrade/fronts.py 38026a86
+            run tests/upgrade/early.py 38026a86 ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;

@@ -1,11 +1,20 @@
 # The image that you have built and pushed: see ../container/README.md.
-image: ringleader
+# Either one string, or a map: { repository: REGISTRY/ringleader, tag: VERSION }. The tag's default is the chart's version.
+# Default: ringleader
+# image: REGISTRY/ringleader:VERSION
+imagePullPolicy: ""
+# The names of your secrets.
+imagePullSecrets: []
 
 # The viewleaders create the cluster. Set it to false once the cluster serves.
 founding: true
 
-# The files of `dhtctl cert init --valid 3650d`. Without them, you create the secrets yourself: see ../kubernetes/README.md.
+# The cluster's authority and first certificates. With neither of the two ways, you create the secrets yourself: see
+# ../kubernetes/README.md.
 identity:
+  # A job creates them, and Helm never sees a key.
+  generate: false
+  # Or give the files of `dhtctl cert init --valid 3650d`.
   # authority.json. It is only needed while founding.
   authority: ""
   # host.json. It admits a server whose volume is empty.
@@ -16,6 +25,33 @@ identity:
 # These count only while founding.
 partitions: 256
 replication: 3
+
+# Set it if the first address of your pods is one of IPv6.
+ipv6: false
+# For the service's full name in the fronts' certificate.
+clusterDomain: cluster.local
+
+# Of the servers, the fronts and the backup. None of them calls Kubernetes.
+serviceAccount:
+  create: false
+  # Empty: "ringleader" if it is created, and otherwise the namespace's default.
+  name: ""
+  annotations: {}
+
+# For all pods. `viewleaders`, `storage`, `fronts`, `backup` and `jobs` may have their own instead.
+nodeSelector: {}
+tolerations: []
+
+# For all pods but those of jobs. `viewleaders`, `storage`, `fronts` and `backup` may have more of their own.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+jobs:
+  # After an upgrade, a job replaces one server after the other. With false, Kubernetes does, but even while another one is down.
+  rollout: true
+  # Empty: `image`. The jobs need version 0.5 or later.
+  image: ""
 
 viewleaders:
   # 1, 3 or 5. Changing it later needs `dhtctl leaders`.

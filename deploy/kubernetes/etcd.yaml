@@ -35,6 +35,8 @@ spec:
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
     spec:
       automountServiceAccountToken: false
+      # Otherwise a service named dht would set DHT_… variables.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -70,6 +72,8 @@ spec:
             - --trusted-ca-file=/secret/clients-ca.pem
           env:
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            - { name: DHT_STATUS_ADDRESS, value: "$(POD_IP):2379" }
             - name: DHT_LEADERS
               value: viewleader-0.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-1.viewleader.$(POD_NAMESPACE).svc:39000,viewleader-2.viewleader.$(POD_NAMESPACE).svc:39000
           ports:

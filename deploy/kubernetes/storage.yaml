@@ -41,6 +41,8 @@ spec:
       annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "13800" }
     spec:
       automountServiceAccountToken: false
+      # Otherwise a service named dht would set DHT_… variables.
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -80,7 +82,7 @@ spec:
             # Only needed by a pod whose volume is empty.
             - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token } } }
             # For the whole process. The limit below leaves room for the program itself.
-            - { name: DHT_MEMORY, value: 1GiB }
+            - { name: DHT_MEMORY, value: "1GiB" }
           ports:
             - { name: grpc, containerPort: 38000 }
             - { name: http, containerPort: 13800 }

@@ -40,6 +40,8 @@ spec:
       annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "39080" }
     spec:
       automountServiceAccountToken: false
+      # Otherwise a service named dht would set DHT_… variables.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

@@ -11,7 +11,7 @@ say "systemd units: what they may do"
 # 0 is best, 10 is worst. What is left is access to the network.
 for unit in deploy/*.service; do systemd-analyze security --offline=true --threshold=15 "$unit" | tail -n 1; done
 
-say "Kubernetes: the chart, a real API server and a scheduler"
+say "Kubernetes: the manifests, a real API server and a scheduler"
 deploy/helm/manifests.sh --check
 tests/deploy/kubernetes.py
 
@@ -31,7 +31,9 @@ say "the Compose file and the Kubernetes manifests"
 if command -v docker-compose > /dev/null; then docker-compose --file deploy/container/compose.yaml config --quiet; fi
 tests/deploy/containers.py "$directory/dhtctl" compose
 tests/deploy/containers.py "$directory/dhtctl" kubernetes
-tests/deploy/containers.py "$directory/dhtctl" chart
+
+say "the chart, by the commands of its README"
+tests/deploy/chart.py "$directory/dhtctl"
 
 static=target/x86_64-unknown-linux-musl/release/dhtctl
 if [ -x "$static" ]; then

@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
-"""Runs the Compose file, the Kubernetes manifests and the chart without Docker and Kubernetes: see README.md.
+"""Runs the Compose file and the Kubernetes manifests without Docker and Kubernetes: see README.md.
 
 Each container is a process with its own network address and file system, and with the command, the variables and the volumes
 that the file gives it.
 
-    containers.py PROGRAM compose|kubernetes|chart
+    containers.py PROGRAM compose|kubernetes
 """
 
-import base64
 import json
 import os
 import re
@@ -80,7 +79,7 @@ class Machine:
         root = self.work / "roots" / str(self.roots)
         (root / "etc").mkdir(parents=True)
         (root / "etc/hosts").write_text("".join(f"{ip} {host}\n" for host, ip in self.hosts.items()))
-        script, mounts = [], {**mounts, "/dhtctl": self.program}
+        script, mounts = [], {"/dhtctl": self.program, **mounts}
         # Only needed if the program is not static.
         mounts |= {path: Path(path) for path in ["/usr", "/lib", "/lib64"]}
         for inside, outside in mounts.items():
@@ -296,61 +295,8 @@ def kubernetes(machine):
     print("a viewleader with an empty volume joins again")
 
 
-def chart(machine: Machine) -> None:
-    """The steps of deploy/helm/README.md. One front has the name of the service."""
-    cluster, front = Kubernetes(machine), "ringleader-etcd.store.svc"
-    cluster.add_hosts(["viewleaders.yaml", "storage.yaml"])
-    machine.add_host(front)
-    machine.add_host("ringleader-backup")
-    machine.add_host("operator")
-    home = machine.volume("home", fs_group=False)
-
-    def dhtctl(*command: str) -> tuple[int, str, str]:
-        variables = {"DHT_IDENTITY_DIR": "/home/id", "DHT_LEADERS": "viewleader-0.viewleader.store.svc:39000"}
-        return machine.ask("operator", command, variables, {"/home": home})
-
-    def install(*flags: str) -> None:
-        files = ",".join(f"identity.{name}={home}/id/{name}.json" for name in ("authority", "host", "user"))
-        rendered = run("helm", "template", "store", DEPLOY / "helm", "--set-file", files, *flags, capture_output=True).stdout
-        cluster.objects = {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(rendered) if item}
-        secrets = {name: item["data"] for (kind, name), item in cluster.objects.items() if kind == "Secret"}
-        cluster.secrets = {name: {file: base64.b64decode(text).decode() for file, text in data.items()} for name, data in secrets.items()}
-
-    def etcdctl(flags: str, *command: str) -> str:
-        hosts = machine.work / "hosts"
-        hosts.write_text(f"{machine.hosts[front]} {front}\n")
-        script = f'mount --bind {hosts} /etc/hosts; exec etcdctl --command-timeout 30s {flags.replace("/home/", f"{home}/")} "$@"'
-        inside = ["ip", "netns", "exec", f"c{len(machine.hosts)}", "unshare", "--mount", "bash", "-ec", script, "bash"]
-        return run(*inside, *command, stdout=subprocess.PIPE, text=True).stdout.strip()
-
-    dhtctl("cert", "init", "--valid", "3650d")
-    install()
-    pods = [*cluster.pods("viewleader"), *cluster.pods("storaged"), front]
-    for pod in pods:
-        cluster.start(pod)
-    machine.wait_ready(dhtctl, 3, 3)
-    end = time.monotonic() + READY_MAX_S
-    while front not in dhtctl("status")[1] or dhtctl("namespace", "create", "shop")[0] != 0:
-        if time.monotonic() > end:
-            machine.fail("no front serves")
-    flags = dhtctl("namespace", "credentials", "shop", "/home/shop", "--output", "raw")[1]
-    etcdctl(flags, "put", "a", "1")
-    install("--set", "founding=false,backup.target=prod,backup.claim=backups")
-    cluster.start("ringleader-backup")
-    for pod in pods:
-        machine.stop(pod)
-        cluster.start(pod)
-        machine.wait_ready(dhtctl, 3, 3)
-    if dhtctl("user", "add", "ann", "--allow", "read")[0] != 0 or etcdctl(flags, "get", "a", "--print-value-only") != "1":
-        machine.fail("the tenant has lost its key")
-    while not any(backup["age_ms"] is not None for backup in json.loads(dhtctl("status", "--output", "json")[1])["backups"]):
-        if machine.running["ringleader-backup"].poll() is not None or time.monotonic() > end + 5 * READY_MAX_S:
-            machine.fail("the backup is not current")
-    print("the chart works")
-
-
-def main():
-    program, kind = Path(sys.argv[1]).resolve(), sys.argv[2]
+def isolated_machine(program: Path) -> Machine:
+    """Runs this script again with a network and a file system of its own, and returns only there."""
     if os.environ.get("RINGLEADER_TEST_DIRECTORY") is None:
         if os.geteuid() != 0:
             sys.exit("run this as root: it creates namespaces")
@@ -359,9 +305,12 @@ def main():
             # All processes end with the first one of the namespace.
             unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
             environment = {**os.environ, "RINGLEADER_TEST_DIRECTORY": work}
-            sys.exit(subprocess.run([*unshare, sys.executable, __file__, program, kind], env=environment).returncode)
-    machine = Machine(program, Path(os.environ["RINGLEADER_TEST_DIRECTORY"]))
-    {"compose": compose, "kubernetes": kubernetes, "chart": chart}[kind](machine)
+            sys.exit(subprocess.run([*unshare, sys.executable, "-B", *sys.argv], env=environment).returncode)
+    return Machine(program, Path(os.environ["RINGLEADER_TEST_DIRECTORY"]))
+
+
+def main():
+    {"compose": compose, "kubernetes": kubernetes}[sys.argv[2]](isolated_machine(Path(sys.argv[1]).resolve()))
 
 
 if __name__ == "__main__":

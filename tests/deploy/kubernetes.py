@@ -18,13 +18,14 @@ def free_port():
 
 
 class ControlPlane:
-    def __init__(self, work, stack):
+    def __init__(self, work, stack, host="127.0.0.1", flags="--disable-admission-plugins ServiceAccount,TaintNodesByCondition"):
         self.work, self.stack = work, stack
         etcd, peer, port = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", free_port()
+        self.host, self.port = host, port
         subprocess.run(["openssl", "genrsa", "-out", work / "key"], check=True, capture_output=True)
         (work / "tokens").write_text("secret,admin,1,system:masters\n")
         config = {
-            "clusters": [{"name": "test", "cluster": {"server": f"https://127.0.0.1:{port}", "insecure-skip-tls-verify": True}}],
+            "clusters": [{"name": "test", "cluster": {"server": f"https://{host}:{port}", "insecure-skip-tls-verify": True}}],
             "users": [{"name": "admin", "user": {"token": "secret"}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin", "namespace": "store"}}],
             "current-context": "test",
@@ -32,13 +33,11 @@ class ControlPlane:
         (work / "config").write_text(json.dumps(config))
         self.start(f"etcd --listen-client-urls {etcd} --advertise-client-urls {etcd} --listen-peer-urls {peer}")
         self.start(
-            f"kube-apiserver --etcd-servers {etcd} --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --secure-port {port} "
+            f"kube-apiserver --etcd-servers {etcd} --bind-address {host} --advertise-address {host} --secure-port {port} "
             "--endpoint-reconciler-type none --cert-dir . --token-auth-file tokens --service-account-key-file key "
-            "--service-account-signing-key-file key --service-account-issuer test "
-            "--disable-admission-plugins ServiceAccount,TaintNodesByCondition"
+            f"--service-account-signing-key-file key --service-account-issuer test {flags}"
         )
         self.until(lambda: self.attempt("get --raw /readyz").returncode == 0)
-        self.start("kube-scheduler --kubeconfig config --secure-port 0 --leader-elect=false")
 
     def start(self, line):
         log = self.stack.enter_context((self.work / "log").open("a"))
@@ -82,34 +81,15 @@ class ControlPlane:
         return sorted((pod["metadata"]["name"].split("-")[0], pod["spec"]["nodeName"]) for pod in pods)
 
 
-def install_chart(cluster: ControlPlane) -> None:
-    """As in the chart's README. The API server warns of pods that are not restricted."""
-    cluster.kubectl("create namespace chart")
-    cluster.kubectl("label namespace chart pod-security.kubernetes.io/warn=restricted")
-    helm = ["helm", "--kubeconfig", str(cluster.work / "config"), "--namespace", "chart"]
-    backup = "backup.target=s3://bucket/prod,backup.envSecret=bucket,backup.keySecret=key"
-    steps = [
-        ("install", ["--set", "identity.authority=a,identity.host=h,identity.user=u"], True),
-        ("upgrade", ["--reuse-values", "--set", "founding=false,identity.authority=,image=ringleader:2", "--set", backup], False),
-    ]
-    for verb, flags, has_authority in steps:
-        done = subprocess.run([*helm, verb, "store", str(MANIFESTS.with_name("helm")), *flags], text=True, capture_output=True, check=False)
-        assert done.returncode == 0, done.stderr
-        assert "PodSecurity" not in done.stderr, done.stderr
-        assert ("ringleader-authority" in cluster.kubectl("get secrets --namespace chart")) == has_authority
-    assert cluster.kubectl("get statefulsets,deployments --namespace chart --output wide").count("ringleader:2") == 4
-    print("the chart is installed and upgraded")
-
-
 def main():
     with tempfile.TemporaryDirectory() as work, ExitStack() as stack:
         cluster = ControlPlane(Path(work), stack)
+        cluster.start("kube-scheduler --kubeconfig config --secure-port 0 --leader-elect=false")
         cluster.kubectl("create namespace store")
         cluster.kubectl("label namespace store pod-security.kubernetes.io/enforce=restricted")
         for name in ("first-start", "viewleaders", "storage", "later-starts"):
             print(cluster.kubectl(f"apply --validate=strict -f {MANIFESTS}/{name}.yaml"), end="")
         print(cluster.kubectl(f"apply --validate=strict --dry-run=server -f {MANIFESTS}/etcd.yaml"), end="")
-        install_chart(cluster)
         machines = ["a", "b"]
         for machine in machines:
             cluster.add_machine(machine)

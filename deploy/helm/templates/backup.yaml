@@ -1,3 +1,5 @@
+{{- $own := .Values.backup }}
+{{- $userSecret := include "ringleader.userSecret" . }}
 {{- with .Values.backup }}{{ if .target }}
 {{- if eq (hasPrefix "s3://" .target) (not (empty .claim)) }}
 {{- fail "backup.target must be s3://BUCKET/PREFIX, or a directory on the volume of backup.claim" }}
@@ -17,7 +19,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: backup }
     spec:
-      automountServiceAccountToken: false
+      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -26,13 +28,13 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: backup
-          image: {{ $.Values.image | quote }}
+          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
           args:
             - backup
             - --follow
             - {{ ternary .target (printf "/volume/%s" .target | clean) (empty .claim) | quote }}
             - --keep={{ .keep }}
-            {{- if $.Values.identity.user }}
+            {{- if $userSecret }}
             - --identity-dir=/user
             {{- end }}
             {{- if .keySecret }}
@@ -46,6 +48,7 @@ spec:
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - name: DHT_LEADERS
               value: {{ include "ringleader.leaders" $ }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
           resources:
             {{- toYaml .resources | nindent 12 }}
           securityContext:
@@ -60,9 +63,11 @@ spec:
             {{- if .claim }}
             - { name: volume, mountPath: /volume }
             {{- end }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
       volumes:
+        {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
         - name: user
-          secret: { secretName: ringleader-user, optional: {{ empty $.Values.identity.user }}, defaultMode: 0440 }
+          secret: { secretName: {{ $userSecret | default "ringleader-user" }}, {{ if $.Values.identity.generate }}items: [{ key: user.json, path: user.json }], {{ end }}optional: {{ empty $userSecret }}, defaultMode: 0440 }
         {{- with .keySecret }}
         - name: key
           secret: { secretName: {{ . | quote }}, defaultMode: 0440 }

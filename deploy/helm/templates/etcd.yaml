@@ -1,3 +1,6 @@
+{{- $own := .Values.fronts }}
+{{- $anyHost := include "ringleader.anyHost" . }}
+{{- $userSecret := include "ringleader.userSecret" . }}
 {{- if .Values.fronts.replicas }}
 {{- $probed := ternary "port: client, scheme: HTTPS" "port: metrics" (not (empty .Values.fronts.namespace)) }}
 apiVersion: v1
@@ -51,7 +54,7 @@ spec:
       labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
     spec:
-      automountServiceAccountToken: false
+      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -73,30 +76,39 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
       containers:
         - name: etcd
-          image: {{ .Values.image | quote }}
+          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
           args:
             - etcd
-            - --memory={{ .Values.fronts.memory }}
-            - --metrics=0.0.0.0:2381
+            - --memory={{ kindIs "string" $own.memory | ternary $own.memory (int64 $own.memory) }}
+            - --metrics={{ $anyHost }}:2381
             - --advertise={{ with .Values.fronts.host }}{{ . }},{{ end }}ringleader-etcd.$(POD_NAMESPACE).svc
-            {{- if .Values.identity.user }}
-            - --identity-dir=/user
-            {{- else }}
+            {{- if not $userSecret }}
             - --token-file=/secret/front.token
             {{- end }}
             {{- if .Values.fronts.namespace }}
-            - --listen=0.0.0.0:2379
+            - --listen={{ $anyHost }}:2379
             - --namespace={{ .Values.fronts.namespace }}
             - --cert-file=/secret/front.pem
             - --key-file=/secret/front.key
             - --trusted-ca-file=/secret/clients-ca.pem
             {{- else }}
-            - --tenants=0.0.0.0:2379
+            - --tenants={{ $anyHost }}:2379
             {{- end }}
           env:
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            - { name: DHT_STATUS_ADDRESS, value: "{{ if .Values.ipv6 }}[$(POD_IP)]{{ else }}$(POD_IP){{ end }}:2379" }
+            {{- if not .Values.fronts.namespace }}
+            - name: DHT_CERTIFICATE_HOSTS
+              value: ringleader-etcd,ringleader-etcd.$(POD_NAMESPACE),ringleader-etcd.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain | default "cluster.local" }}
+            {{- end }}
+            {{- if $userSecret }}
+            # As variables, so that they also count for `kubectl exec`.
+            - { name: DHT_IDENTITY_DIR, value: /user }
+            {{- end }}
             - name: DHT_LEADERS
               value: {{ include "ringleader.leaders" . }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
           ports:
             - { name: client, containerPort: 2379 }
             - { name: metrics, containerPort: 2381 }
@@ -119,14 +131,16 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: secret, mountPath: /secret, readOnly: true }
-            {{- if .Values.identity.user }}
+            {{- if $userSecret }}
             - { name: user, mountPath: /user, readOnly: true }
             {{- end }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
       volumes:
+        {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
         - name: secret
-          secret: { secretName: ringleader-etcd, optional: {{ and (not .Values.fronts.namespace) (not (empty .Values.identity.user)) }}, defaultMode: 0440 }
-        {{- if .Values.identity.user }}
+          secret: { secretName: ringleader-etcd, optional: {{ and (not .Values.fronts.namespace) (not (empty $userSecret)) }}, defaultMode: 0440 }
+        {{- if $userSecret }}
         - name: user
-          secret: { secretName: ringleader-user, defaultMode: 0440 }
+          secret: { secretName: {{ $userSecret }}, {{ if $.Values.identity.generate }}items: [{ key: user.json, path: user.json }], {{ end }}defaultMode: 0440 }
         {{- end }}
 {{- end }}

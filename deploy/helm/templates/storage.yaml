@@ -1,3 +1,6 @@
+{{- $own := .Values.storage }}
+{{- $anyHost := include "ringleader.anyHost" . }}
+{{- $hostSecret := include "ringleader.hostSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,6 +33,10 @@ spec:
   serviceName: storaged
   replicas: {{ .Values.storage.replicas }}
   podManagementPolicy: Parallel
+  {{- if include "ringleader.rolls" . }}
+  # The job ringleader-roll replaces the pods.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
+  {{- end }}
   # Kubernetes before 1.35 ignores this with Parallel. The readiness probe makes a rollout wait until a node has caught up.
   minReadySeconds: 30
   selector:
@@ -39,7 +46,7 @@ spec:
       labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
       annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "13800" }
     spec:
-      automountServiceAccountToken: false
+      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -63,7 +70,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
       containers:
         - name: storaged
-          image: {{ .Values.image | quote }}
+          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
           args: [storaged]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -71,15 +78,16 @@ spec:
             # Kubernetes 1.35 and later give pods this label. Without it, all nodes are in the same zone.
             - { name: DHT_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             - { name: DHT_ADVERTISE, value: "$(POD_NAME).storaged.$(POD_NAMESPACE).svc:38000" }
-            - { name: DHT_LISTEN, value: "0.0.0.0:38000" }
-            - { name: DHT_HTTP, value: "0.0.0.0:13800" }
+            - { name: DHT_LISTEN, value: "{{ $anyHost }}:38000" }
+            - { name: DHT_HTTP, value: "{{ $anyHost }}:13800" }
             - name: DHT_LEADERS
               value: {{ include "ringleader.leaders" . }}
             - { name: DHT_IDENTITY_DIR, value: {{ include "ringleader.hostIdentity" . }} }
             # Only needed by a pod whose volume is empty.
-            - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token{{ if .Values.identity.host }}, optional: true{{ end }} } } }
+            - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token{{ if $hostSecret }}, optional: true{{ end }} } } }
             # For the whole process. The limit below leaves room for the program itself.
-            - { name: DHT_MEMORY, value: {{ .Values.storage.memory }} }
+            - { name: DHT_MEMORY, value: {{ kindIs "string" $own.memory | ternary $own.memory (int64 $own.memory) | quote }} }
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
           ports:
             - { name: grpc, containerPort: 38000 }
             - { name: http, containerPort: 13800 }
@@ -103,12 +111,18 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
-            {{- if .Values.identity.host }}
+            {{- if $hostSecret }}
             - { name: host, mountPath: /host, readOnly: true }
-      volumes:
-        - name: host
-          secret: { secretName: ringleader-host, defaultMode: 0440 }
             {{- end }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
+      {{- if or $hostSecret .Values.extraVolumes $own.extraVolumes }}
+      volumes:
+        {{- if $hostSecret }}
+        - name: host
+          secret: { secretName: {{ $hostSecret }}, {{ if .Values.identity.generate }}items: [{ key: host.json, path: host.json }], {{ end }}defaultMode: 0440 }
+        {{- end }}
+        {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

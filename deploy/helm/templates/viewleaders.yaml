@@ -1,3 +1,6 @@
+{{- $own := .Values.viewleaders }}
+{{- $anyHost := include "ringleader.anyHost" . }}
+{{- $hostSecret := include "ringleader.hostSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,6 +33,10 @@ spec:
   serviceName: viewleader
   replicas: {{ .Values.viewleaders.replicas }}
   podManagementPolicy: Parallel
+  {{- if include "ringleader.rolls" . }}
+  # The job ringleader-roll replaces the pods.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
+  {{- end }}
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
@@ -38,7 +45,7 @@ spec:
       labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
       annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "39080" }
     spec:
-      automountServiceAccountToken: false
+      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -61,7 +68,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
       containers:
         - name: viewleader
-          image: {{ .Values.image | quote }}
+          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
           args:
             - viewleader
             # START is peers or join.
@@ -71,10 +78,11 @@ spec:
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: DHT_NAME, value: $(POD_NAME) }
             - { name: DHT_ADVERTISE, value: "$(POD_NAME).viewleader.$(POD_NAMESPACE).svc:39000" }
-            - { name: DHT_LISTEN, value: "0.0.0.0:39000" }
-            - { name: DHT_HTTP, value: "0.0.0.0:39080" }
+            - { name: DHT_LISTEN, value: "{{ $anyHost }}:39000" }
+            - { name: DHT_HTTP, value: "{{ $anyHost }}:39080" }
             # Only needed by a pod whose volume is empty.
             - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token, optional: true } } }
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
           envFrom:
             # How they find each other.
             - configMapRef: { name: viewleader-start }
@@ -101,15 +109,25 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: authority, mountPath: /authority, readOnly: true }
-            {{- if .Values.identity.host }}
+            {{- if $hostSecret }}
             - { name: host, mountPath: /host, readOnly: true }
             {{- end }}
+            {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
       volumes:
+        {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
         - name: authority
+          {{- if .Values.identity.generate }}
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: { name: ringleader-identity, items: [{ key: host.json, path: host.json }] }
+              - secret: { name: ringleader-authority, optional: true }
+          {{- else }}
           secret: { secretName: ringleader-authority, optional: true, defaultMode: 0440 }
-        {{- if .Values.identity.host }}
+          {{- end }}
+        {{- if $hostSecret }}
         - name: host
-          secret: { secretName: ringleader-host, defaultMode: 0440 }
+          secret: { secretName: {{ $hostSecret }}, {{ if .Values.identity.generate }}items: [{ key: host.json, path: host.json }], {{ end }}defaultMode: 0440 }
         {{- end }}
   volumeClaimTemplates:
     - metadata:
