@@ -62,7 +62,11 @@ class Kubelet:
         self.authority_key = ""
         self.hosts = machine.work / "hosts"
         self.hosts.write_text("")
-        threading.Thread(target=self.keep_running, daemon=True).start()
+        self.stopping = threading.Event()
+        thread = threading.Thread(target=self.keep_running)
+        thread.start()
+        plane.stack.callback(thread.join)
+        plane.stack.callback(self.stopping.set)
 
     def ask(self, method: str, path: str, body: Json = None) -> Json:
         content = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -81,14 +85,16 @@ class Kubelet:
 
     def keep_running(self) -> None:
         try:
-            while True:
-                for spec in self.ask("GET", "pods")["items"]:
+            while not self.stopping.wait(0.5):
+                specs = self.ask("GET", "pods")["items"]
+                # Pods that have ended are deleted without waiting for a kubelet.
+                self.pods = {uid: pod for uid, pod in self.pods.items() if any(spec["metadata"]["uid"] == uid for spec in specs)}
+                for spec in specs:
                     try:
                         self.look_after(spec)
                     except MissingError:
                         continue
                 self.publish_names()
-                time.sleep(0.5)
         except Exception:  # noqa: BLE001
             traceback.print_exc()
             os._exit(1)
