@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Only a simulation runs a front on one thread. A second one would make its runs differ.
+/// Only the simulator runs a front on one thread. A second thread would make its runs nondeterministic.
 fn has_threads() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() != RuntimeFlavor::CurrentThread)
 }
@@ -26,7 +26,7 @@ pub(crate) async fn run_if<T: Send + 'static>(is_long: bool, work: impl FnOnce()
     if is_long { run(work).await } else { work() }
 }
 
-/// Frees something large on another thread. It waits a moment, so that the calls that share it have let go.
+/// Frees a large value on another thread. Waits a second first, so that calls have dropped their references.
 pub(crate) fn free_later<T: Send + Sync + 'static>(large: std::sync::Arc<T>) {
     tokio::spawn(async {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -34,7 +34,7 @@ pub(crate) fn free_later<T: Send + Sync + 'static>(large: std::sync::Arc<T>) {
     });
 }
 
-/// Something large that a task keeps, and may drop at any await.
+/// Frees a large value on another thread when it is dropped. For a task that may be cancelled at any await.
 pub(crate) struct FreedElsewhere<T: Send + 'static>(Option<T>);
 
 impl<T: Send> FreedElsewhere<T> {
@@ -53,7 +53,9 @@ impl<T: Send> Deref for FreedElsewhere<T> {
 
 impl<T: Send> Drop for FreedElsewhere<T> {
     fn drop(&mut self) {
-        if let Some(large) = self.0.take().filter(|_| has_threads()) {
+        if let Some(large) = self.0.take()
+            && has_threads()
+        {
             tokio::task::spawn_blocking(move || drop(large));
         }
     }

@@ -59,10 +59,8 @@ pub async fn copy(
     let remote = Remote::connect(source).await.map_err(failed)?;
     let (mut state, copied) = remote.read_all(settings.quota_bytes).await.map_err(failed)?;
     Change::new(copied.revision, Kind::Begin(copied.revision)).apply(&mut state, 0);
-    Ok(Copied {
-        revision: namespaces.fill(name, Contents::from(state), settings, Recipient::Owner).await?.revision,
-        ..copied
-    })
+    let summary = namespaces.fill(name, Contents::from(state), settings, Recipient::Owner).await?;
+    Ok(Copied { revision: summary.revision, ..copied })
 }
 
 struct Remote {
@@ -73,18 +71,19 @@ struct Remote {
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 fn text_of(status: Status) -> String {
     let advice = if status.code() == tonic::Code::OutOfRange { "; stop its clients, and try again" } else { "" };
-    format!("{}{advice}", std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), cause))
+    let message = std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);
+    format!("{message}{advice}")
 }
 
-fn cause(error: &(dyn std::error::Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 impl Source {
     /// Connects, without logging in.
     ///
     /// # Errors
-    /// One line that says why that has failed.
+    /// One line that says why the connection failed.
     pub async fn channel(&self) -> Result<Channel, String> {
         let (scheme, address) = self.url.trim_end_matches('/').split_once("://").unwrap_or(("", &self.url));
         let endpoint =
@@ -104,7 +103,7 @@ impl Source {
         } else {
             endpoint.connect().await
         };
-        channel.map_err(|error| cause(&error))
+        channel.map_err(|error| root_cause(&error))
     }
 }
 
@@ -140,18 +139,22 @@ impl Remote {
     async fn read_all(&self, quota_bytes: u64) -> Result<(State, Copied), String> {
         let mut leases = LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let revision = self.revision().await?;
-        let listed =
-            leases.lease_leases(self.signed(LeaseLeasesRequest {})).await.map_err(text_of)?.into_inner().leases;
-        let (mut state, mut keys) = (State::default(), 0);
-        let mut ids: BTreeSet<i64> = listed.iter().map(|lease| lease.id).collect();
+        let answer = leases.lease_leases(self.signed(LeaseLeasesRequest {})).await.map_err(text_of)?;
+        let mut ids: BTreeSet<i64> = answer.into_inner().leases.iter().map(|lease| lease.id).collect();
+        let mut state = State::default();
+        let mut keys = 0;
         let mut next = Some(vec![0]);
         while let Some(key) = next.take() {
             let all = RangeRequest { key: key.into(), range_end: vec![0].into(), revision, ..RangeRequest::default() };
             let page = self.range(RangeRequest { limit: PAGE_KEYS, ..all }).await?;
-            next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+            if page.more {
+                next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
+            }
             for version in page.kvs {
                 keys += 1;
-                ids.extend((version.lease != 0).then_some(version.lease));
+                if version.lease != 0 {
+                    ids.insert(version.lease);
+                }
                 Change::new(revision, Kind::Version(version)).apply(&mut state, 0);
             }
             if state.bytes() > quota_bytes {
@@ -164,7 +167,7 @@ impl Remote {
             let ttl = answer.map_err(text_of)?.into_inner().granted_ttl.clamp(1, TTL_MAX_S);
             Change::new(revision, Kind::Lease(LeaseGrantRequest { id, ttl })).apply(&mut state, 0);
         }
-        let (revisions_missed, first) = (self.revision().await? - revision, revision + REVISIONS_SKIPPED);
-        Ok((state, Copied { keys, leases: ids.len(), revision: first, revisions_missed }))
+        let revisions_missed = self.revision().await? - revision;
+        Ok((state, Copied { keys, leases: ids.len(), revision: revision + REVISIONS_SKIPPED, revisions_missed }))
     }
 }

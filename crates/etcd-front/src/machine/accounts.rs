@@ -23,12 +23,14 @@ fn weight(entry: Option<&impl Message>) -> u64 {
     entry.map_or(0, |entry| 2 * entry.encoded_len() as u64 + ENTRY_BYTES)
 }
 
-/// Returns the new sum of all weights.
+/// Stores or removes an entry. Takes the sum of all weights, and returns the new sum.
 fn set<T: Message + Clone>(map: &mut Map<String, T>, name: &str, entry: Option<&T>, bytes: u64) -> u64 {
     let bytes = bytes - weight(map.get(name)) + weight(entry);
     match entry {
         Some(entry) => map.insert_mut(name.to_owned(), entry.clone()),
-        None => drop(map.remove_mut(name)),
+        None => {
+            map.remove_mut(name);
+        }
     }
     bytes
 }
@@ -38,7 +40,8 @@ impl Accounts {
         self.bytes
     }
 
-    /// It may deny that for equal ones. A count of changes can't tell, because a restore or a loss of writes sets it back.
+    /// Compares pointers, so it may return `false` for equal accounts. Comparing `changes` would not do, because a
+    /// restore or a loss of writes sets that count back.
     pub(crate) fn is_copy_of(&self, other: &Accounts) -> bool {
         self.is_enabled == other.is_enabled && self.users.ptr_eq(&other.users) && self.roles.ptr_eq(&other.roles)
     }
@@ -48,16 +51,19 @@ impl Accounts {
     }
 
     pub(super) fn set_status(&mut self, status: &AuthStatusResponse) {
-        (self.is_enabled, self.changes) = (status.enabled, status.auth_revision.saturating_sub(1));
+        self.is_enabled = status.enabled;
+        self.changes = status.auth_revision.saturating_sub(1);
     }
 
     pub(super) fn set_user(&mut self, name: &str, user: Option<&User>) {
-        (self.bytes, self.changes) = (set(&mut self.users, name, user, self.bytes), self.changes + 1);
+        self.bytes = set(&mut self.users, name, user, self.bytes);
+        self.changes += 1;
     }
 
     /// Users lose a role that is deleted.
     pub(super) fn set_role(&mut self, name: &str, role: Option<&Role>) {
-        (self.bytes, self.changes) = (set(&mut self.roles, name, role, self.bytes), self.changes + 1);
+        self.bytes = set(&mut self.roles, name, role, self.bytes);
+        self.changes += 1;
         if role.is_none() {
             for mut user in self.users.clone().values().filter(|user| user.has_role(name)).cloned() {
                 user.roles.retain(|role| role != name);

@@ -18,9 +18,9 @@ type Seat = (Bytes, bool, StreamId, i64);
 pub(crate) struct Audience {
     /// All changes up to this revision have been announced.
     revision: i64,
-    /// Some later ones have been announced, too. A new seat would miss them.
+    /// Some changes after `revision` have been announced, too. A new seat would miss them.
     is_announcing: bool,
-    /// With the watcher's range, and the first revision that may wake it.
+    /// Each seat with its watcher's range, and the first revision that may wake the watcher.
     seats: BTreeMap<Seat, (KeyRange, i64)>,
     /// How many seats of ranges have a stem of each length.
     stem_lengths: BTreeMap<usize, usize>,
@@ -52,21 +52,24 @@ impl Audience {
             self.seats.range((stem.clone(), is_single, 0, i64::MIN)..=(stem, is_single, StreamId::MAX, i64::MAX))
         });
         let concerned = candidates.filter(|(_, (range, from))| *from <= revision && range.contains(key));
-        for (stream, id) in concerned.map(|((.., stream, id), _)| (*stream, *id)).collect::<Vec<_>>() {
+        let watchers: Vec<_> = concerned.map(|((.., stream, id), _)| (*stream, *id)).collect();
+        for (stream, id) in watchers {
             self.wake(stream, id, revision);
         }
     }
 
-    /// Stands for changes that are not known any more.
+    /// Wakes all watchers. Call it in place of changes that are no longer known.
     pub(crate) fn announce_anything(&mut self) {
-        for (stream, id) in self.seats.keys().map(|(.., stream, id)| (*stream, *id)).collect::<Vec<_>>() {
+        let watchers: Vec<_> = self.seats.keys().map(|(.., stream, id)| (*stream, *id)).collect();
+        for (stream, id) in watchers {
             self.wake(stream, id, self.revision + 1);
         }
     }
 
     /// Returns the streams that should begin a round.
     pub(crate) fn reach(&mut self, revision: i64) -> BTreeSet<StreamId> {
-        (self.revision, self.is_announcing) = (revision, false);
+        self.revision = revision;
+        self.is_announcing = false;
         std::mem::take(&mut self.to_wake)
     }
 
@@ -76,7 +79,7 @@ impl Audience {
     }
 
     pub(crate) fn remove(&mut self, stream: StreamId) {
-        while let Some((id, _)) = self.streams.get(&stream).and_then(|it| it.seats.first_key_value()) {
+        while let Some((id, _)) = self.streams.get(&stream).and_then(|stream| stream.seats.first_key_value()) {
             self.unseat(stream, *id);
         }
         self.streams.remove(&stream);
@@ -85,15 +88,20 @@ impl Audience {
 
     /// `None` while a revision is being announced.
     pub(super) fn take_woken(&mut self, stream: StreamId) -> Option<Vec<(i64, i64)>> {
-        (!self.is_announcing).then(|| std::mem::take(&mut self.streams.entry(stream).or_default().woken))
+        if self.is_announcing {
+            return None;
+        }
+        let stream = self.streams.entry(stream).or_default();
+        Some(std::mem::take(&mut stream.woken))
     }
 
     pub(super) fn seat(&mut self, stream: StreamId, id: i64, range: &KeyRange, from: i64) {
         self.unseat(stream, id);
-        let seat = (range.stem(), range.is_single(), stream, id);
+        let stem = range.stem();
         if !range.is_single() {
-            *self.stem_lengths.entry(seat.0.len()).or_default() += 1;
+            *self.stem_lengths.entry(stem.len()).or_default() += 1;
         }
+        let seat = (stem, range.is_single(), stream, id);
         self.seats.insert(seat.clone(), (range.clone(), from));
         self.streams.entry(stream).or_default().seats.insert(id, seat);
     }
@@ -101,7 +109,8 @@ impl Audience {
     pub(super) fn unseat(&mut self, stream: StreamId, id: i64) {
         let Some(seat) = self.streams.get_mut(&stream).and_then(|stream| stream.seats.remove(&id)) else { return };
         self.seats.remove(&seat);
-        if let (false, Entry::Occupied(mut count)) = (seat.1, self.stem_lengths.entry(seat.0.len())) {
+        let (stem, is_single, ..) = seat;
+        if !is_single && let Entry::Occupied(mut count) = self.stem_lengths.entry(stem.len()) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();

@@ -26,7 +26,7 @@ pub(crate) struct Change {
     revision: i64,
     #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     kind: Option<Kind>,
-    /// Of a lease in a checkpoint: how much of its TTL had passed, at least. Earlier versions ignore it.
+    /// For a lease in a checkpoint: at least this much of its TTL had passed. Earlier versions ignore it.
     #[prost(int64, tag = "14")]
     age_ms: i64,
 }
@@ -78,7 +78,10 @@ impl Change {
         if matches!(self.kind, Some(Kind::Begin(_))) && self.revision > state.revision {
             state.restart_leases(now_ms);
         }
-        (state.revision, state.decisions) = (self.revision, state.decisions + u64::from(!is_renewal));
+        state.revision = self.revision;
+        if !is_renewal {
+            state.decisions += 1;
+        }
         match &self.kind {
             Some(Kind::Put(put)) => state.put(put),
             Some(Kind::Delete(delete)) => state.delete_range(delete),
@@ -126,10 +129,10 @@ impl Change {
             ..change(Kind::Lease(LeaseGrantRequest { id, ttl: lease.ttl_s }))
         });
         let accounts = &state.accounts;
-        let rest = (accounts.users.values().cloned().map(Kind::User))
-            .chain(accounts.roles.values().cloned().map(Kind::Role))
-            .chain((accounts.changes > 0).then(|| Kind::Auth(accounts.status())))
-            .chain([Kind::Begin(state.keys.compacted())]);
+        let users = accounts.users.values().cloned().map(Kind::User);
+        let roles = accounts.roles.values().cloned().map(Kind::Role);
+        let auth = (accounts.changes > 0).then(|| Kind::Auth(accounts.status()));
+        let rest = users.chain(roles).chain(auth).chain([Kind::Begin(state.keys.compacted())]);
         versions.map(change).chain(leases).chain(rest.map(change))
     }
 }
@@ -140,7 +143,7 @@ pub(crate) struct Replay {
     state: State,
     skips_keys: bool,
     prunes: bool,
-    /// The beginning of a change.
+    /// The beginning of a change whose end has not arrived yet.
     rest: Vec<u8>,
 }
 
@@ -165,9 +168,12 @@ impl Replay {
         let mut unread = &self.rest[..];
         loop {
             let mut body = unread;
-            let length = prost::decode_length_delimiter(&mut body).ok();
-            let Some((change, after)) = length.and_then(|length| body.split_at_checked(length)) else { break };
-            let change = Change::decode(change).ok().filter(|it| it.can_follow(&self.state)).ok_or(Implausible)?;
+            let Ok(length) = prost::decode_length_delimiter(&mut body) else { break };
+            let Some((encoded, after)) = body.split_at_checked(length) else { break };
+            let change = Change::decode(encoded).map_err(|_| Implausible)?;
+            if !change.can_follow(&self.state) {
+                return Err(Implausible);
+            }
             match change.kind {
                 Some(Kind::Put(_) | Kind::Version(_)) if self.skips_keys => self.state.revision = change.revision,
                 _ => change.apply(&mut self.state, now_ms),
@@ -182,7 +188,7 @@ impl Replay {
         if self.rest.len() > CHANGE_BYTES_MAX { Err(Implausible) } else { Ok(()) }
     }
 
-    /// Of the state so far.
+    /// The size of the state so far.
     pub(super) fn bytes(&self) -> u64 {
         self.state.bytes()
     }

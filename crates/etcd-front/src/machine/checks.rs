@@ -1,4 +1,4 @@
-//! What is wrong with a request whatever the state, and what a transaction may do.
+//! Checks of requests that don't depend on the state, and whether a transaction may write or scan.
 
 use crate::api::compare::{CompareResult, CompareTarget};
 use crate::api::range_request::{SortOrder, SortTarget};
@@ -45,7 +45,9 @@ pub(crate) fn delete(request: &DeleteRangeRequest) -> Result<(), Refusal> {
 
 pub(crate) fn transaction(request: &TxnRequest) -> Result<(), Refusal> {
     operations(request, OPERATIONS_MAX)?;
-    Written::by(&request.success).and(Written::by(&request.failure)).map(|_| ())
+    Written::by(&request.success)?;
+    Written::by(&request.failure)?;
+    Ok(())
 }
 
 /// Nested transactions get what their parent leaves of the limit.
@@ -87,8 +89,11 @@ impl<'a> Written<'a> {
         }
         for request in requests() {
             if let Request::RequestTxn(nested) = request {
-                let (then, otherwise) = (Written::by(&nested.success)?, Written::by(&nested.failure)?);
-                then.puts.union(&otherwise.puts).try_for_each(|key| written.put(key))?;
+                let then = Written::by(&nested.success)?;
+                let otherwise = Written::by(&nested.failure)?;
+                for key in then.puts.union(&otherwise.puts) {
+                    written.put(key)?;
+                }
                 written.deletes.extend(then.deletes.into_iter().chain(otherwise.deletes));
             }
         }
@@ -102,9 +107,12 @@ impl<'a> Written<'a> {
 
     /// etcd takes the end `\0` literally here, so a delete up to the last key conflicts with no later key.
     fn put(&mut self, key: &'a Bytes) -> Result<(), Refusal> {
-        let covers = |delete: &&DeleteRangeRequest| match delete.range_end.is_empty() {
-            true => delete.key == key,
-            false => (&delete.key..&delete.range_end).contains(&key),
+        let covers = |delete: &&DeleteRangeRequest| {
+            if delete.range_end.is_empty() {
+                delete.key == key
+            } else {
+                (&delete.key..&delete.range_end).contains(&key)
+            }
         };
         require(!self.deletes.iter().any(covers) && self.puts.insert(key), Refusal::DuplicateKey)
     }
@@ -121,25 +129,30 @@ pub(crate) struct Shape {
 impl Shape {
     pub(crate) fn of(transaction: &TxnRequest) -> Shape {
         let scans = transaction.compare.iter().any(|compare| !compare.range_end.is_empty());
-        let requests = transaction.success.iter().chain(&transaction.failure).filter_map(|it| it.request.as_ref());
-        let shapes = requests.map(|request| match request {
-            Request::RequestRange(range) => Shape { writes: false, scans: !range.range_end.is_empty() },
-            Request::RequestPut(_) => Shape { writes: true, scans: false },
-            Request::RequestDeleteRange(delete) => Shape { writes: true, scans: !delete.range_end.is_empty() },
-            Request::RequestTxn(nested) => Shape::of(nested),
-        });
-        shapes.fold(Shape { writes: false, scans }, |a, b| Shape {
-            writes: a.writes | b.writes,
-            scans: a.scans | b.scans,
-        })
+        let mut shape = Shape { writes: false, scans };
+        for operation in transaction.success.iter().chain(&transaction.failure) {
+            let part = match &operation.request {
+                Some(Request::RequestRange(range)) => Shape { writes: false, scans: !range.range_end.is_empty() },
+                Some(Request::RequestPut(_)) => Shape { writes: true, scans: false },
+                Some(Request::RequestDeleteRange(delete)) => {
+                    Shape { writes: true, scans: !delete.range_end.is_empty() }
+                }
+                Some(Request::RequestTxn(nested)) => Shape::of(nested),
+                None => continue,
+            };
+            shape.writes |= part.writes;
+            shape.scans |= part.scans;
+        }
+        shape
     }
 }
 
-/// Counts the parts of a transaction before it is decoded, because an empty one takes fifty times as much memory then.
+/// Counts the parts of a transaction before it is decoded, because decoding makes an empty part fifty times as large.
 pub(crate) fn encoded_transaction(bytes: &[u8]) -> Result<(), Refusal> {
     const BRANCHES: [u32; 2] = [2, 3];
     const NESTED: u32 = 4;
-    let (mut open, mut parts) = (vec![(bytes, 0)], 0);
+    let mut open = vec![(bytes, 0)];
+    let mut parts = 0;
     while let Some((transaction, depth)) = open.pop() {
         for (number, part) in inner_messages(transaction) {
             parts += 1;

@@ -35,14 +35,15 @@ pub(crate) struct Draft {
     now_ms: i64,
     /// The revision that the present request makes if it changes a key.
     next_revision: i64,
-    /// Of the present request.
+    /// What the present request has cost.
     effort: Effort,
     steps_max: u64,
-    /// Of all requests.
+    /// The steps of all requests so far.
     steps: u64,
     has_met_long_work: bool,
-    /// What it rests on: the decisions in the state that it began with, and leases that it has ended because their time was over.
+    /// [`State::decisions`] when the draft began. [`Draft::rebase`] needs it, and `expired`.
     decisions_before: u64,
+    /// The leases that the draft has ended because their time was over.
     expired: Vec<(i64, Lease)>,
 }
 
@@ -89,7 +90,7 @@ impl Draft {
         Draft { steps_max: QUICK_STEPS, ..self }
     }
 
-    /// The draft is quick, and the last request was not. Its result doesn't count.
+    /// Whether the last request took too long for a quick draft. Its result doesn't count then.
     pub(crate) fn has_met_long_work(&self) -> bool {
         self.has_met_long_work
     }
@@ -101,8 +102,10 @@ impl Draft {
 
     /// Carries out one request. If it fails, it changes nothing.
     pub(crate) fn run<T>(&mut self, request: impl FnOnce(&mut Draft) -> Result<T, Refusal>) -> Result<T, Refusal> {
-        let (before, logged) = (self.state.clone(), self.log.len());
-        (self.next_revision, self.effort) = (before.revision + 1, Effort::allowed_in(&before, self.steps_max));
+        let before = self.state.clone();
+        let logged = self.log.len();
+        self.next_revision = before.revision + 1;
+        self.effort = Effort::allowed_in(&before, self.steps_max);
         let outcome = request(self);
         self.steps += self.effort.steps;
         self.has_met_long_work |= self.effort.is_out_of_steps();
@@ -122,8 +125,12 @@ impl Draft {
             return false;
         }
         let mut replay = Replay::of_leases(later);
-        let replayed = replay.feed(&self.log, now_ms).ok().and(replay.finish());
-        replayed.map(|replayed| self.state.leases = replayed.leases).is_some()
+        if replay.feed(&self.log, now_ms).is_err() {
+            return false;
+        }
+        let Some(replayed) = replay.finish() else { return false };
+        self.state.leases = replayed.leases;
+        true
     }
 
     fn change(&mut self, revision: i64, kind: Kind) {
@@ -159,17 +166,22 @@ impl Draft {
     fn write(&mut self, put: &PutRequest) -> Result<PutResponse, Refusal> {
         self.require_key(put)?;
         self.require_room(OVERDRAFT_BYTES_MAX)?;
-        let prev_kv = match put.prev_kv {
-            true => self.range(&RangeRequest { key: put.key.clone(), ..RangeRequest::default() })?.kvs.pop(),
-            false => None,
-        };
+        let mut prev_kv = None;
+        if put.prev_kv {
+            let mut found = self.range(&RangeRequest { key: put.key.clone(), ..RangeRequest::default() })?;
+            prev_kv = found.kvs.pop();
+        }
         self.change(self.next_revision, Kind::Put(put.clone()));
         Ok(PutResponse { header: header(self.state.revision), prev_kv })
     }
 
     pub(crate) fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Refusal> {
-        let (key, range_end) = (request.key.clone(), request.range_end.clone());
-        let found = self.range(&RangeRequest { key, range_end, count_only: !request.prev_kv, ..Default::default() })?;
+        let found = self.range(&RangeRequest {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+            count_only: !request.prev_kv,
+            ..RangeRequest::default()
+        })?;
         if found.count > 0 {
             self.effort.delete(found.count.cast_unsigned())?;
             self.change(self.next_revision, Kind::Delete(request.clone()));
@@ -181,7 +193,11 @@ impl Draft {
     pub(crate) fn transact(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
         let plan = self.plan(request)?;
         plan.check_each(&|step| match step {
-            Step::Put(put) => self.require_room(0).and(self.require_key(put)).and(self.require_lease(put)),
+            Step::Put(put) => {
+                self.require_room(0)?;
+                self.require_key(put)?;
+                self.require_lease(put)
+            }
             _ => Ok(()),
         })?;
         plan.check_each(&|step| match step {
@@ -296,7 +312,10 @@ impl Draft {
     pub(crate) fn expire(&mut self) {
         let steps_max = self.steps + QUICK_STEPS;
         for (id, lease) in self.state.leases.clone().iter() {
-            if lease.deadline_ms > self.now_ms || self.steps >= steps_max || self.run(|it| it.end_lease(id)).is_err() {
+            if lease.deadline_ms > self.now_ms || self.steps >= steps_max {
+                break;
+            }
+            if self.run(|draft| draft.end_lease(id)).is_err() {
                 break;
             }
             self.expired.push((id, lease));
@@ -305,20 +324,24 @@ impl Draft {
 
     fn end_lease(&mut self, id: i64) -> Result<(), Refusal> {
         self.effort.delete(1)?;
-        self.state.keys.attached_to(id).try_for_each(|_| self.effort.delete(1))?;
+        for _key in self.state.keys.attached_to(id) {
+            self.effort.delete(1)?;
+        }
         let has_keys = self.state.keys.attached_to(id).next().is_some();
-        self.change(self.state.revision + i64::from(has_keys), Kind::Revoke(id));
+        let revision = if has_keys { self.state.revision + 1 } else { self.state.revision };
+        self.change(revision, Kind::Revoke(id));
         Ok(())
     }
 
     /// A lease that has ended has the TTL -1.
     pub(crate) fn time_to_live(&self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse {
-        let (id, header) = (request.id, header(self.state.revision));
+        let id = request.id;
+        let header = header(self.state.revision);
         let Some(lease) = self.state.leases.get(id) else {
             return LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         };
         let ttl = ((lease.deadline_ms - self.now_ms) / 1000).clamp(0, lease.ttl_s);
-        let keys = self.state.keys.attached_to(id).take_while(|_| request.keys).cloned().collect();
+        let keys = if request.keys { self.state.keys.attached_to(id).cloned().collect() } else { Vec::new() };
         LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: lease.ttl_s, keys }
     }
 

@@ -29,7 +29,10 @@ impl Effort {
     }
 
     pub(super) fn visit(&mut self) -> Result<(), Refusal> {
-        self.spend(BYTES_PER_VISIT).and(self.take_steps(1))
+        // The step counts even if the bytes are used up.
+        let spent = self.spend(BYTES_PER_VISIT);
+        let stepped = self.take_steps(1);
+        spent.and(stepped)
     }
 
     pub(super) fn delete(&mut self, keys: u64) -> Result<(), Refusal> {

@@ -42,11 +42,13 @@ pub(crate) struct Keys {
     events_from: i64,
     /// Where pruning continues, unless it has reached `events_from`.
     unpruned: Option<Place>,
-    /// Of all versions ever, of those that are replaced or are deletions, and of those that compactions have dropped.
+    /// The size of all versions that were ever recorded.
     recorded_bytes: u64,
+    /// The part of `recorded_bytes` that is replaced versions and deletions.
     garbage_bytes: u64,
+    /// The part of `garbage_bytes` that compactions have dropped.
     compacted_bytes: u64,
-    /// The part of the last whose events are forgotten.
+    /// The part of `compacted_bytes` whose events are forgotten.
     forgotten_bytes: u64,
 }
 
@@ -90,7 +92,7 @@ impl Keys {
         self.recorded_bytes - self.compacted_bytes
     }
 
-    /// What compactions have dropped, and what stays in memory for watchers.
+    /// The bytes that compactions have dropped, but that stay in memory for watchers.
     pub(crate) fn lingering_bytes(&self) -> u64 {
         self.compacted_bytes.saturating_sub(self.forgotten_bytes)
     }
@@ -115,9 +117,11 @@ impl Keys {
     }
 
     fn at<'a>(&'a self, latest: &'a Arc<KeyValue>, revision: i64) -> Option<&'a Arc<KeyValue>> {
-        let version = match latest.mod_revision <= revision {
-            true => latest,
-            false => self.replaced.range(until(&latest.key, revision)).next_back()?.1,
+        let version = if latest.mod_revision <= revision {
+            latest
+        } else {
+            let (_, replaced) = self.replaced.range(until(&latest.key, revision)).next_back()?;
+            replaced
         };
         (!version.is_deletion()).then_some(version)
     }
@@ -153,7 +157,9 @@ impl Keys {
         let previous = older.as_ref().and_then(|older| self.at(older, version.mod_revision - 1)).cloned();
         if let Some(older) = older {
             version.key = older.key.clone();
-            self.garbage_bytes += if older.is_deletion() { 0 } else { bytes_of(&older) };
+            if !older.is_deletion() {
+                self.garbage_bytes += bytes_of(&older);
+            }
             if older.lease != 0 {
                 self.attached.remove_mut(&(older.lease, older.key.clone()));
             }
@@ -163,7 +169,9 @@ impl Keys {
             self.attached.insert_mut((version.lease, version.key.clone()));
         }
         self.recorded_bytes += bytes_of(&version);
-        self.garbage_bytes += if version.is_deletion() { bytes_of(&version) } else { 0 };
+        if version.is_deletion() {
+            self.garbage_bytes += bytes_of(&version);
+        }
         let version = Arc::new(version);
         self.latest.insert_mut(version.key.clone(), version.clone());
         let place = (version.mod_revision, self.serial);
@@ -185,7 +193,8 @@ impl Keys {
     pub(crate) fn forget_events(&mut self, revision: i64) {
         let revision = revision.min(self.compacted);
         if revision > self.events_from {
-            (self.events_from, self.unpruned) = (revision, Some((i64::MIN, 0)));
+            self.events_from = revision;
+            self.unpruned = Some((i64::MIN, 0));
             self.forgotten_bytes = self.forgotten_bytes.max(self.garbage_until(revision));
         }
     }
@@ -200,8 +209,9 @@ impl Keys {
         let events = self.events.clone();
         let mut forgotten = events.range(first..=(self.events_from, u64::MAX));
         for (place, event) in forgotten.by_ref().take(events_max) {
-            self.prune_key(&event.version.key, place.0);
-            if place.0 < self.events_from {
+            let (revision, _) = *place;
+            self.prune_key(&event.version.key, revision);
+            if revision < self.events_from {
                 self.events.remove_mut(place);
             } else {
                 self.events.insert_mut(*place, Event { previous: None, ..event.clone() });
@@ -215,7 +225,8 @@ impl Keys {
         let visible = self.at(&latest, revision).cloned();
         let is_hidden = |version: &Arc<KeyValue>| visible.as_ref().is_none_or(|visible| !Arc::ptr_eq(visible, version));
         let hidden = self.replaced.range(until(key, revision)).filter(|(_, version)| is_hidden(version));
-        for place in hidden.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
+        let places: Vec<_> = hidden.map(|(place, _)| place.clone()).collect();
+        for place in places {
             self.replaced.remove_mut(&place);
         }
         if latest.mod_revision <= revision && is_hidden(&latest) {

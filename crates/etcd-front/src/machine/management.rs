@@ -32,7 +32,8 @@ fn require(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
 }
 
 fn bounded<M: Message>(entry: M) -> Result<M, Refusal> {
-    require(entry.encoded_len() <= ENTRY_BYTES_MAX, Refusal::RequestTooLarge).map(|()| entry)
+    require(entry.encoded_len() <= ENTRY_BYTES_MAX, Refusal::RequestTooLarge)?;
+    Ok(entry)
 }
 
 impl Accounts {
@@ -56,12 +57,13 @@ impl Accounts {
 
     /// `None` if there is nothing to change.
     pub(super) fn decide(&self, request: &Management) -> Result<Option<Kind>, Refusal> {
-        let spare_root = |is_root: bool| require(!(self.is_enabled && is_root), Refusal::InvalidManagement);
+        let protect_root = |is_root: bool| require(!(self.is_enabled && is_root), Refusal::InvalidManagement);
         Ok(Some(match request {
             Management::Switch(enabled) if *enabled == self.is_enabled => return Ok(None),
             Management::Switch(enabled) => {
                 if *enabled {
-                    require(self.users.get(ROOT).ok_or(Refusal::NoRootUser)?.has_role(ROOT), Refusal::NoRootRole)?;
+                    let root = self.users.get(ROOT).ok_or(Refusal::NoRootUser)?;
+                    require(root.has_role(ROOT), Refusal::NoRootRole)?;
                 }
                 Kind::Auth(AuthStatusResponse { header: None, enabled: *enabled, auth_revision: self.changes + 2 })
             }
@@ -70,7 +72,10 @@ impl Accounts {
                 require(!self.users.contains_key(&user.name), Refusal::UserExists)?;
                 Kind::User(bounded(user.clone())?)
             }
-            Management::DeleteUser(name) => Kind::UserDeleted(spare_root(name == ROOT).and(self.user(name))?.name),
+            Management::DeleteUser(name) => {
+                protect_root(name == ROOT)?;
+                Kind::UserDeleted(self.user(name)?.name)
+            }
             Management::SetPassword(name, hash) => {
                 let user = self.user(name)?;
                 Kind::User(User { password: if user.has_password() { hash.clone() } else { Bytes::new() }, ..user })
@@ -83,7 +88,8 @@ impl Accounts {
                 Kind::User(bounded(user)?)
             }
             Management::RevokeRole(AuthRevokeRoleRequest { name, role }) => {
-                let mut user = spare_root(name == ROOT && role == ROOT).and(self.user(name))?;
+                protect_root(name == ROOT && role == ROOT)?;
+                let mut user = self.user(name)?;
                 require(user.has_role(role), Refusal::RoleNotGranted)?;
                 user.roles.retain(|own| own != role);
                 Kind::User(user)
@@ -93,19 +99,23 @@ impl Accounts {
                 require(!self.roles.contains_key(name), Refusal::RoleExists)?;
                 Kind::Role(bounded(Role { name: name.clone(), key_permission: Vec::new() })?)
             }
-            Management::DeleteRole(name) => Kind::RoleDeleted(spare_root(name == ROOT).and(self.role(name))?.name),
+            Management::DeleteRole(name) => {
+                protect_root(name == ROOT)?;
+                Kind::RoleDeleted(self.role(name)?.name)
+            }
             Management::GrantPermission(AuthGrantPermissionRequest { name, perm }) => {
                 let Permission { perm_type, key, range_end } = perm.as_ref().ok_or(Refusal::PermissionNotGiven)?;
                 let is_range = !key.is_empty() && (matches!(range_end[..], [] | [0]) || key < range_end);
                 require(is_range && Type::try_from(*perm_type).is_ok(), Refusal::InvalidManagement)?;
                 let mut role = self.role(name)?;
                 let all = &mut role.key_permission;
-                match all.iter_mut().find(|it| (&it.key, &it.range_end) == (key, range_end)) {
+                match all.iter_mut().find(|granted| (&granted.key, &granted.range_end) == (key, range_end)) {
                     Some(same) => same.perm_type = *perm_type,
                     None => {
                         // A slice would keep the connection's buffer alive.
-                        let [key, range_end] = [key, range_end].map(|bytes| Bytes::copy_from_slice(bytes));
-                        let place = all.partition_point(|it| it.key <= key);
+                        let key = Bytes::copy_from_slice(key);
+                        let range_end = Bytes::copy_from_slice(range_end);
+                        let place = all.partition_point(|granted| granted.key <= key);
                         all.insert(place, Permission { perm_type: *perm_type, key, range_end });
                     }
                 }
@@ -114,7 +124,7 @@ impl Accounts {
             Management::RevokePermission(AuthRevokePermissionRequest { role, key, range_end }) => {
                 let mut role = self.role(role)?;
                 let count = role.key_permission.len();
-                role.key_permission.retain(|it| (&it.key, &it.range_end) != (key, range_end));
+                role.key_permission.retain(|granted| (&granted.key, &granted.range_end) != (key, range_end));
                 require(role.key_permission.len() < count, Refusal::PermissionNotGranted)?;
                 Kind::Role(role)
             }

@@ -34,7 +34,7 @@ pub(crate) struct Joined {
 #[derive(Debug, PartialEq)]
 pub(crate) enum Standing {
     First,
-    /// With the key just ahead.
+    /// Has the key that is directly ahead.
     Behind(Bytes),
     Gone,
 }
@@ -64,7 +64,11 @@ impl Queue {
         rights.read(&self.prefix, &self.end)?;
         rights.put(&put, &draft.state)?;
         let existing = draft.state.keys.get(&key).cloned();
-        if existing.as_ref().is_none_or(|existing| value.is_some_and(|value| *value != existing.value)) {
+        let needs_write = match &existing {
+            Some(existing) => value.is_some_and(|value| *value != existing.value),
+            None => true,
+        };
+        if needs_write {
             write(draft, &put)?;
         }
         let revision = draft.state.revision;
@@ -82,7 +86,10 @@ impl Queue {
             keys_only: true,
             ..self.one_key(SortOrder::Descend)
         };
-        Ok(draft.range(&just_ahead)?.kvs.pop().map_or(Standing::First, |ahead| Standing::Behind(ahead.key)))
+        Ok(match draft.range(&just_ahead)?.kvs.pop() {
+            Some(ahead) => Standing::Behind(ahead.key),
+            None => Standing::First,
+        })
     }
 
     pub(crate) fn first(&self, draft: &mut Draft, rights: &Rights) -> Result<Option<KeyValue>, Refusal> {

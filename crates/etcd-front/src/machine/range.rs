@@ -33,7 +33,8 @@ pub(super) fn read(state: &State, request: &RangeRequest, effort: &mut Effort) -
     let wanted = if needs_all { usize::MAX } else { limit.saturating_add(1) };
     let is_within = |revision, min, max| (min == 0 || revision >= min) && (max == 0 || revision <= max);
 
-    let (mut found, mut count) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut count = 0;
     for version in state.keys.scan(KeyRange::new(&request.key, &request.range_end), revision) {
         effort.visit()?;
         let Some(version) = version else { continue };
@@ -78,12 +79,16 @@ pub(super) fn holds(state: &State, compare: &Compare, effort: &mut Effort) -> Re
     let mut is_empty = true;
     for version in state.keys.scan(KeyRange::new(&compare.key, &compare.range_end), state.revision) {
         effort.visit()?;
-        if version.is_some_and(|version| !holds_for(compare, version)) {
+        let Some(version) = version else { continue };
+        if !holds_for(compare, version) {
             return Ok(false);
         }
-        is_empty &= version.is_none();
+        is_empty = false;
     }
-    Ok(!is_empty || (compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default())))
+    if is_empty {
+        return Ok(compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default()));
+    }
+    Ok(true)
 }
 
 /// An operand of another kind than the target counts as 0, or as empty.

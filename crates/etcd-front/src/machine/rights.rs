@@ -20,17 +20,22 @@ fn end_of(key: &[u8], range_end: &Bytes) -> Option<Bytes> {
     }
 }
 
+/// Whether `end` is at least as far as `other`.
 fn reaches(end: Option<&Bytes>, other: Option<&Bytes>) -> bool {
     end.is_none_or(|end| other.is_some_and(|other| end >= other))
 }
 
 impl Ranges {
     fn of(user: &User, state: &State, kind: Type) -> Ranges {
-        let granted = user.roles.iter().filter_map(|role| state.accounts.roles.get(role));
-        let granted = granted.flat_map(|role| &role.key_permission);
-        let granted = granted.filter(|it| [kind as i32, Type::Readwrite as i32].contains(&it.perm_type));
-        let mut ranges: Vec<_> = granted.map(|it| (it.key.clone(), end_of(&it.key, &it.range_end))).collect();
+        let roles = user.roles.iter().filter_map(|role| state.accounts.roles.get(role));
+        let mut ranges = Vec::new();
+        for permission in roles.flat_map(|role| &role.key_permission) {
+            if permission.perm_type == kind as i32 || permission.perm_type == Type::Readwrite as i32 {
+                ranges.push((permission.key.clone(), end_of(&permission.key, &permission.range_end)));
+            }
+        }
         ranges.sort();
+        // Merges each range into the one before it if they touch.
         ranges.dedup_by(|(start, end), (_, earlier_end)| {
             let touches = reaches(earlier_end.as_ref(), Some(start));
             if touches && !reaches(earlier_end.as_ref(), end.as_ref()) {
@@ -41,11 +46,18 @@ impl Ranges {
         Ranges(ranges)
     }
 
-    /// It skips from the end of one range to the next key, so the number of keys doesn't matter.
+    /// The last range that begins at or before the key.
+    fn starting_by(&self, key: &Bytes) -> Option<&(Bytes, Option<Bytes>)> {
+        let count = self.0.partition_point(|(start, _)| start <= key);
+        self.0[..count].last()
+    }
+
+    /// Whether the ranges cover all keys of the lease. It skips to the end of each range, so the number of keys
+    /// doesn't matter.
     fn cover_lease(&self, id: i64, state: &State) -> bool {
         let mut from = Bytes::new();
         while let Some(key) = state.keys.attached_from(id, from).next() {
-            match self.0[..self.0.partition_point(|(start, _)| start <= key)].last() {
+            match self.starting_by(key) {
                 Some((_, None)) => break,
                 Some((_, Some(end))) if key < end => from = end.clone(),
                 _ => return false,
@@ -55,9 +67,9 @@ impl Ranges {
     }
 
     fn cover(&self, key: &Bytes, range_end: &Bytes) -> bool {
-        let last = self.0[..self.0.partition_point(|(start, _)| start <= key)].last();
-        let has_key = |end: &Option<Bytes>| end.as_ref().is_none_or(|end| key < end);
-        last.is_some_and(|(_, end)| has_key(end) && reaches(end.as_ref(), end_of(key, range_end).as_ref()))
+        let Some((_, end)) = self.starting_by(key) else { return false };
+        let has_key = end.as_ref().is_none_or(|end| key < end);
+        has_key && reaches(end.as_ref(), end_of(key, range_end).as_ref())
     }
 }
 
@@ -79,7 +91,8 @@ impl Rights {
         if user.has_role(ROOT) {
             return Rights::ALL;
         }
-        let [reads, writes] = [Type::Read, Type::Write].map(|kind| Ranges::of(user, state, kind));
+        let reads = Ranges::of(user, state, Type::Read);
+        let writes = Ranges::of(user, state, Type::Write);
         Rights(Some(Box::new(Limited { user: user.clone(), reads, writes })))
     }
 

@@ -16,9 +16,15 @@ const HASH_BYTES: u64 = 32;
 /// A revision is its number, this separator, and a number within it. A deletion has a mark after that.
 const SEPARATOR: u8 = b'_';
 const DELETION: u8 = b't';
+/// Two numbers of 8 bytes and the separator come before the mark.
+const DELETION_OFFSET: usize = 17;
 
 fn revision_key(revision: i64, within: i64, is_deletion: bool) -> Vec<u8> {
-    [&revision.to_be_bytes()[..], &[SEPARATOR], &within.to_be_bytes(), &[DELETION][..is_deletion.into()]].concat()
+    let mut key = [&revision.to_be_bytes()[..], &[SEPARATOR], &within.to_be_bytes()].concat();
+    if is_deletion {
+        key.push(DELETION);
+    }
+    key
 }
 
 fn number_in(bytes: &[u8]) -> Result<i64, String> {
@@ -39,7 +45,8 @@ impl<'a> Snapshot<'a> {
     }
 
     fn buckets(&self) -> Vec<Bucket<'_>> {
-        let (State { keys, leases, accounts, .. }, empty) = (self.state, || Box::new(std::iter::empty()));
+        let State { keys, leases, accounts, .. } = self.state;
+        let empty = || Box::new(std::iter::empty());
         let numbered =
             self.versions.chunk_by(|a, b| a.mod_revision == b.mod_revision).flat_map(|revision| (0..).zip(revision));
         let versions = numbered.map(|(within, version): (i64, &&KeyValue)| {
@@ -47,8 +54,8 @@ impl<'a> Snapshot<'a> {
             let value = if version.is_deletion() { tombstone() } else { version.encode_to_vec() };
             (revision_key(version.mod_revision, within, version.is_deletion()), value)
         });
-        let stored = |(id, ttl): (i64, i64)| (id.to_be_bytes().to_vec(), StoredLease { id, ttl }.encode_to_vec());
-        let mut leases: Vec<_> = leases.iter().map(|(id, lease)| stored((id, lease.ttl_s))).collect();
+        let stored = |id: i64, ttl: i64| (id.to_be_bytes().to_vec(), StoredLease { id, ttl }.encode_to_vec());
+        let mut leases: Vec<_> = leases.iter().map(|(id, lease)| stored(id, lease.ttl_s)).collect();
         leases.sort();
         let compactions = ["finishedCompactRev", "scheduledCompactRev"].into_iter().filter(|_| keys.compacted() > 0);
         let meta = compactions.map(|name| (name.into(), revision_key(keys.compacted(), 0, false)));
@@ -79,32 +86,41 @@ impl<'a> Snapshot<'a> {
     /// `open` gets the length of the file without its hash. The hash is returned, not written.
     pub(crate) fn write<W: Write>(&self, page_bytes: usize, open: impl FnOnce(u64) -> W) -> io::Result<Vec<u8>> {
         let plan = Plan::of(self.buckets(), page_bytes);
-        let mut out = Hashing(open(plan.bytes()), Sha256::new());
+        let mut out = Hashing { writer: open(plan.bytes()), hash: Sha256::new() };
         plan.write(self.buckets(), &mut out)?;
-        out.flush().map(|()| out.1.finalize().to_vec())
+        out.flush()?;
+        Ok(out.hash.finalize().to_vec())
     }
 }
 
-struct Hashing<W>(W, Sha256);
+struct Hashing<W> {
+    writer: W,
+    hash: Sha256,
+}
 
 impl<W: Write> Write for Hashing<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).inspect(|count| self.1.update(&bytes[..*count]))
+        let count = self.writer.write(bytes)?;
+        self.hash.update(&bytes[..count]);
+        Ok(count)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.writer.flush()
     }
 }
 
 fn check_hash(file: &impl ReadAt, bytes: u64) -> io::Result<bool> {
-    let (mut hash, mut buffer, mut stored) = (Sha256::new(), vec![0; 64 << 10], [0; HASH_BYTES as usize]);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 64 << 10];
     for offset in (0..bytes).step_by(buffer.len()) {
         let piece = &mut buffer[..(bytes - offset).min(64 << 10) as usize];
         file.fill(piece, offset)?;
         hash.update(piece);
     }
-    file.fill(&mut stored, bytes).map(|()| hash.finalize()[..] == stored)
+    let mut stored = [0; HASH_BYTES as usize];
+    file.fill(&mut stored, bytes)?;
+    Ok(hash.finalize()[..] == stored)
 }
 
 /// A member's own `snap/db` has no hash.
@@ -151,8 +167,11 @@ pub(crate) fn read_snapshot(
         HashCheck::Required if has_valid_hash() => bytes - HASH_BYTES,
         _ => return Err(explain_wrong_hash(file, bytes).to_owned()),
     };
-    let (mut replay, mut revision, mut compacted) = (Replay::new(State::default()), 1, 0);
-    let (mut bumped, mut is_of_etcd) = (0, false);
+    let mut replay = Replay::new(State::default());
+    let mut revision = 1;
+    let mut compacted = 0;
+    let mut bumped = 0;
+    let mut is_of_etcd = false;
     let mut auth = AuthStatusResponse { auth_revision: 1, ..AuthStatusResponse::default() };
     let mut apply = |revision: i64, kind: Kind| {
         let mut change = Vec::new();
@@ -169,11 +188,15 @@ pub(crate) fn read_snapshot(
         is_of_etcd |= matches!(bucket, b"key" | b"meta" | b"auth" | b"members");
         let kind = match (bucket, key) {
             // `etcdutl snapshot restore --bump-revision` leaves this entry.
-            (b"key", _) if value.is_empty() => return number_in(key).map(|at| bumped = at.max(bumped)),
+            (b"key", _) if value.is_empty() => {
+                bumped = number_in(key)?.max(bumped);
+                return Ok(());
+            }
             (b"key", _) => {
-                let (version, at) = (KeyValue::decode(value).map_err(malformed)?, number_in(key)?);
+                let version = KeyValue::decode(value).map_err(malformed)?;
+                let at = number_in(key)?;
                 revision = at.max(revision);
-                match key.get(17) {
+                match key.get(DELETION_OFFSET) {
                     Some(&DELETION) => {
                         Kind::Version(KeyValue { key: version.key, mod_revision: at, ..KeyValue::default() })
                     }
@@ -193,9 +216,13 @@ pub(crate) fn read_snapshot(
                 auth.enabled = value == [1];
                 return Ok(());
             }
-            (b"auth", b"authRevision") => return number_in(value).map(|it| auth.auth_revision = it.cast_unsigned()),
+            (b"auth", b"authRevision") => {
+                auth.auth_revision = number_in(value)?.cast_unsigned();
+                return Ok(());
+            }
             (b"meta", b"finishedCompactRev" | b"scheduledCompactRev") => {
-                return number_in(value).map(|it| compacted = it.max(compacted));
+                compacted = number_in(value)?.max(compacted);
+                return Ok(());
             }
             _ => return Ok(()),
         };
@@ -209,9 +236,13 @@ pub(crate) fn read_snapshot(
     if auth.enabled {
         auth.auth_revision = auth.auth_revision.max(2);
     }
-    let last =
-        [(auth.auth_revision > 1).then_some(Kind::Auth(auth)), (compacted > 0).then_some(Kind::Begin(compacted))];
-    last.into_iter().flatten().try_for_each(|kind| apply(revision.max(compacted), kind))?;
+    let last_revision = revision.max(compacted);
+    if auth.auth_revision > 1 {
+        apply(last_revision, Kind::Auth(auth))?;
+    }
+    if compacted > 0 {
+        apply(last_revision, Kind::Begin(compacted))?;
+    }
     replay.finish().ok_or_else(|| "it ends within a change".to_owned())
 }
 

@@ -64,7 +64,8 @@ impl State {
 
     /// The same contents without history, as if each key had been written again after this revision, in the same order.
     pub(crate) fn rewritten_after(&self, revision: i64) -> State {
-        let (mut state, mut present) = (State { revision, ..self.without_keys() }, Vec::from_iter(self.present()));
+        let mut state = State { revision, ..self.without_keys() };
+        let mut present: Vec<_> = self.present().collect();
         present.sort_by_key(|version| version.mod_revision);
         for version in present {
             state.revision += 1;

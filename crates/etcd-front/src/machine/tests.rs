@@ -113,7 +113,8 @@ proptest! {
         let mut draft = draft();
         for (kind, key, number) in steps {
             let put = PutRequest { lease: number, ..put(&key, 200) };
-            let (write, delete) = (Request::RequestPut(put.clone()), Request::RequestDeleteRange(delete_from("b")));
+            let write = Request::RequestPut(put.clone());
+            let delete = Request::RequestDeleteRange(delete_from("b"));
             let _refused = draft.run(|draft| match kind {
                 0 => draft.grant(number + 1, 9).map(drop),
                 1 => draft.revoke(number).map(drop),
@@ -147,7 +148,8 @@ proptest! {
         ranges in proptest::collection::vec(("[ab]{1,3}", "[abc\\x00]{0,3}"), 1..4),
         keys in proptest::collection::vec("[abc]{1,3}", 1..20),
     ) {
-        let (mut draft, mut stream) = (draft(), Stream::default());
+        let mut draft = draft();
+        let mut stream = Stream::default();
         for (key, end) in ranges.clone() {
             let create = WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() };
             stream.handle(request(RequestUnion::CreateRequest(create)), &draft.state);
@@ -327,8 +329,8 @@ fn a_quick_draft_stops_before_long_work() {
 fn only_renewals_may_overtake_a_draft() {
     let state = many_keys();
     let deadline_after = |other: &dyn Fn(&mut Draft)| {
-        let (mut long, mut overtaking) =
-            (Draft::new(state.clone(), 0, 5_000), Draft::new(state.clone(), u64::MAX, 6_000));
+        let mut long = Draft::new(state.clone(), 0, 5_000);
+        let mut overtaking = Draft::new(state.clone(), u64::MAX, 6_000);
         long.expire();
         other(&mut overtaking);
         long.rebase(&overtaking.state, 6_000).then(|| long.state.next_deadline_ms())

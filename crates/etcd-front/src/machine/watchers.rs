@@ -75,7 +75,7 @@ pub(crate) struct Watchers {
     revision: i64,
     behind: VecDeque<i64>,
     /// The next round must look at these, even if no change concerns them: they are new, gone, or due for a notice of progress.
-    summoned: BTreeSet<i64>,
+    in_next_round: BTreeSet<i64>,
     /// The client has asked for progress at this revision.
     progress_wanted: Option<i64>,
 }
@@ -115,7 +115,8 @@ impl Watchers {
     /// Cancels the watchers of keys that the client may not read any more.
     pub(crate) fn restrict(&mut self, rights: &Rights, state: &State) {
         let is_denied = |watcher: &Watcher| rights.read(watcher.range.start(), &watcher.range.end()).is_err();
-        for id in self.by_id.iter().filter(|(_, watcher)| is_denied(watcher)).map(|(id, _)| *id).collect::<Vec<_>>() {
+        let denied: Vec<i64> = self.by_id.iter().filter(|(_, watcher)| is_denied(watcher)).map(|(id, _)| *id).collect();
+        for id in denied {
             self.remove(id);
             self.replies.push_back(denial(id, state));
         }
@@ -142,7 +143,9 @@ impl Watchers {
     pub(crate) fn tick(&mut self) {
         for (id, watcher) in self.by_id.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
             watcher.quiet_ticks = watcher.quiet_ticks.saturating_add(1);
-            self.summoned.extend((watcher.quiet_ticks > 1).then_some(*id));
+            if watcher.quiet_ticks > 1 {
+                self.in_next_round.insert(*id);
+            }
         }
     }
 
@@ -154,13 +157,15 @@ impl Watchers {
             Ok(id) => id,
             Err(why) => {
                 let cancel_reason = why.to_owned();
-                return self.replies.push_back(WatchResponse { canceled: true, cancel_reason, ..created(NO_ID) });
+                self.replies.push_back(WatchResponse { canceled: true, cancel_reason, ..created(NO_ID) });
+                return;
             }
         };
         self.replies.push_back(created(id));
         let next = if request.start_revision == 0 { state.revision + 1 } else { request.start_revision };
         if next < state.keys.compacted().max(0) {
-            return self.end(id, state);
+            self.end(id, state);
+            return;
         }
         let watcher = Watcher {
             range,
@@ -176,7 +181,7 @@ impl Watchers {
         };
         self.bytes += watcher.bytes;
         self.by_id.insert(id, watcher);
-        self.summoned.insert(id);
+        self.in_next_round.insert(id);
     }
 
     fn choose_id(&mut self, wanted: i64, range: &KeyRange) -> Result<i64, &'static str> {
@@ -190,8 +195,9 @@ impl Watchers {
         while self.is_used(self.next_id) {
             self.next_id += 1;
         }
+        let id = self.next_id;
         self.next_id += 1;
-        Ok(self.next_id - 1)
+        Ok(id)
     }
 
     fn is_used(&self, id: i64) -> bool {
@@ -211,8 +217,10 @@ impl Watchers {
 
     fn remove(&mut self, id: i64) {
         self.ended.remove(&id);
-        self.bytes -= self.by_id.remove(&id).map_or(0, |watcher| watcher.bytes);
-        self.summoned.insert(id);
+        if let Some(watcher) = self.by_id.remove(&id) {
+            self.bytes -= watcher.bytes;
+        }
+        self.in_next_round.insert(id);
     }
 
     /// Call it after [`Step::Idle`]. Returns whether there is something to do. If not, wait for the audience, a request or a tick.
@@ -223,14 +231,16 @@ impl Watchers {
         };
         self.revision = audience.revision();
         let mut first_changes: BTreeMap<i64, i64> =
-            std::mem::take(&mut self.summoned).into_iter().map(|id| (id, self.revision + 1)).collect();
+            std::mem::take(&mut self.in_next_round).into_iter().map(|id| (id, self.revision + 1)).collect();
         first_changes.extend(woken);
         for (id, first_change) in first_changes {
             let Some(watcher) = self.by_id.get_mut(&id) else {
                 audience.unseat(stream, id);
                 continue;
             };
-            if !std::mem::take(&mut watcher.is_new) {
+            if watcher.is_new {
+                watcher.is_new = false;
+            } else {
                 watcher.next = watcher.next.max(first_change);
             }
             audience.seat(stream, id, &watcher.range, watcher.next.max(self.revision + 1));
@@ -301,17 +311,23 @@ impl Watcher {
         allows_large: bool,
         looked_at: &mut usize,
     ) -> Option<Vec<Event>> {
-        let (mut events, mut bytes) = (Vec::new(), 0);
-        // How many events were selected before the present revision, and how many it has had so far.
-        let (mut earlier, mut count) = (0, 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        // How many events were selected before the present revision.
+        let mut earlier = 0;
+        // How many events the present revision has had so far.
+        let mut count = 0;
         for event in state.keys.events_since(self.next).take_while(|event| event.version.mod_revision <= last) {
             if event.version.mod_revision >= self.next {
                 if bytes >= RESPONSE_BYTES || *looked_at > EVENTS_PER_STEP {
                     return Some(events);
                 }
-                (self.next, earlier, count) = (event.version.mod_revision + 1, events.len(), 0);
+                self.next = event.version.mod_revision + 1;
+                earlier = events.len();
+                count = 0;
             }
-            (count, *looked_at) = (count + 1, *looked_at + 1);
+            count += 1;
+            *looked_at += 1;
             if count > SMALL_REVISION_EVENTS && !allows_large {
                 self.next = event.version.mod_revision;
                 events.truncate(earlier);
@@ -327,27 +343,31 @@ impl Watcher {
     }
 
     fn select(&self, keys::Event { version, previous, .. }: &keys::Event) -> Option<Event> {
-        let (kind, is_wanted) = match version.is_deletion() {
-            true => (EventType::Delete, self.wants_deletes),
-            false => (EventType::Put, self.wants_puts),
+        let (kind, is_wanted) = if version.is_deletion() {
+            (EventType::Delete, self.wants_deletes)
+        } else {
+            (EventType::Put, self.wants_puts)
         };
+        if !is_wanted || !self.range.contains(&version.key) {
+            return None;
+        }
         let has_previous =
             version.mod_revision > self.previous_after && version.create_revision != version.mod_revision;
-        (is_wanted && self.range.contains(&version.key)).then(|| Event {
-            r#type: kind.into(),
-            kv: Some(KeyValue::clone(version)),
-            prev_kv: previous.as_deref().filter(|_| has_previous).cloned(),
-        })
+        let prev_kv = if has_previous { previous.as_deref().cloned() } else { None };
+        Some(Event { r#type: kind.into(), kv: Some(KeyValue::clone(version)), prev_kv })
     }
 }
 
 /// Divides events among responses like `empty`. All but the last are marked as fragments.
 fn fragments(empty: &WatchResponse, events: Vec<Event>, bytes_max: usize) -> Vec<WatchResponse> {
-    let (mut all, mut last, mut bytes) = (Vec::new(), empty.clone(), 0);
+    let mut all = Vec::new();
+    let mut last = empty.clone();
+    let mut bytes = 0;
     for event in events {
         let length = event.encoded_len() + 8;
         if bytes > 0 && bytes + length > bytes_max {
-            all.push(WatchResponse { fragment: true, ..std::mem::replace(&mut last, empty.clone()) });
+            all.push(WatchResponse { fragment: true, ..last });
+            last = empty.clone();
             bytes = 0;
         }
         bytes += length;

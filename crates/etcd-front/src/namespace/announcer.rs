@@ -17,7 +17,7 @@ struct Inner {
     audience: Audience,
     /// The ID of the namespace whose revisions are announced.
     namespace: Option<u64>,
-    bells: BTreeMap<StreamId, Arc<Notify>>,
+    wakeups: BTreeMap<StreamId, Arc<Notify>>,
     last_stream: StreamId,
 }
 
@@ -26,7 +26,7 @@ struct Inner {
 pub(crate) struct Listener {
     announcer: Arc<Announcer>,
     stream: StreamId,
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl Announcer {
@@ -35,11 +35,12 @@ impl Announcer {
     }
 
     pub(super) fn listen(self: &Arc<Self>) -> Listener {
-        let (mut inner, bell) = (self.lock(), Arc::new(Notify::new()));
+        let mut inner = self.lock();
+        let wakeup = Arc::new(Notify::new());
         let stream = inner.last_stream + 1;
         inner.last_stream = stream;
-        inner.bells.insert(stream, bell.clone());
-        Listener { announcer: self.clone(), stream, bell }
+        inner.wakeups.insert(stream, wakeup.clone());
+        Listener { announcer: self.clone(), stream, wakeup }
     }
 
     pub(super) async fn run(self: Arc<Self>, mut published: watch::Receiver<Published>) {
@@ -58,17 +59,22 @@ impl Announcer {
         loop {
             {
                 let mut inner = self.lock();
-                if inner.namespace.replace(head.id) != Some(head.id) || next < state.keys.events_from() {
+                let is_other_namespace = inner.namespace != Some(head.id);
+                inner.namespace = Some(head.id);
+                if is_other_namespace || next < state.keys.events_from() {
                     inner.audience.announce_anything();
                     inner.reach(state.revision);
-                    return inner.wake_all();
+                    inner.wake_all();
+                    return;
                 }
                 if !inner.audience.is_empty() {
-                    let step = changes.by_ref().take(CHANGES_PER_STEP);
-                    step.for_each(|(key, revision)| inner.audience.announce(key, revision));
+                    for (key, revision) in changes.by_ref().take(CHANGES_PER_STEP) {
+                        inner.audience.announce(key, revision);
+                    }
                 }
                 if inner.audience.is_empty() || changes.peek().is_none() {
-                    return inner.reach(state.revision);
+                    inner.reach(state.revision);
+                    return;
                 }
             }
             tokio::task::yield_now().await;
@@ -78,19 +84,24 @@ impl Announcer {
 
 impl Inner {
     fn reach(&mut self, revision: i64) {
-        let streams = self.audience.reach(revision);
-        streams.iter().filter_map(|stream| self.bells.get(stream)).for_each(|bell| bell.notify_one());
+        for stream in self.audience.reach(revision) {
+            if let Some(wakeup) = self.wakeups.get(&stream) {
+                wakeup.notify_one();
+            }
+        }
     }
 
     fn wake_all(&self) {
-        self.bells.values().for_each(|bell| bell.notify_one());
+        for wakeup in self.wakeups.values() {
+            wakeup.notify_one();
+        }
     }
 }
 
 impl Listener {
     /// Returns when it is time for a round, or when the namespace has failed. Safe to cancel.
     pub(crate) async fn woken(&self) {
-        self.bell.notified().await;
+        self.wakeup.notified().await;
     }
 
     /// As [`Watchers::begin_round`], for watchers of the namespace with this ID.
@@ -104,6 +115,6 @@ impl Drop for Listener {
     fn drop(&mut self) {
         let mut inner = self.announcer.lock();
         inner.audience.remove(self.stream);
-        inner.bells.remove(&self.stream);
+        inner.wakeups.remove(&self.stream);
     }
 }

@@ -4,7 +4,7 @@ use super::announcer::{Announcer, Listener};
 use super::job::{self, Finished, Job};
 use super::reader;
 use super::renewer::{self, Admits, Renewal, Renewed};
-use super::shared::{CALL_TIMEOUT, Lasting, Published, Shared};
+use super::shared::{CALL_TIMEOUT, Published, Retained, Shared};
 use super::writer::Writer;
 use crate::blocking;
 use crate::machine::Draft;
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// A renewal that the writer hasn't answered by then goes to the renewer, too.
-const RENEWAL_PATIENCE: Duration = Duration::from_millis(200);
+const RENEWER_DELAY: Duration = Duration::from_millis(200);
 const RECHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The most writes that wait. Those that have timed out count until the writer gets to them.
 const JOBS_MAX: usize = 8192;
@@ -36,9 +36,11 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    pub(crate) fn start(log: Log, lasting: Arc<Lasting>) -> Namespace {
-        let (shared, announcer) = (Arc::new(Shared::new(log, lasting)), Arc::<Announcer>::default());
-        let ((jobs, arriving_jobs), (reads, arriving_reads)) = (mpsc::channel(JOBS_MAX), mpsc::unbounded_channel());
+    pub(crate) fn start(log: Log, retained: Arc<Retained>) -> Namespace {
+        let shared = Arc::new(Shared::new(log, retained));
+        let announcer = Arc::<Announcer>::default();
+        let (jobs, arriving_jobs) = mpsc::channel(JOBS_MAX);
+        let (reads, arriving_reads) = mpsc::unbounded_channel();
         let (renewals, arriving_renewals) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
         tasks.spawn(announcer.clone().run(shared.published.subscribe()));
@@ -58,7 +60,7 @@ impl Namespace {
         self.began
     }
 
-    /// For a lease.
+    /// A random ID for a lease.
     pub(crate) fn new_id(&self) -> u64 {
         self.shared.log.new_id()
     }
@@ -83,7 +85,7 @@ impl Namespace {
         let revoked = async {
             loop {
                 drop(known.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(credential))).await);
-                // They may be newer than what this front knows.
+                // The credentials may be newer than the head that this front knows, so the store decides.
                 match self.shared.log.head().await {
                     Ok(head) if head.credential(&credential.id).is_none() => return,
                     Err(Error::Missing(_)) => return,
@@ -104,7 +106,7 @@ impl Namespace {
 
     /// Whether the front's memory limits the namespace before its quota does, and four fifths of that are used.
     pub(crate) fn is_short_of_memory(&self) -> bool {
-        let room_bytes = self.shared.lasting.memory.room_bytes();
+        let room_bytes = self.shared.retained.memory.room_bytes();
         let is_short = |head: &Head| room_bytes < head.settings.quota_bytes && head.used_bytes >= room_bytes / 5 * 4;
         self.published().is_ok_and(|snapshot| is_short(&snapshot.head))
     }
@@ -152,8 +154,10 @@ impl Namespace {
         request: impl FnOnce(&mut Draft, &Head) -> Result<T, Refusal> + Send + 'static,
     ) -> Finished<T> {
         let snapshot = self.current().await?;
-        let (mut draft, known) = (self.shared.draft(&snapshot), snapshot.clone());
-        Ok((blocking::run_if(scans, move || request(&mut draft, &known.head)).await?, snapshot))
+        let mut draft = self.shared.draft(&snapshot);
+        let known = snapshot.clone();
+        let answer = blocking::run_if(scans, move || request(&mut draft, &known.head)).await?;
+        Ok((answer, snapshot))
     }
 
     /// Returns when the request's changes are on a majority of disks.
@@ -166,18 +170,29 @@ impl Namespace {
         self.shared.in_time(answer.map(Result::ok)).await
     }
 
-    /// Renewing twice does no harm, so the first answer counts.
+    /// Asks the writer, and the renewer too if the writer is slow. Renewing twice does no harm, so the first answer counts.
     pub(crate) async fn renew(&self, ids: Arc<[i64]>, admits: Admits) -> Result<Renewed, Refusal> {
         let (caller, out_of_turn) = oneshot::channel();
         let renewal = Renewal { ids: ids.clone(), admits: admits.clone(), caller };
         let by_writer = async {
-            match self.write(move |draft, head| admits(head).map(|()| renewer::renew(draft, &ids))).await {
-                Err(Refusal::TooManyRequests) => tokio::time::sleep(CALL_TIMEOUT).map(|()| Err(Refusal::Timeout)).await,
-                written => written.map(|(ttls_s, at)| Renewed { ttls_s, revision: at.head.revision, id: at.head.id }),
+            let renew = move |draft: &mut Draft, head: &Head| {
+                admits(head)?;
+                Ok(renewer::renew(draft, &ids))
+            };
+            match self.write(renew).await {
+                Ok((ttls_s, snapshot)) => {
+                    Ok(Renewed { ttls_s, revision: snapshot.head.revision, id: snapshot.head.id })
+                }
+                // The writer's queue is full, but the renewer may still answer.
+                Err(Refusal::TooManyRequests) => {
+                    tokio::time::sleep(CALL_TIMEOUT).await;
+                    Err(Refusal::Timeout)
+                }
+                Err(refusal) => Err(refusal),
             }
         };
         let by_renewer = async {
-            tokio::time::sleep(RENEWAL_PATIENCE).await;
+            tokio::time::sleep(RENEWER_DELAY).await;
             self.renewals.send(renewal).ok()?;
             out_of_turn.await.ok()
         };

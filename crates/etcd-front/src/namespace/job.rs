@@ -41,6 +41,10 @@ impl<F: Fn(&mut Draft, &Head) -> Result<T, Refusal> + Send, T: Send> Job for Typ
 
     fn finish(self: Box<Self>, outcome: Published) {
         let Typed { result, caller, .. } = *self;
-        let _abandoned = caller.send(outcome.and_then(|snapshot| Ok((result?, snapshot))));
+        let finished = match outcome {
+            Ok(snapshot) => result.map(|answer| (answer, snapshot)),
+            Err(refusal) => Err(refusal),
+        };
+        let _abandoned = caller.send(finished);
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Time for a front that has the namespace in memory to end a lease itself.
-const COURTESY_MS: i64 = 3_000;
+const GRACE_MS: i64 = 3_000;
 /// Heads that follow each other faster share a sighting.
 const RESOLUTION_MS: i64 = 250;
 
@@ -22,6 +22,7 @@ pub(crate) struct LeaseTime {
 
 #[derive(Debug, Default)]
 struct Known {
+    /// Time that the writer has waited for the store, and that doesn't count toward TTLs.
     skipped_ms: i64,
     sightings: Sightings,
     /// The namespace's ID and the end of its log, as the watch has last reported them.
@@ -36,27 +37,30 @@ struct Known {
     vague_until_ms: i64,
 }
 
-/// When a front first knew places of a log, by their slots.
+/// When the front first saw each end of the log, by slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sightings {
     id: Option<u64>,
     first_ms: BTreeMap<u64, (Position, i64)>,
-    /// The time of the last one that the log has turned out not to contain.
+    /// The time of the last sighting that the log turned out not to contain, because the store has lost writes.
     refuted_ms: Option<i64>,
 }
 
 impl Sightings {
     fn add(&mut self, head: &Head, now_ms: i64) {
-        if self.id.replace(head.id) != Some(head.id) {
+        if self.id != Some(head.id) {
+            self.id = Some(head.id);
             self.first_ms.clear();
         }
-        // A checkpoint tells the ages of its leases.
+        // A checkpoint records the ages of its leases, so earlier sightings are not needed.
         let needed = if head.lease_left_ms().is_some() { head.checkpoint.at.slot } else { head.end.slot };
         while self.first_ms.first_key_value().is_some_and(|(slot, _)| *slot < needed) {
             self.first_ms.pop_first();
         }
+        // Drop the last sighting if the one before it is recent, too. Its slots then get the time of the new one.
         let mut earlier = self.first_ms.range(..head.end.slot).rev();
-        if let (Some((&last, _)), Some((_, (_, before_ms)))) = (earlier.next(), earlier.next())
+        if let Some((&last, _)) = earlier.next()
+            && let Some((_, (_, before_ms))) = earlier.next()
             && now_ms - before_ms < RESOLUTION_MS
         {
             self.first_ms.remove(&last);
@@ -66,16 +70,18 @@ impl Sightings {
         }
     }
 
-    /// Prepares them for a load. The head must have been read after the last sighting.
+    /// Prepares the sightings for a load. The head must have been read after the last sighting.
     pub(super) fn up_to(mut self, head: &Head) -> Sightings {
         if self.id != Some(head.id) {
             return Sightings::default();
         }
-        self.refuted_ms = self.first_ms.split_off(&(head.end.slot + 1)).into_values().map(|(_, ms)| ms).max();
+        let beyond_head = self.first_ms.split_off(&(head.end.slot + 1));
+        self.refuted_ms = beyond_head.into_values().map(|(_, ms)| ms).max();
         self
     }
 
-    /// Call it with each place of the log. The times count only if [`LeaseTime::confirm`] agrees afterwards.
+    /// When the front first saw a head that includes `place`. Call it with each place of the log. The times count only
+    /// if [`LeaseTime::confirm`] agrees afterwards.
     pub(super) fn date(&mut self, place: Position) -> Option<i64> {
         let (_, &(position, ms)) = self.first_ms.range(place.slot..).next()?;
         if position.slot == place.slot && position != place {
@@ -83,6 +89,10 @@ impl Sightings {
         }
         Some(ms)
     }
+}
+
+fn earliest(a_ms: Option<i64>, b_ms: Option<i64>) -> Option<i64> {
+    [a_ms, b_ms].into_iter().flatten().min()
 }
 
 impl LeaseTime {
@@ -99,7 +109,11 @@ impl LeaseTime {
         let now_ms = self.uptime.now_ms() - known.skipped_ms;
         change(&mut known, now_ms);
         let is_needed = known.wakes_at_ms.is_some() || known.has_leases_in_memory;
-        known.running = is_needed.then(|| known.running.take().unwrap_or_else(|| self.uptime.run()));
+        if !is_needed {
+            known.running = None;
+        } else if known.running.is_none() {
+            known.running = Some(self.uptime.run());
+        }
     }
 
     pub(super) fn now_ms(&self) -> i64 {
@@ -113,28 +127,33 @@ impl LeaseTime {
         let outcome = call.await;
         let skipped_ms = self.uptime.now_ms() - began_ms - COUNTED_WAIT.as_millis() as i64;
         if skipped_ms > 0 {
-            self.change(|known, _| (known.skipped_ms, known.lapses) = (known.skipped_ms + skipped_ms, None));
+            self.change(|known, _| {
+                known.skipped_ms += skipped_ms;
+                known.lapses = None;
+            });
         }
         outcome
     }
 
     /// The watch has reported this head.
-    pub(crate) fn hear(&self, head: &Head) {
+    pub(crate) fn note_head(&self, head: &Head) {
         self.change(|known, now_ms| {
-            if known.heard.replace((head.id, head.end)) == Some((head.id, head.end)) {
+            if known.heard == Some((head.id, head.end)) {
                 return;
             }
+            known.heard = Some((head.id, head.end));
             self.sight(known, head, now_ms);
-            let told_ms = head.lease_left_ms().map(|left_ms| now_ms + left_ms + COURTESY_MS);
+            let told_ms = head.lease_left_ms().map(|left_ms| now_ms + left_ms + GRACE_MS);
             let own_ms = known.wakes_at_ms.filter(|_| head.is_lease_left_vague);
-            known.wakes_at_ms = told_ms.into_iter().chain(own_ms).min();
+            known.wakes_at_ms = earliest(told_ms, own_ms);
         });
     }
 
     fn sight(&self, known: &mut Known, head: &Head, now_ms: i64) {
         known.sightings.add(head, now_ms);
         if head.lease_left_ms().is_none() {
-            (known.lapses, known.vague_until_ms) = (Some(self.uptime.lapses()), i64::MIN);
+            known.lapses = Some(self.uptime.lapses());
+            known.vague_until_ms = i64::MIN;
         }
     }
 
@@ -146,16 +165,18 @@ impl LeaseTime {
         });
     }
 
-    /// The front lets go of this state.
-    pub(crate) fn rest(&self, head: &Head, state: &State) {
+    /// The front unloads this state.
+    pub(crate) fn unload(&self, head: &Head, state: &State) {
         self.change(|known, _| {
-            let of_other_head = known.wakes_at_ms.filter(|_| known.heard != Some((head.id, head.end)));
-            known.wakes_at_ms = state.next_deadline_ms().into_iter().chain(of_other_head).min();
+            // If the watch has reported another head, that one may have leases which this state lacks.
+            let has_heard_other_head = known.heard != Some((head.id, head.end));
+            let other_head_ms = if has_heard_other_head { known.wakes_at_ms } else { None };
+            known.wakes_at_ms = earliest(state.next_deadline_ms(), other_head_ms);
             known.has_leases_in_memory = false;
         });
     }
 
-    /// Whether a lease should have ended while the namespace rests.
+    /// Whether a lease should have ended while the namespace is not loaded.
     pub(crate) fn is_due(&self) -> bool {
         let now_ms = self.now_ms();
         self.known().wakes_at_ms.is_some_and(|ms| ms <= now_ms)
@@ -175,14 +196,23 @@ impl LeaseTime {
         false
     }
 
-    /// For a commit of this state: whether another front may know better when its leases end. That is so after this one has started,
-    /// or was cut off. Returns a function to call when the commit has won.
+    /// Whether another front may know better when the leases of this state end. That is the case after this front has
+    /// started, or was cut off. Also returns a function to call when the state is committed.
     pub(super) fn is_vague(&self, state: &State) -> (bool, impl FnOnce() + use<'_>) {
-        let (lapses, now_ms, known) = (Some(self.uptime.lapses()), self.now_ms(), self.known());
-        let until_ms = match known.lapses == lapses {
-            true => known.vague_until_ms,
-            false => state.deadlines_ms().map(|(_, ms)| ms).max().unwrap_or(i64::MIN),
+        let lapses = Some(self.uptime.lapses());
+        let now_ms = self.now_ms();
+        let known = self.known();
+        let until_ms = if known.lapses == lapses {
+            known.vague_until_ms
+        } else {
+            state.deadlines_ms().map(|(_, ms)| ms).max().unwrap_or(i64::MIN)
         };
-        (now_ms < until_ms, move || self.change(|known, _| (known.lapses, known.vague_until_ms) = (lapses, until_ms)))
+        let note_commit = move || {
+            self.change(|known, _| {
+                known.lapses = lapses;
+                known.vague_until_ms = until_ms;
+            });
+        };
+        (now_ms < until_ms, note_commit)
     }
 }

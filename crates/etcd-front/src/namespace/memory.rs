@@ -1,9 +1,11 @@
 //! Divides a front's `--memory` among its namespaces.
 //!
-//! The program takes [`PROGRAM_BYTES`]. A quarter of the rest is for requests, answers and watchers, in equal parts. The states share
-//! the remainder: each one may take what the others leave, but a quarter stays in equal parts, so that one can't crowd the others out.
+//! - The program takes [`PROGRAM_BYTES`].
+//! - A quarter of the rest is for traffic: requests, answers and watchers.
+//! - The states share the remainder. A quarter of it is divided into equal *reserves*, so that one namespace can't
+//!   crowd out the others. Beyond its reserve, a state may take whatever the others leave.
 //!
-//! P51 (memory): a namespace keeps its claim while it is not loaded. So all of them fit together, whichever come back.
+//! P51 (memory): a namespace keeps its claim while it is not loaded, so all namespaces can be loaded at the same time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,8 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const PROGRAM_BYTES: u64 = 32 << 20;
 /// With less, hardly any namespace would fit.
 pub const MEMORY_BYTES_MIN: u64 = 2 * PROGRAM_BYTES;
-/// What a namespace gets for traffic. The longest request needs the least, and a front without a budget allows the most.
-const TRAFFIC_BYTES: (u64, u64) = (20 << 20, 320 << 20);
+/// A namespace gets at least this much for traffic, which is enough for the longest request.
+const TRAFFIC_BYTES_MIN: u64 = 20 << 20;
+/// A namespace gets at most this much for traffic, even if the front has no `--memory`.
+const TRAFFIC_BYTES_MAX: u64 = 320 << 20;
 
 /// Tenants share the memory for traffic. It takes this many floods at a time to use it up.
 const FLOODS: u64 = 8;
@@ -25,12 +29,12 @@ pub(crate) struct Memory {
     states_bytes: Option<u64>,
     /// Into how many parts the memory for traffic is divided.
     traffic_parts: u64,
-    /// All that the front serves, in its memory or not.
+    /// How many namespaces the front serves, loaded or not.
     namespaces: Arc<AtomicU64>,
     all: Arc<Sizes>,
 }
 
-/// Of one state, or of all.
+/// The bytes of one state, or the sums for all states.
 #[derive(Debug, Default)]
 struct Sizes {
     stored: AtomicU64,
@@ -40,7 +44,7 @@ struct Sizes {
 
 type Size = fn(&Sizes) -> &AtomicU64;
 
-/// The part of it that one namespace's state takes, until this is dropped.
+/// The memory that one namespace's state takes, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
     memory: Memory,
@@ -61,7 +65,7 @@ impl Memory {
     /// For each namespace.
     pub(crate) fn traffic_bytes(&self) -> usize {
         let share = self.states_bytes.map_or(u64::MAX, |bytes| bytes / 3 / self.traffic_parts);
-        share.clamp(TRAFFIC_BYTES.0, TRAFFIC_BYTES.1) as usize
+        share.clamp(TRAFFIC_BYTES_MIN, TRAFFIC_BYTES_MAX) as usize
     }
 
     /// For all namespaces together.
@@ -73,9 +77,10 @@ impl Memory {
         self.states_bytes.unwrap_or(0) / 4 / self.namespaces.load(Ordering::Relaxed).max(1)
     }
 
-    /// How much the namespaces have stored and what fits, if they have taken four fifths of what they share.
+    /// If the namespaces have taken four fifths of their memory: the bytes that they store, and the bytes that fit.
     pub(crate) fn shortage(&self) -> Option<(u64, u64)> {
-        let (states_bytes, stored_bytes) = (self.states_bytes?, self.all.stored.load(Ordering::Relaxed));
+        let states_bytes = self.states_bytes?;
+        let stored_bytes = self.all.stored.load(Ordering::Relaxed);
         let is_short = self.all.beyond_reserve.load(Ordering::Relaxed) >= states_bytes / 5 * 3
             || stored_bytes >= states_bytes / 5 * 4;
         is_short.then_some((stored_bytes, states_bytes))
@@ -109,7 +114,8 @@ impl Claim {
         self.change(|sizes| &sizes.loaded, bytes);
     }
 
-    /// A state that has outgrown this front through another one doesn't take the reserves of its neighbours.
+    /// Writes at another front can make a state too large for this one. The size is capped, so that the other
+    /// namespaces keep their reserves.
     pub(crate) fn set_stored(&self, bytes: u64) {
         self.change(|sizes| &sizes.stored, bytes.min(self.memory.states_bytes.unwrap_or(u64::MAX)));
         self.change(|sizes| &sizes.beyond_reserve, bytes.saturating_sub(self.memory.reserved_bytes()));
@@ -119,21 +125,21 @@ impl Claim {
         self.change(|sizes| &sizes.loaded, 0);
     }
 
-    /// The size at which the state takes no more new values. Each new namespace gets a reserve, so their sum has a limit of its own.
+    /// The size from which the state refuses new values.
     pub(crate) fn room_bytes(&self) -> u64 {
         let Some(states_bytes) = self.memory.states_bytes else { return u64::MAX };
         let shared_bytes = (states_bytes / 4 * 3).saturating_sub(self.of_others(|sizes| &sizes.beyond_reserve));
-        (self.memory.reserved_bytes() + shared_bytes)
-            .min((states_bytes / 8 * 9).saturating_sub(self.of_others(|sizes| &sizes.stored)))
+        // Each new namespace gets a reserve, so the sum of all states needs a limit of its own.
+        let left_of_total = (states_bytes / 8 * 9).saturating_sub(self.of_others(|sizes| &sizes.stored));
+        (self.memory.reserved_bytes() + shared_bytes).min(left_of_total)
     }
 
-    /// The largest state that this front holds. It is more than its room: the last write and deletes go beyond that, and
-    /// another front with the same memory must be able to follow.
+    /// The largest state that this front loads. It is more than [`Claim::room_bytes`], because the last write and
+    /// deletes go beyond that, and another front with the same memory must be able to follow.
     pub(crate) fn bytes_max(&self) -> u64 {
         let Some(states_bytes) = self.memory.states_bytes else { return u64::MAX };
-        (states_bytes / 4 * 5)
-            .saturating_sub(self.of_others(|sizes| &sizes.loaded))
-            .max(2 * self.memory.reserved_bytes())
+        let left_bytes = (states_bytes / 4 * 5).saturating_sub(self.of_others(|sizes| &sizes.loaded));
+        left_bytes.max(2 * self.memory.reserved_bytes())
     }
 }
 

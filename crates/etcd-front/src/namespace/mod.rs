@@ -28,5 +28,5 @@ pub(crate) use lease_time::LeaseTime;
 pub use memory::MEMORY_BYTES_MIN;
 pub(crate) use memory::Memory;
 pub(crate) use renewer::{Admits, Renewed};
-pub(crate) use shared::{CALL_TIMEOUT, Lasting, STORE_TIMEOUT, Snapshot};
+pub(crate) use shared::{CALL_TIMEOUT, Retained, STORE_TIMEOUT, Snapshot};
 pub(crate) use uptime::Uptimes;

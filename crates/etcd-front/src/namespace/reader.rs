@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-/// How often the head is read if its watch is silent, and if a client wants to hear of an outage.
+/// How often the head is read while its watch is silent and a client wants to hear of an outage.
 const POLL_EVERY: Duration = Duration::from_secs(1);
+/// How often the head is read otherwise.
 const IDLE_POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -46,7 +47,7 @@ async fn current(shared: &Shared) -> Published {
             // The writer may be about to publish this version, and then needn't read it.
             let is_behind = known.as_ref().map_or(0, |known| known.head.version()) < head.version();
             shared.note_version(if is_behind { head.version() } else { Shared::UNKNOWN });
-            // The namespace exists, so it was created again since the writer has last looked.
+            // The head was just read, so "missing" is out of date: the namespace has been created again.
             let is_outdated = |refusal: &Refusal| *refusal == Refusal::from(&Error::Missing(shared.log.name().clone()));
             if known.as_ref().is_err_and(|refusal| *refusal != Refusal::NoLeader && !is_outdated(refusal)) {
                 return Some(known);
@@ -65,7 +66,8 @@ pub(super) async fn poll_head(shared: Arc<Shared>) {
         let began = Instant::now();
         sleep(POLL_EVERY).await;
         while began.elapsed() < IDLE_POLL_EVERY && !(shared.is_outage_awaited() && silence() >= POLL_EVERY) {
-            sleep(POLL_EVERY.checked_sub(silence()).unwrap_or(POLL_EVERY).max(RETRY_PAUSE)).await;
+            let pause = POLL_EVERY.checked_sub(silence()).unwrap_or(POLL_EVERY);
+            sleep(pause.max(RETRY_PAUSE)).await;
         }
         poll(&shared).await;
     }
@@ -73,15 +75,19 @@ pub(super) async fn poll_head(shared: Arc<Shared>) {
 
 /// Reads the head, however long that takes.
 async fn poll(shared: &Shared) {
-    let head = shared.or_outage(Outage::CutOff, answer_of_store(shared)).await;
+    let head = shared.or_outage(Outage::CutOff, read_until_answered(shared)).await;
     shared.set_outage(Outage::CutOff, false);
-    if shared.published.borrow().as_ref().ok().zip(head).is_none_or(|(known, head)| known.head != head) {
+    let is_published = match (&*shared.published.borrow(), &head) {
+        (Ok(known), Some(head)) => known.head == *head,
+        _ => false,
+    };
+    if !is_published {
         shared.note_version(Shared::UNKNOWN);
     }
 }
 
 /// `None` if the store says why the head can't be read.
-async fn answer_of_store(shared: &Shared) -> Option<Head> {
+async fn read_until_answered(shared: &Shared) -> Option<Head> {
     loop {
         match shared.log.head().await {
             Err(error) if Refusal::from(&error) == Refusal::Timeout => sleep(RETRY_PAUSE).await,

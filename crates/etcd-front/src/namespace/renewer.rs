@@ -14,7 +14,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// The pause after a commit, in which the writer that has its turn can win. It grows with the time that a commit takes.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Renewals that are committed.
 pub(crate) struct Renewed {
@@ -40,7 +41,8 @@ pub(super) fn renew(draft: &mut Draft, ids: &[i64]) -> Vec<i64> {
 }
 
 pub(super) async fn run(shared: Arc<Shared>, mut arriving: mpsc::UnboundedReceiver<Renewal>) {
-    let (mut waiting, mut known) = (Vec::new(), None);
+    let mut waiting = Vec::new();
+    let mut known = None;
     while arriving.recv_many(&mut waiting, usize::MAX).await > 0 {
         let began = Instant::now();
         // The writer has the same renewals, and reports its failure.
@@ -48,11 +50,11 @@ pub(super) async fn run(shared: Arc<Shared>, mut arriving: mpsc::UnboundedReceiv
             tracing::debug!(namespace = %shared.log.name(), %error, "leases could not be renewed out of turn");
         }
         waiting.clear();
-        tokio::time::sleep((2 * began.elapsed()).clamp(PAUSE.0, PAUSE.1)).await;
+        tokio::time::sleep((2 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 
-/// `known` has no keys.
+/// Commits the waiting renewals. `known` is the renewer's own last state, which has leases but no keys.
 async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec<Renewal>) -> Result<(), Error> {
     let mut _turn = None;
     for losses in 1.. {
@@ -61,21 +63,28 @@ async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec
             break;
         }
         let mut head = shared.log.head().await?;
-        // The writer refuses the others.
+        // The writer has the same renewals, and refuses those that are dropped here.
         waiting.retain(|renewal| (renewal.admits)(&head).is_ok());
         let Some(state) = leases_at(shared, known.take(), &head).await? else {
             // The front has to load a checkpoint first, so its clients are better off at another one.
-            waiting.drain(..).for_each(|renewal| drop(renewal.caller.send(Err(Refusal::NoLeader))));
+            for renewal in waiting.drain(..) {
+                let _abandoned = renewal.caller.send(Err(Refusal::NoLeader));
+            }
             break;
         };
-        let mut draft = shared.draft(known.insert(Snapshot { head: head.clone(), state, proof: Proof::default() }));
+        let snapshot = known.insert(Snapshot { head: head.clone(), state, proof: Proof::default() });
+        let mut draft = shared.draft(snapshot);
         let answers: Vec<_> = waiting.iter().map(|renewal| renew(&mut draft, &renewal.ids)).collect();
-        let (id, revision) = (head.id, head.revision);
-        // It is still that of an earlier commit.
+        let Head { id, revision, .. } = head;
+        // The head keeps the remaining lease time of an earlier commit.
         head.is_lease_left_vague = true;
-        if draft.log.is_empty()
-            || matches!(shared.log.swap(head, draft.log.into(), Precedence::First).await?, Swap::Done { .. })
-        {
+        let is_done = if draft.log.is_empty() {
+            true
+        } else {
+            let swap = shared.log.swap(head, draft.log.into(), Precedence::First).await?;
+            matches!(swap, Swap::Done { .. })
+        };
+        if is_done {
             for (Renewal { caller, .. }, ttls_s) in waiting.drain(..).zip(answers) {
                 let _abandoned = caller.send(Ok(Renewed { ttls_s, revision, id }));
             }
@@ -87,12 +96,14 @@ async fn commit(shared: &Shared, known: &mut Option<Snapshot>, waiting: &mut Vec
     Ok(())
 }
 
-/// `None` if the log doesn't lead there from any state that this front has.
+/// The leases at `head`. `None` if the log doesn't lead there from any state that this front has.
 async fn leases_at(shared: &Shared, own: Option<Snapshot>, head: &Head) -> Result<Option<State>, Error> {
     let published = shared.published.borrow().clone().ok();
-    let earlier = own.iter().chain(published.as_deref()).filter(|it| it.head.id == head.id);
-    let nearest = earlier.filter(|it| it.head.end.slot <= head.end.slot).max_by_key(|it| it.head.end.slot);
-    let Some((replay, from)) = nearest.map(|it| (Replay::of_leases(&it.state), it.head.end)) else { return Ok(None) };
+    let candidates = own.iter().chain(published.as_deref());
+    let earlier = candidates.filter(|known| known.head.id == head.id && known.head.end.slot <= head.end.slot);
+    let Some(nearest) = earlier.max_by_key(|known| known.head.end.slot) else { return Ok(None) };
+    let replay = Replay::of_leases(&nearest.state);
+    let from = nearest.head.end;
     drop(published);
     Ok(shared.log.replay(replay, from, head, 0).await?.ok())
 }

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 /// A call to the store that takes this long is an outage. After one, clients get some time to renew their leases.
 const OUTAGE: Duration = Duration::from_secs(1);
 const RENEWAL_TIME: Duration = Duration::from_secs(2);
-/// The time of leases may stand still just before a deadline.
-const LOOK_PAUSE_MS: i64 = 20;
+/// The clock of leases may stand still just before a deadline, so the writer waits at least this long between checks.
+const EXPIRY_PAUSE_MS: i64 = 20;
 /// How long watchers can still get the events before a compaction, unless memory is short.
 const EVENTS_OUTLIVE_COMPACTION: Duration = Duration::from_secs(5);
 /// How many events are pruned between two commits, at least. That takes about a millisecond.
@@ -31,14 +31,15 @@ const LONG_RELOAD_BYTES: u64 = 16 << 20;
 pub(super) struct Replica {
     shared: Arc<Shared>,
     known: Option<Arc<Snapshot>>,
-    /// It was known, and is too far behind to be followed. [`Replica::load`] takes it.
+    /// The last state, if the front is too far behind to follow the log beside it. [`Replica::load`] takes it.
     stale: Option<Arc<Snapshot>>,
     /// The namespace's ID, and the last revision that this front has published.
     last: Option<(u64, i64)>,
     /// The log lacks revisions that this front has published.
     has_diverged: bool,
+    /// No lease is ended before this time, so that clients can renew after an outage.
     expires_after: Instant,
-    /// When to forget the events before which revision.
+    /// A time, and the revision before which events are forgotten at that time.
     forgets: Option<(Instant, i64)>,
     /// The serial number of the newest version at the last pruning.
     pruned_at: u64,
@@ -85,7 +86,7 @@ impl Replica {
     pub(super) fn expires_at(&self) -> Instant {
         let deadline_ms = self.known.as_ref().and_then(|known| known.state.next_deadline_ms());
         let left_ms = deadline_ms.map_or(i64::MAX, |ms| ms - self.shared.now_ms());
-        let left_ms = if left_ms > 0 { left_ms.clamp(LOOK_PAUSE_MS, 3_600_000) } else { 0 };
+        let left_ms = if left_ms > 0 { left_ms.clamp(EXPIRY_PAUSE_MS, 3_600_000) } else { 0 };
         (Instant::now() + Duration::from_millis(left_ms.unsigned_abs())).max(self.expires_after)
     }
 
@@ -94,11 +95,12 @@ impl Replica {
         self.expires_after = Instant::now() + RENEWAL_TIME;
     }
 
-    /// Returns when there is something to do for [`Replica::catch_up`], [`Replica::tidy`] or a commit. Safe to cancel.
-    pub(super) async fn news(&mut self) {
-        let (expires_at, forgets_at) = (self.expires_at(), self.forgets.map(|(at, _)| at));
-        let is_busy = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
-        let is_busy = is_busy && self.shared.published.borrow().is_ok();
+    /// Returns when there is something to do for [`Replica::catch_up`], [`Replica::prune`] or a commit. Safe to cancel.
+    pub(super) async fn wait_for_work(&mut self) {
+        let expires_at = self.expires_at();
+        let forgets_at = self.forgets.map(|(at, _)| at);
+        let has_work = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
+        let is_busy = has_work && self.shared.published.borrow().is_ok();
         let compaction = self.known.as_ref().and_then(|known| known.head.compactions(&known.state).next());
         let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(self.shared.log.calendar_s()).min(3600));
         let compacts_at = (Instant::now() + Duration::from_secs(compacts_in_s.unwrap_or(0))).max(self.expires_after);
@@ -116,7 +118,8 @@ impl Replica {
     }
 
     pub(super) fn newer_head(&self) -> impl Future<Output = ()> + use<> {
-        let (mut seen, version) = (self.shared.seen.subscribe(), self.known.as_ref().map_or(0, |it| it.head.version()));
+        let mut seen = self.shared.seen.subscribe();
+        let version = self.known.as_ref().map_or(0, |known| known.head.version());
         async move { drop(seen.wait_for(|seen| *seen > version).await) }
     }
 
@@ -143,8 +146,11 @@ impl Replica {
         draft: &Draft,
         precedence: Precedence,
     ) -> Result<Option<Committed>, Error> {
-        let (shared, mut head, state) = (self.shared.clone(), before.clone(), draft.state.clone());
-        let (now_ms, (is_vague, note_commit)) = (shared.now_ms(), shared.lasting.leases.is_vague(&state));
+        let shared = self.shared.clone();
+        let mut head = before.clone();
+        let state = draft.state.clone();
+        let now_ms = shared.now_ms();
+        let (is_vague, note_commit) = shared.retained.leases.is_vague(&state);
         head.describe(&state, now_ms);
         head.is_lease_left_vague = is_vague;
         head.cluster = shared.log.cluster();
@@ -168,9 +174,10 @@ impl Replica {
         Ok(Some(Committed { snapshot, is_contended }))
     }
 
+    /// Waits for a call to the store, and keeps leases from ending because of that wait.
     async fn call<T>(&mut self, call: impl Future<Output = T>) -> T {
         let began = Instant::now();
-        let outcome = self.shared.lasting.leases.skip(call).await;
+        let outcome = self.shared.retained.leases.skip(call).await;
         if began.elapsed() > OUTAGE {
             self.expires_after = Instant::now() + RENEWAL_TIME;
         }
@@ -182,17 +189,19 @@ impl Replica {
     pub(super) async fn catch_up(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
         let caught_up = self.follow_log().await;
         if matches!(caught_up, Ok(None) | Err(Error::Missing(_))) && self.is_loaded() {
-            (self.stale, self.upkeep) = (self.known.take(), Upkeep::default());
+            self.stale = self.known.take();
+            self.upkeep = Upkeep::default();
             self.shared.published.send_modify(|published| *published = Err(Refusal::NoLeader));
             self.shared.note_version(Shared::UNKNOWN);
         }
-        self.tell_outcome(caught_up)
+        self.publish_outcome(caught_up)
     }
 
     async fn read_head(&mut self) -> Result<(Head, Proof), Error> {
         let shared = self.shared.clone();
         shared.seen.send_replace(0);
-        let (ticket, head) = (shared.ticket(), self.call(shared.log.head()).await);
+        let ticket = shared.ticket();
+        let head = self.call(shared.log.head()).await;
         if matches!(head, Ok(_) | Err(Error::Missing(_))) {
             let valid = head.as_ref().ok().and_then(|head| head.credentials.as_deref()).unwrap_or_default();
             if shared.credentials.borrow().as_deref() != Some(valid) {
@@ -203,16 +212,18 @@ impl Replica {
     }
 
     async fn follow_log(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
-        let (shared, Some(known)) = (self.shared.clone(), self.known.clone()) else { return Ok(None) };
+        let shared = self.shared.clone();
+        let Some(known) = self.known.clone() else { return Ok(None) };
         let (head, proof) = self.read_head().await?;
         let is_same = head.id == known.head.id && !self.is_restored(&head);
         let is_near = head.end.bytes_after(known.head.end) <= SHORT_LAG_BYTES.max(head.used_bytes / 2);
-        let fits = head.used_bytes <= known.head.used_bytes.max(shared.lasting.memory.bytes_max());
+        let fits = head.used_bytes <= known.head.used_bytes.max(shared.retained.memory.bytes_max());
         if !(is_same && is_near && fits) {
             return Ok(None);
         }
         let replay = shared.log.replay(Replay::new(known.state.clone()), known.head.end, &head, shared.now_ms());
-        Ok(self.call(replay).await?.ok().map(|state| self.publish(head, state, proof)))
+        let Ok(state) = self.call(replay).await? else { return Ok(None) };
+        Ok(Some(self.publish(head, state, proof)))
     }
 
     /// Reads the namespace while no state is published.
@@ -221,23 +232,30 @@ impl Replica {
         let loaded = shared.or_outage(Outage::Behind, Box::pin(self.read_head_and_state())).await;
         if loaded.is_err() {
             self.drop_stale().await;
-            shared.lasting.memory.unload();
+            shared.retained.memory.unload();
         }
-        shared.is_reloading.send_if_modified(std::mem::take);
-        self.tell_outcome(loaded)
+        shared.is_reloading.send_if_modified(|is_reloading| {
+            let was_reloading = *is_reloading;
+            *is_reloading = false;
+            was_reloading
+        });
+        self.publish_outcome(loaded)
     }
 
     fn is_restored(&self, head: &Head) -> bool {
         head.cluster != self.shared.log.cluster()
     }
 
-    fn tell_outcome<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+    /// Turns a timeout into an outage, and publishes any other error.
+    fn publish_outcome<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
         let refusal = outcome.as_ref().err().map(Refusal::from);
-        self.shared.set_outage(Outage::Behind, refusal == Some(Refusal::Timeout));
-        if let (Err(error), Some(refusal)) = (&outcome, refusal.filter(|refusal| *refusal != Refusal::Timeout))
-            && self.shared.published.send_replace(Err(refusal.clone())).err() != Some(refusal)
-        {
-            tracing::warn!(namespace = %self.shared.log.name(), %error, "can't serve the namespace");
+        let is_timeout = refusal == Some(Refusal::Timeout);
+        self.shared.set_outage(Outage::Behind, is_timeout);
+        if !is_timeout && let Err(error) = &outcome {
+            let before = self.shared.published.send_replace(Err(Refusal::from(error)));
+            if before.err() != refusal {
+                tracing::warn!(namespace = %self.shared.log.name(), %error, "can't serve the namespace");
+            }
         }
         outcome
     }
@@ -248,24 +266,28 @@ impl Replica {
     }
 
     async fn read_head_and_state(&mut self) -> Result<(), Error> {
-        let (shared, mut incomplete) = (self.shared.clone(), None);
+        let shared = self.shared.clone();
+        let mut incomplete = None;
         let damaged = |why| Error::Damaged(shared.log.name().clone(), why);
         loop {
-            let sightings = shared.lasting.leases.sightings();
+            let sightings = shared.retained.leases.sightings();
             let (head, proof) = self.read_head().await?;
             let mut sightings = sightings.up_to(&head);
-            if head.used_bytes > shared.lasting.memory.bytes_max() {
+            if head.used_bytes > shared.retained.memory.bytes_max() {
                 return Err(Error::TooLarge(shared.log.name().clone()));
             }
-            shared.lasting.memory.set(head.used_bytes);
+            shared.retained.memory.set(head.used_bytes);
             let state = match self.read_state(&head, &mut sightings).await? {
-                Ok(state) if shared.lasting.leases.confirm(&sightings) => state,
+                Ok(state) if shared.retained.leases.confirm(&sightings) => state,
                 Ok(misdated) => {
                     blocking::run(move || drop(misdated)).await;
                     continue;
                 }
-                // A newer checkpoint may have replaced this one meanwhile.
-                Err(Gap::Missing) if incomplete.replace(head.checkpoint) != Some(head.checkpoint) => continue,
+                // A newer checkpoint may have replaced this one meanwhile. Only a second gap in the same one is damage.
+                Err(Gap::Missing) if incomplete != Some(head.checkpoint) => {
+                    incomplete = Some(head.checkpoint);
+                    continue;
+                }
                 Err(Gap::Missing) => return Err(damaged("a part is missing")),
                 Err(Gap::Mismatch) => return Err(damaged("a checksum or a change is wrong")),
             };
@@ -281,11 +303,16 @@ impl Replica {
     }
 
     async fn read_state(&mut self, head: &Head, sightings: &mut Sightings) -> Result<Result<State, Gap>, Error> {
-        let (shared, is_same) = (self.shared.clone(), self.last.is_some_and(|(id, _)| id == head.id));
+        let shared = self.shared.clone();
+        let is_same = self.last.is_some_and(|(id, _)| id == head.id);
         if !is_same {
-            (self.has_diverged, self.forgets) = (false, None);
+            self.has_diverged = false;
+            self.forgets = None;
         }
-        let stale = self.stale.as_ref().filter(|_| is_same).map(|it| (Replay::pruning(it.state.clone()), it.head.end));
+        let stale = match &self.stale {
+            Some(stale) if is_same => Some((Replay::pruning(stale.state.clone()), stale.head.end)),
+            _ => None,
+        };
         self.drop_stale().await;
         if let Some((replay, from)) = stale {
             match self.call(shared.log.replay(replay, from, head, shared.now_ms())).await? {
@@ -317,11 +344,11 @@ impl Replica {
     }
 
     fn publish(&mut self, head: Head, state: State, proof: Proof) -> Arc<Snapshot> {
-        self.shared.lasting.leases.publish(&head, &state);
+        self.shared.retained.leases.publish(&head, &state);
         self.last = Some((head.id, state.revision));
-        self.shared.lasting.memory.set(state.bytes());
+        self.shared.retained.memory.set(state.bytes());
         let lingering_bytes = state.keys.lingering_bytes();
-        if lingering_bytes > 0 && state.bytes() + lingering_bytes > self.shared.lasting.memory.room_bytes() {
+        if lingering_bytes > 0 && state.bytes() + lingering_bytes > self.shared.retained.memory.room_bytes() {
             self.forgets = Some((Instant::now(), state.keys.compacted()));
         } else if self.forgets.is_none() && state.keys.events_from() < state.keys.compacted() {
             self.forgets = Some((Instant::now() + EVENTS_OUTLIVE_COMPACTION, state.keys.compacted()));
@@ -333,25 +360,34 @@ impl Replica {
         {
             blocking::free_later(old);
         }
-        if self.shared.published.send_replace(Ok(snapshot.clone())).is_err() {
+        let was_serving = self.shared.published.send_replace(Ok(snapshot.clone())).is_ok();
+        if !was_serving {
             tracing::info!(namespace = %self.shared.log.name(), revision = snapshot.state.revision, "serving");
         }
         snapshot
     }
 
     /// Frees a little of what compactions have dropped: more than was written since the last call, so it keeps up with any load.
-    pub(super) async fn tidy(&mut self) {
+    pub(super) async fn prune(&mut self) {
         let due = self.forgets.take_if(|(at, _)| *at <= Instant::now());
-        let Some(known) = self.known.clone().filter(|_| self.shared.published.borrow().is_ok()) else { return };
+        let Some(known) = self.known.clone() else { return };
+        if self.shared.published.borrow().is_err() {
+            return;
+        }
         let serial = known.state.keys.serial();
-        let written = serial.saturating_sub(std::mem::replace(&mut self.pruned_at, serial));
+        let written = serial.saturating_sub(self.pruned_at);
+        self.pruned_at = serial;
         if due.is_none() && !known.state.keys.needs_pruning() {
             return;
         }
-        let (head, mut state, proof) = (known.head.clone(), known.state.clone(), known.proof);
+        let head = known.head.clone();
+        let mut state = known.state.clone();
+        let proof = known.proof;
         let events_max = (PRUNED_EVENTS_MIN + 2 * written).min(64 * PRUNED_EVENTS_MIN);
         let prune = move || {
-            due.into_iter().for_each(|(_, revision)| state.keys.forget_events(revision));
+            if let Some((_, revision)) = due {
+                state.keys.forget_events(revision);
+            }
             state.keys.prune(events_max as usize);
             state
         };

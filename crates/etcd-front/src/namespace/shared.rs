@@ -41,14 +41,14 @@ pub(super) struct Proof {
     pub(super) replaced: Option<(u64, Position)>,
 }
 
-/// What a front keeps of a namespace while that is not in its memory.
+/// What a front keeps of a namespace even while the namespace is not loaded.
 #[derive(Debug)]
-pub(crate) struct Lasting {
+pub(crate) struct Retained {
     pub(crate) memory: Claim,
     pub(crate) leases: LeaseTime,
 }
 
-/// The newest snapshot, or why the front can't follow the log. That is [`Refusal::NoLeader`] only while it loads it.
+/// The newest snapshot, or why the front can't follow the log. [`Refusal::NoLeader`] means that it is loading.
 pub(crate) type Published = Result<Arc<Snapshot>, Refusal>;
 
 /// Why a front can't serve a namespace for the moment.
@@ -63,54 +63,72 @@ pub(super) enum Outage {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) log: Log,
-    pub(super) lasting: Arc<Lasting>,
+    pub(super) retained: Arc<Retained>,
     pub(super) published: watch::Sender<Published>,
     /// The newest version of the head that any task has seen. The writer catches up if it lacks it.
     pub(super) seen: watch::Sender<u64>,
     /// When the store has last reported a head.
     pub(super) heard_at: Mutex<Instant>,
-    /// Those in the last head that the writer has read.
+    /// The credentials in the last head that the writer has read.
     pub(super) credentials: watch::Sender<Option<Vec<Credential>>>,
     tickets: AtomicU64,
     /// The front has fallen behind a checkpoint, and the namespace is large.
     pub(super) is_reloading: watch::Sender<bool>,
-    /// One bit for each kind.
+    /// One bit for each kind of [`Outage`].
     outages: watch::Sender<u8>,
 }
 
 impl Shared {
-    /// As a version that was seen: it makes the writer read the head in any case.
+    /// Pass this to [`Shared::note_version`] to make the writer read the head in any case.
     pub(super) const UNKNOWN: u64 = u64::MAX;
 
-    pub(super) fn new(log: Log, lasting: Arc<Lasting>) -> Shared {
-        let (published, seen) = (watch::Sender::new(Err(Refusal::NoLeader)), watch::Sender::new(Shared::UNKNOWN));
-        let (is_reloading, outages) = (watch::Sender::new(false), watch::Sender::new(0));
-        let (heard_at, credentials, tickets) = (Instant::now().into(), watch::Sender::new(None), AtomicU64::new(1));
-        Shared { log, lasting, published, seen, heard_at, credentials, tickets, is_reloading, outages }
+    pub(super) fn new(log: Log, retained: Arc<Retained>) -> Shared {
+        Shared {
+            log,
+            retained,
+            published: watch::Sender::new(Err(Refusal::NoLeader)),
+            seen: watch::Sender::new(Shared::UNKNOWN),
+            heard_at: Mutex::new(Instant::now()),
+            credentials: watch::Sender::new(None),
+            tickets: AtomicU64::new(1),
+            is_reloading: watch::Sender::new(false),
+            outages: watch::Sender::new(0),
+        }
     }
 
-    /// Each one is higher than all before.
+    /// A number that is higher than all earlier ones. It orders this front's calls to the store.
     pub(super) fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, SeqCst)
     }
 
     pub(super) fn now_ms(&self) -> i64 {
-        self.lasting.leases.now_ms()
+        self.retained.leases.now_ms()
     }
 
     pub(super) fn note_version(&self, version: u64) {
-        self.seen.send_if_modified(|seen| version > std::mem::replace(seen, version.max(*seen)));
+        self.seen.send_if_modified(|seen| {
+            let is_newer = version > *seen;
+            if is_newer {
+                *seen = version;
+            }
+            is_newer
+        });
     }
 
     pub(super) fn draft(&self, snapshot: &Snapshot) -> Draft {
-        let room_bytes = snapshot.head.settings.quota_bytes.min(self.lasting.memory.room_bytes());
+        let room_bytes = snapshot.head.settings.quota_bytes.min(self.retained.memory.room_bytes());
         Draft::new(snapshot.state.clone(), room_bytes, self.now_ms())
     }
 
     pub(super) fn set_outage(&self, outage: Outage, holds: bool) {
-        let (bit, namespace) = (1 << outage as u8, self.log.name());
-        let with_it = |bits: u8| if holds { bits | bit } else { bits & !bit };
-        if self.outages.send_if_modified(|bits| std::mem::replace(bits, with_it(*bits)) != *bits) {
+        let bit: u8 = 1 << outage as u8;
+        let has_changed = self.outages.send_if_modified(|bits| {
+            let before = *bits;
+            *bits = if holds { before | bit } else { before & !bit };
+            *bits != before
+        });
+        if has_changed {
+            let namespace = self.log.name();
             match outage {
                 Outage::CutOff if holds => tracing::warn!(%namespace, "the store doesn't answer; see dhtctl status"),
                 Outage::CutOff => tracing::info!(%namespace, "the store answers again"),
@@ -134,7 +152,7 @@ impl Shared {
         *self.outages.borrow() != 0
     }
 
-    /// Returns as soon as there is one.
+    /// Returns as soon as there is an outage.
     pub(super) async fn outage(&self) {
         drop(self.outages.subscribe().wait_for(|bits| *bits != 0).await);
     }
@@ -144,7 +162,8 @@ impl Shared {
         self.outages.receiver_count() > 0
     }
 
-    /// Waits for the answer to a call, but not longer than its client should.
+    /// Waits for the answer to a call. After [`CALL_TIMEOUT`] it gives up as soon as there is an outage, and after
+    /// [`LONG_CALL_TIMEOUT`] in any case.
     pub(super) async fn in_time<T>(
         &self,
         answer: impl Future<Output = Option<Result<T, Refusal>>>,

@@ -7,12 +7,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Time for the other fronts to read the last slots before a checkpoint. Otherwise they would have to load all of it.
-const GARBAGE_LASTS: Duration = Duration::from_secs(2);
+const GARBAGE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Upkeep {
     saving: JoinSet<Option<Checkpoint>>,
-    /// It is complete, and waits for a head that names it.
+    /// A complete checkpoint that waits for a head to name it.
     saved: Option<Checkpoint>,
     /// The newest head whose garbage is to be deleted, and the task that does it.
     collecting: Option<(watch::Sender<Head>, JoinSet<()>)>,
@@ -37,11 +37,13 @@ impl Upkeep {
         self.saved = None;
     }
 
-    /// Call it with each new head.
+    /// Call it with each new head. Once the head has this front's checkpoint or a later one, the garbage is deleted.
     pub(super) fn follow(&mut self, log: &Log, head: &Head) {
-        if self.offer(head).is_none() && self.saved.take().is_some() {
+        if self.saved.is_some() && self.offer(head).is_none() {
+            self.saved = None;
             let (heads, _) = self.collecting.get_or_insert_with(|| {
-                let ((heads, arriving), mut task) = (watch::channel(head.clone()), JoinSet::new());
+                let (heads, arriving) = watch::channel(head.clone());
+                let mut task = JoinSet::new();
                 task.spawn(collect_garbage(log.clone(), arriving));
                 (heads, task)
             });
@@ -60,12 +62,17 @@ impl Upkeep {
     ) {
         let excess_before = if before.checkpoint == head.checkpoint { before.excess() } else { 0 };
         if head.excess() > excess_before && self.saving.is_empty() && self.saved.is_none() {
-            let (log, id, at, state) = (log.clone(), head.id, head.end, state.clone());
+            let log = log.clone();
+            let Head { id, end, .. } = *head;
+            let state = state.clone();
             self.saving.spawn(async move {
-                let saved = log.save(id, at, state, Some(began_ms)).await;
-                saved
-                    .inspect_err(|error| tracing::warn!(namespace = %log.name(), %error, "a checkpoint has failed"))
-                    .ok()?
+                match log.save(id, end, state, Some(began_ms)).await {
+                    Ok(saved) => saved,
+                    Err(error) => {
+                        tracing::warn!(namespace = %log.name(), %error, "a checkpoint has failed");
+                        None
+                    }
+                }
             });
         }
     }
@@ -74,7 +81,7 @@ impl Upkeep {
 async fn collect_garbage(log: Log, mut heads: watch::Receiver<Head>) {
     while heads.changed().await.is_ok() {
         let head = heads.borrow_and_update().clone();
-        tokio::time::sleep(GARBAGE_LASTS).await;
+        tokio::time::sleep(GARBAGE_DELAY).await;
         if let Err(error) = log.collect_garbage(&head).await {
             tracing::warn!(namespace = %log.name(), %error, "old slots stay until the next checkpoint");
         }

@@ -1,6 +1,7 @@
 //! P50 (leases): clocks that run only while the store answers. Clients can't renew a lease while it doesn't.
 //!
-//! Each partition has its own, because one may be down alone. A front probes only those in which it knows of a lease.
+//! Each partition has its own clock, because one partition can be down while the others work. A front probes only the
+//! partitions in which it knows of a lease.
 
 use crate::storage::Log;
 use std::collections::BTreeMap;
@@ -14,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use types::PartitionId;
 
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// Of a pause that takes longer, only this much counts: the front itself has stood still.
+/// At most this much of a pause between probes counts. A longer pause means that the front itself has stalled.
 const COUNTED_PAUSE: Duration = Duration::from_millis(700);
-/// Of a wait for the store, only this much counts.
+/// At most this much of a wait for the store counts.
 pub(super) const COUNTED_WAIT: Duration = Duration::from_millis(250);
 /// After an answer that takes this long, the front may have missed something.
 const LAPSE: Duration = Duration::from_secs(1);
@@ -33,18 +34,21 @@ pub(crate) struct Contact {
 impl Contact {
     /// Returns whether the store has answered.
     pub(crate) async fn probe(&self, answers: impl Future<Output = bool>) -> bool {
-        let (began, mut answers) = (Instant::now(), pin!(answers));
+        let began = Instant::now();
+        let mut answers = pin!(answers);
         // Other calls may get through while this one is stuck, and their commits must already know of the lapse.
         let has_answered = loop {
-            match timeout(LAPSE, &mut answers).await {
-                Ok(has_answered) => break has_answered,
-                Err(_) => self.lapses.fetch_add(1, Relaxed),
-            };
+            if let Ok(has_answered) = timeout(LAPSE, &mut answers).await {
+                break has_answered;
+            }
+            self.lapses.fetch_add(1, Relaxed);
         };
         if has_answered {
             *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
-        self.lapses.fetch_add(u64::from(!has_answered || began.elapsed() > LAPSE), Relaxed);
+        if !has_answered || began.elapsed() > LAPSE {
+            self.lapses.fetch_add(1, Relaxed);
+        }
         has_answered
     }
 
@@ -53,7 +57,7 @@ impl Contact {
     }
 }
 
-/// One for the whole front.
+/// The clocks of all partitions. A front has one set.
 #[derive(Debug)]
 pub(crate) struct Uptimes {
     pub(crate) contact: Arc<Contact>,
@@ -73,7 +77,8 @@ impl Uptimes {
     }
 
     pub(super) fn of(&self, log: &Log) -> Arc<Uptime> {
-        let Probed { uptimes, tasks } = &mut *self.probed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probed = self.probed.lock().unwrap_or_else(PoisonError::into_inner);
+        let Probed { uptimes, tasks } = &mut *probed;
         let new = || {
             let count = Count { counted: Duration::ZERO, since: Instant::now(), counts_up_to: Duration::ZERO };
             let uptime = Uptime {
@@ -114,7 +119,8 @@ impl Count {
         self.counted + self.since.elapsed().min(self.counts_up_to)
     }
 
-    fn go_on(&mut self, counts_up_to: Duration) {
+    /// Begins a new period, of which at most `counts_up_to` counts.
+    fn begin_period(&mut self, counts_up_to: Duration) {
         *self = Count { counted: self.now(), since: Instant::now(), counts_up_to };
     }
 }
@@ -128,7 +134,7 @@ impl Uptime {
         self.count().now().as_millis() as i64
     }
 
-    /// It grows whenever this front may have counted less time than another one.
+    /// A counter that grows whenever this front may have counted less time than another one.
     pub(super) fn lapses(&self) -> u64 {
         self.contact.lapses.load(Relaxed)
     }
@@ -145,9 +151,9 @@ impl Uptime {
             while self.users.receiver_count() == 0 {
                 self.wanted.notified().await;
             }
-            self.count().go_on(if is_up { COUNTED_WAIT } else { Duration::ZERO });
+            self.count().begin_period(if is_up { COUNTED_WAIT } else { Duration::ZERO });
             is_up = self.contact.probe(log.is_reachable()).await;
-            self.count().go_on(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
+            self.count().begin_period(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
             sleep(PROBE_PAUSE).await;
         }
     }

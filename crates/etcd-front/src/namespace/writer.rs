@@ -20,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Each attempt at a damaged namespace reads all of it.
 const RELOAD_PAUSE: Duration = Duration::from_secs(5);
 /// The longest wait for another front that has lost a race.
-const COURTESY_MAX: Duration = Duration::from_millis(100);
+const YIELD_MAX: Duration = Duration::from_millis(100);
 /// After this many races lost in a row, a writer waits in line.
 pub(super) const LOSSES_MAX: u32 = 4;
 /// Time for a quick writer in the line to finish. Without it, each writer would join the line before the other has left.
@@ -55,13 +55,13 @@ impl Writer {
             let is_busy = !self.jobs.is_empty() || self.has_long_work || self.losses > 0;
             tokio::select! {
                 biased;
-                () = self.replica.news() => {}
+                () = self.replica.wait_for_work() => {}
                 () = std::future::ready(()), if is_busy => {}
                 Some(job) = self.arriving.recv() => self.jobs.push(job),
             }
-            self.replica.tidy().await;
+            self.replica.prune().await;
             let outcome = if !self.replica.is_loaded() {
-                // Writes that have waited for this hear of its failure.
+                // If the load fails, the writes that are waiting get its error.
                 self.take_arrivals();
                 self.replica.load().await
             } else if self.has_long_work || self.losses >= LOSSES_MAX {
@@ -96,12 +96,14 @@ impl Writer {
         let Some(known) = known else { return Ok(()) };
         let evaluation = self.evaluate(&known, self.shared.draft(&known).quick());
         let (Batch { draft, count }, jobs) = evaluation.await;
-        (self.jobs, self.has_long_work) = (jobs, draft.has_met_long_work());
+        self.jobs = jobs;
+        self.has_long_work = draft.has_met_long_work();
         if draft.log.is_empty() && !self.replica.has_offer() {
             // P36 (etcd namespaces): answers without a change are reads, so the head must have been read after they arrived.
-            match is_current || count == 0 {
-                true => self.finish(count, &Ok(known)),
-                false => self.shared.note_version(Shared::UNKNOWN),
+            if is_current || count == 0 {
+                self.finish(count, &Ok(known));
+            } else {
+                self.shared.note_version(Shared::UNKNOWN);
             }
             return Ok(());
         }
@@ -113,7 +115,8 @@ impl Writer {
                 self.let_others_commit(began.elapsed()).await;
             }
             None => {
-                (self.is_contended, self.losses) = (true, self.losses + 1);
+                self.is_contended = true;
+                self.losses += 1;
                 self.catch_up_after_loss(&known).await?;
             }
         }
@@ -122,11 +125,14 @@ impl Writer {
 
     /// A front that commits without a pause would always be first. So after a conflict, fronts alternate.
     async fn let_others_commit(&mut self, commit_time: Duration) {
-        let patience = (4 * commit_time).min(COURTESY_MAX);
-        self.is_contended = self.is_contended && timeout(patience, self.replica.newer_head()).await.is_ok();
+        if self.is_contended {
+            let wait = (4 * commit_time).min(YIELD_MAX);
+            self.is_contended = timeout(wait, self.replica.newer_head()).await.is_ok();
+        }
     }
 
     async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
+        // If the head is unchanged, the commit has failed because writers wait in line.
         let has_met_line = self.replica.catch_up().await?.is_some_and(|known| known.head == before.head);
         if has_met_line {
             self.replica.follow_during(sleep(LINE_PAUSE)).await;
@@ -137,21 +143,22 @@ impl Writer {
     /// Commits one batch while the other fronts wait.
     async fn take_turn(&mut self) -> Result<(), Error> {
         let mut turn = self.shared.log.wait_in_line();
-        self.replica.follow_during(turn.come()).await;
+        self.replica.follow_during(turn.wait()).await;
         let mut known = self.replica.catch_up().await?;
         while let Some(newer) = known {
             known = self.attempt_in_turn(newer).await?;
         }
-        (self.has_long_work, self.is_contended) = (false, true);
+        self.has_long_work = false;
+        self.is_contended = true;
         turn.leave().await;
         Ok(())
     }
 
-    /// Returns the new state if a writer that doesn't wait in line has made the evaluation void. The jobs also stay if
-    /// the namespace has to be loaded again.
+    /// Evaluates a batch and commits it. Returns a newer state to try again with, if a writer that doesn't wait in line
+    /// has invalidated the evaluation. If the namespace has to be loaded again, it returns `None` and keeps the jobs.
     async fn attempt_in_turn(&mut self, mut known: Arc<Snapshot>) -> Result<Option<Arc<Snapshot>>, Error> {
-        let terms = |head: &Head| (head.settings, head.credentials.clone());
-        let judged_by = terms(&known.head);
+        let policy = |head: &Head| (head.settings, head.credentials.clone());
+        let policy_before = policy(&known.head);
         let evaluation = self.evaluate(&known, self.shared.draft(&known));
         let (Batch { mut draft, count }, jobs) = self.replica.follow_during(evaluation).await;
         self.jobs = jobs;
@@ -166,7 +173,7 @@ impl Writer {
             };
             let Some(newest) = newest else { return Ok(None) };
             known = newest;
-            if terms(&known.head) != judged_by || !draft.rebase(&known.state, self.shared.now_ms()) {
+            if policy(&known.head) != policy_before || !draft.rebase(&known.state, self.shared.now_ms()) {
                 return Ok(Some(known));
             }
             if let Some(committed) = self.replica.commit(&known.head, &draft, Precedence::First).await? {
@@ -183,21 +190,25 @@ impl Writer {
         mut draft: Draft,
     ) -> impl Future<Output = (Batch, Vec<Box<dyn Job>>)> + use<> {
         self.jobs.retain(|job| !job.is_abandoned());
-        let (mut jobs, kept) = (std::mem::take(&mut self.jobs), known.head.settings.keep_revisions);
-        let (known, now_s) = (known.clone(), self.shared.log.calendar_s());
+        let mut jobs = std::mem::take(&mut self.jobs);
+        let keep_revisions = known.head.settings.keep_revisions;
+        let known = known.clone();
+        let now_s = self.shared.log.calendar_s();
         let aged = known.head.compactions(&known.state).filter(|(due_s, _)| *due_s <= now_s).last();
         let expires = self.replica.expires_at() <= Instant::now();
         blocking::run_if(expires || !jobs.is_empty(), move || {
             let mut count = 0;
             while count < jobs.len() && !draft.is_complete() {
                 jobs[count].evaluate(&mut draft, &known.head);
-                count += usize::from(!draft.has_met_long_work());
+                if !draft.has_met_long_work() {
+                    count += 1;
+                }
             }
             if expires {
                 draft.expire();
             }
-            if kept > 0 {
-                draft.keep_only(kept);
+            if keep_revisions > 0 {
+                draft.keep_only(keep_revisions);
             }
             if let Some((_, revision)) = aged {
                 draft.keep_from(revision);
@@ -208,6 +219,8 @@ impl Writer {
 
     fn finish(&mut self, count: usize, outcome: &Published) {
         self.losses = 0;
-        self.jobs.drain(..count).for_each(|job| job.finish(outcome.clone()));
+        for job in self.jobs.drain(..count) {
+            job.finish(outcome.clone());
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! A whole front: its ports, and the namespaces behind them.
 
-use super::hosting::interior::{Duties, Interior, insist};
+use super::hosting::interior::{Duties, Interior, retry_until_answered};
 use super::hosting::report;
 use super::limits::files::Files;
 use super::services::members::Members;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use types::health::{Program, Task};
 
-/// How long the end waits for the viewleaders to take the last report.
+/// How long a front that stops waits for the viewleaders to take its last report.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
 
 /// Where a namespace is served.
@@ -52,7 +52,7 @@ pub struct Config {
     pub tenants: Option<Tenants>,
     /// `HOST:PORT` for the metrics of all namespaces.
     pub metrics: Option<String>,
-    /// Under which hosts clients reach this front and the others of its namespaces. Each may have a port.
+    /// The hosts at which clients reach this front and the other fronts of its namespaces. Each may have a port.
     pub advertise: Vec<String>,
     /// Operators know the front by this address. `None`: by that of its first port.
     pub status_address: Option<String>,
@@ -83,17 +83,15 @@ impl Front {
     pub async fn bind(config: Config) -> Result<Front, Failure> {
         daemon::avoid_huge_pages();
         let own_files = config.tls.own.clone();
-        let tls = config.tls.own.is_some().then(|| FileAcceptor::new(config.tls).map(Arc::new));
-        let tls = tls.transpose().map_err(Failure::usage)?;
+        let tls = if config.tls.own.is_some() {
+            Some(Arc::new(FileAcceptor::new(config.tls).map_err(Failure::usage)?))
+        } else {
+            None
+        };
+        let allows_other_machines = config.is_insecure || tls.is_some();
         let mut listeners = Vec::new();
         for Port { namespace, address } in config.ports {
-            let (listener, bound) = match daemon::listen::bind(
-                &address,
-                "--listen",
-                config.is_insecure || tls.is_some(),
-            )
-            .await
-            {
+            let (listener, bound) = match daemon::listen::bind(&address, "--listen", allows_other_machines).await {
                 Err(daemon::Error::NotLoopback { .. }) => Err(Failure::usage(format!(
                     "other machines can reach {address}; encrypt it with --cert-file and --key-file, or add --insecure"
                 ))),
@@ -101,13 +99,15 @@ impl Front {
             }?;
             listeners.push((namespace, listener, bound));
         }
-        let (mut tenants, mut metrics) = (None, None);
+        let mut tenants = None;
         if let Some(port) = config.tenants {
             let (listener, bound) = daemon::listen::bind(&port.address, "--tenants", true).await?;
             tenants = Some((port, listener, bound));
         }
+        let mut metrics = None;
         if let Some(address) = config.metrics {
-            metrics = Some(daemon::listen::bind(&address, "--metrics", true).await?.0);
+            let (listener, _) = daemon::listen::bind(&address, "--metrics", true).await?;
+            metrics = Some(listener);
         }
         Ok(Front {
             listeners,
@@ -138,17 +138,22 @@ impl Front {
     /// # Errors
     /// If the cluster refuses the front.
     pub async fn serve(self, leaders: Leaders, stop: impl Future<Output = ()>) -> Result<(), Failure> {
-        let (reporter, interior) = (self.reporter(leaders.clone()), Arc::new(OnceLock::new()));
+        let reporter = self.reporter(leaders.clone());
+        let interior = Arc::new(OnceLock::new());
         let files = Files::new(
             daemon::connections::files_max(),
             self.memory_bytes,
             self.listeners.len(),
             self.tenants.is_some(),
         );
-        let (mut ports, mut names, mut opens) = (JoinSet::new(), Vec::new(), Vec::new());
+        let mut ports = JoinSet::new();
+        let mut names = Vec::new();
+        // For each port, the channel through which it gets its namespace once that is loaded.
+        let mut opens = Vec::new();
         for (namespace, listener, address) in self.listeners {
             tracing::info!(%namespace, %address, "listening");
-            let ((open, service), members) = (watch::channel(None), Arc::new(Members::new(&self.advertise, address)));
+            let (open, service) = watch::channel(None);
+            let members = Arc::new(Members::new(&self.advertise, address));
             names.push(namespace.clone());
             opens.push(open);
             ports.spawn(
@@ -162,7 +167,8 @@ impl Front {
             let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
             let unload_after = self.tenants.as_ref().map(|(port, ..)| port.unload_after);
             let duties = Duties { with_ports: names.clone(), unload_after, memory_bytes: self.memory_bytes };
-            let (new, upkeep) = Interior::new(insist(connect).await?.into(), duties);
+            let store = retry_until_answered(connect).await?.into();
+            let (new, upkeep) = Interior::new(store, duties);
             let interior = interior.get_or_init(|| new);
             let starts = names.iter().zip(&opens).map(async |(name, open)| {
                 open.send_replace(Some(interior.open(name).await?));
@@ -179,18 +185,21 @@ impl Front {
                 Err::<(), _>(port.serve(listener, interior.logins.subscribe()).await)
             };
             let upkeep = async { Err::<(), _>(upkeep.await) };
-            tokio::try_join!(starts.collect::<FuturesUnordered<_>>().try_collect::<()>(), serve_tenants, upkeep)
+            let starts = starts.collect::<FuturesUnordered<_>>().try_collect::<()>();
+            tokio::try_join!(starts, serve_tenants, upkeep)
         };
         let tasks = || -> Vec<Task> {
             let mut tasks = interior.get().map(|interior| interior.tasks()).unwrap_or_default();
-            let waiting =
-                names.iter().map(report::loading).filter(|new| tasks.iter().all(|task| task.name != new.name));
-            tasks.extend(waiting.collect::<Vec<_>>());
+            let is_unlisted = |new: &Task| tasks.iter().all(|task| task.name != new.name);
+            let waiting: Vec<Task> = names.iter().map(report::loading).filter(is_unlisted).collect();
+            tasks.extend(waiting);
             tasks
         };
         let troubles = || {
             let mut troubles = daemon::logging::troubles();
-            troubles.extend(interior.get().into_iter().flat_map(|interior| interior.troubles()));
+            if let Some(interior) = interior.get() {
+                troubles.extend(interior.troubles());
+            }
             troubles
         };
         tokio::select! {
@@ -208,12 +217,16 @@ impl Front {
 
 /// A port under the name that clients use, or else that of its machine.
 fn public_address(advertised: &[String], address: SocketAddr) -> String {
-    let machine =
-        || std::fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|_| address.ip().is_unspecified());
-    let advertised = Members::new(advertised, address).own_address().map(str::to_owned);
-    advertised
-        .or_else(|| Some(format!("{}:{}", machine()?.trim(), address.port())))
-        .unwrap_or_else(|| address.to_string())
+    let members = Members::new(advertised, address);
+    if let Some(own) = members.own_address() {
+        return own.to_owned();
+    }
+    if address.ip().is_unspecified()
+        && let Ok(machine) = std::fs::read_to_string("/proc/sys/kernel/hostname")
+    {
+        return format!("{}:{}", machine.trim(), address.port());
+    }
+    address.to_string()
 }
 
 /// The names in the certificate of the port for tenants.

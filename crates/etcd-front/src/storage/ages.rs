@@ -1,10 +1,10 @@
-//! Which revision a namespace had when, so that its history can be compacted by age.
+//! Records a namespace's revision over time, so that its history can be compacted by age.
 //!
 //! The times are those of the fronts' clocks. A wrong clock makes the history shorter or longer, and does no other harm.
 
 use serde::{Deserialize, Serialize};
 
-/// History lasts up to one step longer than it must.
+/// The time to keep is divided into this many steps. History is kept up to one step longer than required.
 const STEPS: u64 = 4;
 
 /// Seconds since 1970, each with the revision at that time. There is one for each step in which the revision has changed.
@@ -18,18 +18,29 @@ impl Ages {
 
     /// Call it with each commit. With a `keep_for_s` of 0, nothing is noted.
     pub(super) fn note(&mut self, revision: i64, now_s: u64, keep_for_s: u64) {
-        let (step_s, at_s) = ((keep_for_s / STEPS).max(1), now_s + 1);
-        self.0.retain(|(noted_s, _)| keep_for_s > 0 && *noted_s <= at_s.saturating_add(keep_for_s));
+        if keep_for_s == 0 {
+            self.0.clear();
+            return;
+        }
+        let step_s = (keep_for_s / STEPS).max(1);
+        // Rounded up, so that no revision is compacted early.
+        let at_s = now_s + 1;
+        // An entry that lies far in the future comes from a wrong clock, and would stop all compactions.
+        self.0.retain(|(noted_s, _)| *noted_s <= at_s.saturating_add(keep_for_s));
+        // Of the entries that are due, the newest one covers the others.
         let due = self.0.iter().take_while(|(noted_s, _)| noted_s.saturating_add(keep_for_s) <= now_s).count();
         self.0.drain(..due.saturating_sub(1));
         match self.0.last_mut() {
-            Some((_, last)) if *last == revision => {}
-            Some(last) if last.0 / step_s >= at_s / step_s => *last = (last.0.max(at_s), revision),
-            _ => self.0.extend((keep_for_s > 0).then_some((at_s, revision))),
+            Some((_, last_revision)) if *last_revision == revision => {}
+            Some((last_s, last_revision)) if *last_s / step_s >= at_s / step_s => {
+                *last_s = at_s.max(*last_s);
+                *last_revision = revision;
+            }
+            _ => self.0.push((at_s, revision)),
         }
     }
 
-    /// From when on which revision may be compacted, the earliest first.
+    /// Each revision with the time from which it may be compacted, the earliest first.
     pub(super) fn schedule(&self, keep_for_s: u64) -> impl Iterator<Item = (u64, i64)> {
         self.0.iter().map(move |(noted_s, revision)| (noted_s.saturating_add(keep_for_s), *revision))
     }

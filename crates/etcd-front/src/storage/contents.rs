@@ -1,6 +1,7 @@
 //! All that a namespace contains, on its way from a backup or from etcd into the store.
 //!
-//! It is stored as a checkpoint far beyond the end of the log. The namespace changes in one step, when its head names that.
+//! The contents are stored as a checkpoint far beyond the end of the log. The namespace changes in one step, when its
+//! head names that checkpoint.
 
 use super::error::Error;
 use super::head::{Head, Position, Settings};
@@ -20,16 +21,16 @@ use types::Seq;
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     state: State,
-    /// If they come from a backup: their namespace, and its [`Head::owner`].
+    /// For contents from a backup: the name and the [`Head::owner`] of the namespace that was backed up.
     source: Option<(Name, u64)>,
 }
 
 /// P48 (owners): who may get the contents of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Recipient {
-    /// The tenant that they come from, or a namespace that is nobody's yet.
+    /// The tenant that the contents come from, or a namespace that has no tenant yet.
     Owner,
-    /// The operator has allowed that.
+    /// Only if the operator has asked for it.
     AnyTenant,
 }
 
@@ -46,10 +47,11 @@ impl Contents {
     /// [`Error::Source`].
     pub fn of_snapshot(path: &Path, quota_bytes: u64, skips_hash: bool) -> Result<Contents, Error> {
         let hash = if skips_hash { HashCheck::Skipped } else { HashCheck::Required };
-        let opened =
-            File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))).map_err(|error| error.to_string());
-        let state = opened.and_then(|(bytes, file)| read_snapshot(&file, bytes, quota_bytes, hash));
-        state.map(Contents::from).map_err(|why| Error::Source { url: path.display().to_string(), why })
+        let failed = |why: String| Error::Source { url: path.display().to_string(), why };
+        let file = File::open(path).map_err(|error| failed(error.to_string()))?;
+        let metadata = file.metadata().map_err(|error| failed(error.to_string()))?;
+        let state = read_snapshot(&file, metadata.len(), quota_bytes, hash).map_err(failed)?;
+        Ok(Contents::from(state))
     }
 
     /// The keys that exist, with their values, in order.
@@ -63,11 +65,12 @@ impl Contents {
 
     /// Whether both have the same users and roles.
     pub fn has_accounts_of(&self, other: &Contents) -> bool {
-        let (own, other) = (&self.state.accounts, &other.state.accounts);
-        (own.is_enabled, &own.users, &own.roles) == (other.is_enabled, &other.users, &other.roles)
+        let own = &self.state.accounts;
+        let other = &other.state.accounts;
+        own.is_enabled == other.is_enabled && own.users == other.users && own.roles == other.roles
     }
 
-    /// A copy under another name is a namespace of its own.
+    /// The owner of the contents if they are restored under `name`. A copy under another name has no owner yet.
     fn owner_as(&self, name: &Name) -> Option<u64> {
         self.source.as_ref().filter(|(source, _)| source == name).map(|(_, owner)| *owner)
     }
@@ -80,6 +83,22 @@ impl Contents {
 
 fn is_vacant(head: &Head) -> bool {
     head.used_bytes == 0 && head.credentials.is_none()
+}
+
+/// Applies the pieces between two positions. `None` if a piece is missing or damaged.
+fn replay_pieces(
+    state: State,
+    pieces: impl Iterator<Item = Option<Bytes>>,
+    mut position: Position,
+    end: Position,
+) -> Option<State> {
+    let mut replay = Replay::pruning(state);
+    for piece in pieces {
+        let piece = piece?;
+        position = position.after(&piece);
+        replay.feed(&piece, 0).ok()?;
+    }
+    if position == end { replay.finish() } else { None }
 }
 
 impl Namespaces {
@@ -100,24 +119,17 @@ impl Namespaces {
     /// [`Error::Damaged`], [`Error::NewerFormat`].
     pub fn decode(&self, name: &Name, mut keys: BTreeMap<Bytes, Bytes>) -> Result<Option<(Contents, Settings)>, Error> {
         let Some(value) = keys.remove((name.prefix() + HEAD).as_bytes()) else { return Ok(None) };
-        let (head, log) = (Head::decode(name, Found { value, version: Seq(0) })?, self.log(name));
+        let head = Head::decode(name, Found { value, version: Seq(0) })?;
         if head.is_removed {
             return Ok(None);
         }
-        let ranges = [(Position::default(), head.checkpoint.end), (head.checkpoint.at, head.end)];
-        let state = log.keys_of(&head).into_iter().zip(ranges).try_fold(
-            State::default(),
-            |state, (names, (mut position, end))| {
-                let mut replay = Replay::pruning(state);
-                for name in names {
-                    let piece = keys.remove(name.as_bytes())?;
-                    position = position.after(&piece);
-                    replay.feed(&piece, 0).ok()?;
-                }
-                replay.finish().filter(|_| position == end)
-            },
-        );
-        let state = state.ok_or_else(|| Error::Damaged(name.clone(), "the backup lacks a part of it"))?;
+        let log = self.log(name);
+        let damaged = || Error::Damaged(name.clone(), "the backup lacks a part of it");
+        let chunks = log.checkpoint_keys(&head).map(|key| keys.remove(key.as_bytes()));
+        let state =
+            replay_pieces(State::default(), chunks, Position::default(), head.checkpoint.end).ok_or_else(damaged)?;
+        let slots = log.slot_keys(&head).map(|key| keys.remove(key.as_bytes()));
+        let state = replay_pieces(state, slots, head.checkpoint.at, head.end).ok_or_else(damaged)?;
         Ok(Some((Contents { state, source: Some((name.clone(), head.owner())) }, head.settings)))
     }
 
@@ -127,9 +139,10 @@ impl Namespaces {
     /// [`Error::Missing`], and those of its head.
     pub async fn contents(&self, name: &Name) -> Result<Option<Contents>, Error> {
         let log = self.log(name);
-        // A new checkpoint may replace the first one meanwhile.
+        // A new checkpoint may replace the one that is being read.
         for _ in 0..3 {
-            if let Ok(state) = log.load(&log.head().await?, |_| 0).await? {
+            let head = log.head().await?;
+            if let Ok(state) = log.load(&head, |_| 0).await? {
                 return Ok(Some(state.into()));
             }
         }
@@ -159,7 +172,8 @@ impl Namespaces {
         settings: Settings,
         recipient: Recipient,
     ) -> Result<Summary, Error> {
-        // With its settings, in case that this is interrupted: a second run may rewind it, which keeps those that it has.
+        // The settings are stored first. If this run is interrupted, the next one may rewind the namespace, and a rewind
+        // keeps the stored settings.
         match self.create_for(name, settings, contents.owner_as(name)).await {
             Ok(_) | Err(Error::Exists(_)) => {}
             Err(error) => return Err(error),
@@ -171,36 +185,37 @@ impl Namespaces {
             contents.state = blocking::run(move || contents.state.rewritten_after(after)).await;
         }
         let is_unchanged = |now: &Head| now.used_bytes == 0 && now.end == head.end;
-        self.install(name, &head, (&contents, recipient), Some(settings), is_unchanged)
-            .await?
-            .ok_or_else(|| Error::Exists(name.clone()))
+        let installed = self.install(name, &head, &contents, recipient, Some(settings), is_unchanged).await?;
+        installed.ok_or_else(|| Error::Exists(name.clone()))
     }
 
     /// Replaces the contents of a namespace, while fronts serve it. It keeps its ID, its settings and its credentials. All keys get
-    /// revisions that are later than any before, so clients list again, and take each for new.
+    /// revisions that are later than any before, so clients list again and treat each key as changed.
     ///
     /// # Errors
     /// [`Error::Missing`], [`Error::OtherTenant`], and those of its head.
     pub async fn rewind(&self, name: &Name, contents: &Contents, recipient: Recipient) -> Result<Summary, Error> {
         loop {
-            let (head, state) = (self.log(name).head().await?, contents.state.clone());
+            let head = self.log(name).head().await?;
+            let state = contents.state.clone();
             let after = self.log(name).unused_revision_after(head.revision.max(state.revision));
             let state = blocking::run(move || state.rewritten_after(after)).await;
             let rewritten = Contents { state, source: contents.source.clone() };
-            if let Some(summary) =
-                self.install(name, &head, (&rewritten, recipient), None, |now| now.revision < after).await?
-            {
+            let is_still_earlier = |now: &Head| now.revision < after;
+            if let Some(summary) = self.install(name, &head, &rewritten, recipient, None, is_still_earlier).await? {
                 return Ok(summary);
             }
         }
     }
 
-    /// `None` if a later head is not `acceptable`.
+    /// Saves the contents as a checkpoint, and makes the head name it. Returns `None` if the namespace has been
+    /// replaced meanwhile, or if its head is not `acceptable`.
     async fn install(
         &self,
         name: &Name,
         before: &Head,
-        (contents, recipient): (&Contents, Recipient),
+        contents: &Contents,
+        recipient: Recipient,
         settings: Option<Settings>,
         acceptable: impl Fn(&Head) -> bool,
     ) -> Result<Option<Summary>, Error> {
@@ -227,7 +242,8 @@ impl Namespaces {
             head.describe(&contents.state, 0);
             match log.swap(head, Bytes::new(), Precedence::First).await? {
                 Swap::Done { head, .. } => {
-                    let _until_the_next_checkpoint = log.collect_garbage(&head).await;
+                    // If this fails, the next checkpoint deletes the garbage.
+                    let _best_effort = log.collect_garbage(&head).await;
                     return Ok(Some(Summary::of(name, &head)));
                 }
                 Swap::Lost => {}

@@ -1,4 +1,4 @@
-//! P40 (tenants): the authority for tenants, and the certificates that open a namespace.
+//! P40 (tenants): the tenant CA, and the certificates that open a namespace.
 
 use super::error::Error;
 use super::head::Credential;
@@ -23,7 +23,7 @@ fn decode(stored: &[u8]) -> Result<TenantAuthority, Error> {
 }
 
 impl Namespaces {
-    /// The first call creates it.
+    /// The tenant CA. The first call creates it.
     ///
     /// # Errors
     /// [`Error::Authority`], [`Error::Store`].
@@ -37,7 +37,7 @@ impl Namespaces {
         }
     }
 
-    /// For a backup.
+    /// The tenant CA as it is stored, for a backup.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -45,8 +45,8 @@ impl Namespaces {
         Ok(self.store().get(AUTHORITY.into()).await?.map(|found| found.value))
     }
 
-    /// Makes a backup's authority this cluster's, unless tenants depend on the present one. Those of namespaces that
-    /// `are_from_it` don't. Returns whether it is the same now.
+    /// Installs a backup's tenant CA, unless a namespace has credentials from the present one. `are_from_it` tells
+    /// whether a namespace's credentials come from the backup's CA. Returns whether the cluster has that CA now.
     ///
     /// # Errors
     /// [`Error::Authority`], [`Error::Store`].
@@ -56,15 +56,12 @@ impl Namespaces {
         if present.as_ref() == Some(&stored) {
             return Ok(true);
         }
-        if present.is_some()
-            && self
-                .list()
-                .await?
-                .iter()
-                .flatten()
-                .any(|summary| !summary.credentials.is_empty() && !are_from_it(&summary.name))
-        {
-            return Ok(false);
+        if present.is_some() {
+            let summaries = self.list().await?;
+            let needs_present = |summary: &Summary| !summary.credentials.is_empty() && !are_from_it(&summary.name);
+            if summaries.iter().flatten().any(needs_present) {
+                return Ok(false);
+            }
         }
         self.store().put(AUTHORITY.into(), stored, Condition::None).await?;
         Ok(true)
@@ -85,9 +82,11 @@ impl Namespaces {
                 all.retain(|other| other.expires_s >= now_s);
             }
             all.push(credential.clone());
-            let too_many =
-                || format!("the namespace {name} has {CREDENTIALS_MAX} credentials already; revoke one first");
-            if all.len() <= CREDENTIALS_MAX { Ok(()) } else { Err(Error::Credentials(too_many())) }
+            if all.len() > CREDENTIALS_MAX {
+                let why = format!("the namespace {name} has {CREDENTIALS_MAX} credentials already; revoke one first");
+                return Err(Error::Credentials(why));
+            }
+            Ok(())
         })
         .await
     }
@@ -98,8 +97,12 @@ impl Namespaces {
         let unknown =
             format!("{name} has no credentials {id}; list them with: dhtctl namespace credentials {name} --list");
         self.try_change(name, |head| {
-            head.credential(id).ok_or_else(|| Error::Credentials(unknown.clone()))?;
-            head.credentials.iter_mut().for_each(|all| all.retain(|credential| credential.id != id));
+            if head.credential(id).is_none() {
+                return Err(Error::Credentials(unknown.clone()));
+            }
+            if let Some(all) = &mut head.credentials {
+                all.retain(|credential| credential.id != id);
+            }
             Ok(())
         })
         .await

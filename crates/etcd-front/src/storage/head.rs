@@ -28,7 +28,7 @@ pub struct Settings {
     pub quota_bytes: u64,
     /// Fronts compact all history but this many revisions. With 0, that is left to the clients.
     pub keep_revisions: u64,
-    /// Fronts compact the history that is older than this. With 0 they don't, and `None` until somebody has chosen.
+    /// Fronts compact the history that is older than this. 0 switches that off. `None`: no value was chosen yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_for_s: Option<u64>,
     /// At each front. 0: without a limit.
@@ -70,7 +70,7 @@ impl Default for Settings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) slot: u64,
-    /// Of all slots up to here. It tells whether two fronts have seen the same history.
+    /// The CRC of all slots up to here. It tells whether two fronts have seen the same history.
     pub(super) checksum: u32,
     pub(super) bytes: u64,
 }
@@ -80,7 +80,8 @@ impl Position {
         self.bytes.saturating_sub(earlier.bytes)
     }
 
-    /// No writer gets there while a checkpoint is written. Fronts find no slot that leads there, so they load that checkpoint.
+    /// A position that no writer reaches while a checkpoint is written. No slots lead to it, so fronts have to load
+    /// the checkpoint that is stored there.
     pub(super) fn far_after(self) -> Position {
         Position { slot: self.slot + (1 << 32), ..self }
     }
@@ -111,7 +112,7 @@ pub(crate) struct Head {
     pub(crate) settings: Settings,
     pub(crate) end: Position,
     pub(crate) checkpoint: Checkpoint,
-    /// Of the state at `end`. After a restore, the highest revision that the name is known to have had.
+    /// The revision of the state at `end`. After a restore, the highest revision that the name is known to have had.
     pub(crate) revision: i64,
     pub(crate) used_bytes: u64,
     /// The head outlives its namespace, to tell that the name has been used.
@@ -124,17 +125,17 @@ pub(crate) struct Head {
     /// How long the first lease had left. It only tells fronts when to load an idle namespace, so version 0.3 may drop it.
     #[serde(default)]
     lease_left_s: u64,
-    /// P50 (leases): a lease may have had less left. Earlier versions may drop this, too.
+    /// P50 (leases): a lease may have had less time left than `lease_left_s`. Earlier versions may drop this, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_lease_left_vague: bool,
     /// P48 (owners): the ID of the namespace that this one continues, after it was removed and restored. If an earlier version drops
-    /// this, a rewind to that time needs the operator's word.
+    /// this field, a rewind to that time needs `--give-to-another-tenant`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) continues: Option<u64>,
     /// The key as it was read or written.
     #[serde(skip)]
     pub(super) stored: Option<Found>,
-    /// The stored head has another one.
+    /// `checkpoint` differs from that of the stored head.
     #[serde(skip)]
     pub(super) has_new_checkpoint: bool,
 }
@@ -167,7 +168,8 @@ impl Head {
             format: u64,
         }
         let damaged = |_| Error::Damaged(name.clone(), "its head can't be read");
-        if serde_json::from_slice::<AnyFormat>(&stored.value).map_err(damaged)?.format > FORMAT {
+        let AnyFormat { format } = serde_json::from_slice(&stored.value).map_err(damaged)?;
+        if format > FORMAT {
             return Err(Error::NewerFormat(name.clone()));
         }
         let head: Head = serde_json::from_slice(&stored.value).map_err(damaged)?;
@@ -186,9 +188,10 @@ impl Head {
             && at.bytes <= self.end.bytes
     }
 
-    /// Makes it the head of this state. `now_ms` is the time of its leases.
+    /// Updates the fields that summarise the state. `now_ms` is read from the clock of the leases.
     pub(crate) fn describe(&mut self, state: &State, now_ms: i64) {
-        (self.revision, self.used_bytes) = (state.revision, state.bytes());
+        self.revision = state.revision;
+        self.used_bytes = state.bytes();
         let left_s = |deadline_ms: i64| ((deadline_ms - now_ms).max(0) / 1000).cast_unsigned().min(NO_LEASE_S - 1);
         self.lease_left_s = state.next_deadline_ms().map_or(NO_LEASE_S, left_s);
         if state.accounts.changes > 0 {
@@ -201,17 +204,17 @@ impl Head {
         self.has_new_checkpoint = true;
     }
 
-    /// `None` if it has no lease.
+    /// `None` if the namespace has no lease.
     pub(crate) fn lease_left_ms(&self) -> Option<i64> {
         (self.lease_left_s < NO_LEASE_S).then(|| self.lease_left_s.cast_signed() * 1000)
     }
 
-    /// It is the same for all namespaces that one tenant has had under this name.
+    /// An ID that is the same for all namespaces that one tenant has had under this name.
     pub(super) fn owner(&self) -> u64 {
         self.continues.unwrap_or(self.id)
     }
 
-    /// The last step before it is stored.
+    /// Updates the format and the ages. Call it just before storing the head.
     pub(super) fn complete(&mut self, now_s: u64) {
         let Settings { keep_for_s, requests_per_second, bytes_per_second, .. } = self.settings;
         if self.credentials.is_some() || keep_for_s.is_some() || requests_per_second > 0 || bytes_per_second > 0 {
@@ -223,11 +226,15 @@ impl Head {
     /// The compactions by age that `state` lacks: when each is due, in seconds since 1970, and its revision.
     pub(crate) fn compactions(&self, state: &State) -> impl Iterator<Item = (u64, i64)> {
         let lacking = state.keys.compacted().max(1) + 1..=state.revision;
-        self.ages.schedule(self.settings.keep_for_s.unwrap_or(0)).filter(move |(_, it)| lacking.contains(it))
+        let schedule = self.ages.schedule(self.settings.keep_for_s.unwrap_or(0));
+        schedule.filter(move |(_, revision)| lacking.contains(revision))
     }
 
     pub(crate) fn credential(&self, id: &str) -> Option<&Credential> {
-        self.credentials.iter().flatten().find(|credential| credential.id == id && !self.is_removed)
+        if self.is_removed {
+            return None;
+        }
+        self.credentials.iter().flatten().find(|credential| credential.id == id)
     }
 
     pub(super) fn encode(&self) -> Bytes {

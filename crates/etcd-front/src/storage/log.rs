@@ -118,7 +118,7 @@ impl Log {
         Ok(self.store.get(self.key(HEAD).into()).await?)
     }
 
-    /// The one that has its head.
+    /// The partition that stores the head.
     pub(crate) fn partition(&self) -> PartitionId {
         self.store.partitions().partition_of(self.key(HEAD).as_bytes())
     }
@@ -131,14 +131,17 @@ impl Log {
         )
     }
 
-    /// Also that of a removed namespace.
+    /// Returns the head of a removed namespace, too.
     pub(super) async fn any_head(&self) -> Result<Option<Head>, Error> {
         self.stored_head().await?.map(|found| Head::decode(&self.name, found)).transpose()
     }
 
     /// Linearizable.
     pub(crate) async fn head(&self) -> Result<Head, Error> {
-        self.any_head().await?.filter(|head| !head.is_removed).ok_or_else(|| Error::Missing(self.name.clone()))
+        match self.any_head().await? {
+            Some(head) if !head.is_removed => Ok(head),
+            _ => Err(Error::Missing(self.name.clone())),
+        }
     }
 
     pub(crate) fn watch_head(&self) -> Items<WatchEvent> {
@@ -159,7 +162,7 @@ impl Log {
         Transaction { conditions: vec![(self.key(HEAD).into(), condition)], ..Transaction::default() }
     }
 
-    /// Stores a head that this version can't read. Returns `false` if the present one is not `stored` any more.
+    /// Stores a head without decoding it. Returns `false` if the present head is no longer `stored`.
     pub(super) async fn put_head(&self, stored: Option<&Found>, value: Bytes) -> Result<bool, Error> {
         let swap = Transaction { then: vec![put(self.key(HEAD), value)], ..self.if_head(stored) };
         Ok(self.store.transact(swap).await?.succeeded)
@@ -167,10 +170,11 @@ impl Log {
 
     /// Appends changes, and stores `head`, unless the head has changed since that was read.
     pub(crate) async fn swap(&self, mut head: Head, changes: Bytes, precedence: Precedence) -> Result<Swap, Error> {
-        let (mut swap, mut slots) = (self.if_head(head.stored.as_ref()), Vec::new());
+        let mut swap = self.if_head(head.stored.as_ref());
         if precedence == Precedence::Ordinary {
             swap.conditions.push((self.key(TURNS).into(), Condition::Absent));
         }
+        let mut slots = Vec::new();
         for piece in changes.chunks(VALUE_BYTES_MAX) {
             head.end = head.end.after(piece);
             slots.push(put(self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
@@ -181,19 +185,24 @@ impl Log {
         swap.then.push(TransactionOperation::Delete { key: self.key(CONTENDED).into() });
         swap.then.extend(slots);
         swap.otherwise.push(put(self.key(CONTENDED), Bytes::new()));
-        if std::mem::take(&mut head.has_new_checkpoint) {
+        if head.has_new_checkpoint {
+            head.has_new_checkpoint = false;
             let key = self.progress_key(head.id, &head.checkpoint);
             swap.conditions.push((key.clone().into(), Condition::Value(progress(head.checkpoint.end.slot))));
             swap.then.push(put(key.clone(), NAMED));
             swap.otherwise.push(TransactionOperation::Get { key: key.into() });
         }
         let outcome = self.store.transact(swap).await?;
-        match &outcome.results[..] {
-            results if !outcome.succeeded => Ok(match results.get(1) {
+        if !outcome.succeeded {
+            // The second result is the progress of the new checkpoint, if the head was to name one.
+            let complete = progress(head.checkpoint.end.slot);
+            return Ok(match outcome.results.get(1) {
                 None => Swap::Lost,
-                Some(OperationResult::Found(it)) if it.value == progress(head.checkpoint.end.slot) => Swap::Lost,
+                Some(OperationResult::Found(found)) if found.value == complete => Swap::Lost,
                 Some(_) => Swap::CheckpointLost,
-            }),
+            });
+        }
+        match &outcome.results[..] {
             [OperationResult::Put { version: Some(version), .. }, OperationResult::Deleted { existed }, ..] => {
                 head.stored = Some(Found { value, version: *version });
                 Ok(Swap::Done { head: Box::new(head), is_contended: *existed })
@@ -202,31 +211,35 @@ impl Log {
         }
     }
 
-    /// The state at the head, from its checkpoint and the log. `date` gets each place, and tells when it was written at the latest.
+    /// The state at the head, from its checkpoint and the log. `date` returns the latest time at which a position can
+    /// have been written.
     pub(crate) async fn load(
         &self,
         head: &Head,
         mut date: impl FnMut(Position) -> i64,
     ) -> Result<Result<State, Gap>, Error> {
         let Checkpoint { at, end: last_chunk, .. } = head.checkpoint;
-        let (prefix, saved_ms) = (self.checkpoint_prefix(head.id, &head.checkpoint), date(at));
-        let chunks = |chunk| format!("{prefix}{chunk:08x}");
-        match self.apply(Replay::new(State::default()), Position::default(), last_chunk, chunks, |_| saved_ms).await? {
-            Ok(state) => {
-                self.apply(Replay::pruning(state), at, head.end, |slot| self.slot_key(head.id, slot), date).await
-            }
-            gap => Ok(gap),
-        }
+        let prefix = self.checkpoint_prefix(head.id, &head.checkpoint);
+        let saved_ms = date(at);
+        let chunk_key = |chunk| format!("{prefix}{chunk:08x}");
+        let empty = Replay::new(State::default());
+        let state = match self.apply(empty, Position::default(), last_chunk, chunk_key, |_| saved_ms).await? {
+            Ok(state) => state,
+            Err(gap) => return Ok(Err(gap)),
+        };
+        self.apply(Replay::pruning(state), at, head.end, |slot| self.slot_key(head.id, slot), date).await
     }
 
-    /// The keys that [`Log::load`] reads: those of the checkpoint, and those of the log.
-    pub(super) fn keys_of(&self, head: &Head) -> [impl Iterator<Item = String>; 2] {
-        let (prefix, id) = (self.checkpoint_prefix(head.id, &head.checkpoint), head.id);
-        let key = move |is_chunk: bool| {
-            let prefix = prefix.clone();
-            move |slot: u64| if is_chunk { format!("{prefix}{slot:08x}") } else { self.slot_key(id, slot) }
-        };
-        [(1..=head.checkpoint.end.slot).map(key(true)), (head.checkpoint.at.slot + 1..=head.end.slot).map(key(false))]
+    /// The keys of the checkpoint's chunks, in order.
+    pub(super) fn checkpoint_keys(&self, head: &Head) -> impl Iterator<Item = String> {
+        let prefix = self.checkpoint_prefix(head.id, &head.checkpoint);
+        (1..=head.checkpoint.end.slot).map(move |chunk| format!("{prefix}{chunk:08x}"))
+    }
+
+    /// The keys of the slots after the checkpoint, in order.
+    pub(super) fn slot_keys(&self, head: &Head) -> impl Iterator<Item = String> {
+        let id = head.id;
+        (head.checkpoint.at.slot + 1..=head.end.slot).map(move |slot| self.slot_key(id, slot))
     }
 
     /// The state at the head, from the state at an earlier place.
@@ -262,11 +275,19 @@ impl Log {
                 position = position.after(&piece.value);
                 dated.push((piece.value, date(position)));
             }
-            let feed = move || dated.iter().try_for_each(|(piece, ms)| replay.feed(piece, *ms)).map(|()| replay);
-            let Ok(fed) = crate::blocking::run(feed).await else { return Ok(Err(Gap::Mismatch)) };
+            let feed = move || {
+                for (piece, written_ms) in &dated {
+                    replay.feed(piece, *written_ms).ok()?;
+                }
+                Some(replay)
+            };
+            let Some(fed) = crate::blocking::run(feed).await else { return Ok(Err(Gap::Mismatch)) };
             replay = fed;
         }
-        Ok(replay.finish().filter(|_| position == end).ok_or(Gap::Mismatch))
+        match replay.finish() {
+            Some(state) if position == end => Ok(Ok(state)),
+            _ => Ok(Err(Gap::Mismatch)),
+        }
     }
 
     /// Stores the state at a place in the log. It counts once a head names it. Without `now_ms`, its leases begin again.
@@ -294,7 +315,7 @@ impl Log {
                     return Ok(None);
                 }
             }
-            // A removal may have passed these chunks already.
+            // If the namespace was removed meanwhile, the removal may have missed these chunks.
             if self.any_head().await?.is_none_or(|head| head.is_removed || head.id != id) {
                 self.delete_all(Transaction::default(), &prefix, |_| Some(true)).await?;
                 return Err(Error::Missing(self.name.clone()));
@@ -310,7 +331,8 @@ impl Log {
             chunks => Condition::Value(progress(chunks)),
         };
         checkpoint.end = checkpoint.end.after(&chunk);
-        let (number, progress_key) = (checkpoint.end.slot, self.progress_key(id, checkpoint));
+        let number = checkpoint.end.slot;
+        let progress_key = self.progress_key(id, checkpoint);
         let chunk_key = format!("{}{number:08x}", self.checkpoint_prefix(id, checkpoint));
         let step = Transaction {
             conditions: vec![(progress_key.clone().into(), has_earlier_chunks)],
@@ -320,13 +342,15 @@ impl Log {
         Ok(self.store.transact(step).await?.succeeded)
     }
 
-    /// Deletes what neither this head nor a later one needs, for as long as the store has a head that has named its checkpoint.
+    /// Deletes the slots and checkpoints that this head's checkpoint replaces. Stops if the store has lost the write
+    /// that named the checkpoint.
     pub(crate) async fn collect_garbage(&self, head: &Head) -> Result<(), Error> {
         let is_named = (self.progress_key(head.id, &head.checkpoint).into(), Condition::Value(NAMED));
         let guarded = Transaction { conditions: vec![is_named], ..Transaction::default() };
         // P36 (etcd namespaces): a checkpoint at a later slot may be unfinished, and may still count.
         let Checkpoint { at, .. } = head.checkpoint;
-        let (checkpoints, log) = (format!("{:016x}/checkpoint/", head.id), format!("{:016x}/log/", head.id));
+        let checkpoints = format!("{:016x}/checkpoint/", head.id);
+        let log = format!("{:016x}/log/", head.id);
         let later = self.key(&format!("{checkpoints}{:016x}", at.slot + 1));
         let current = self.checkpoint_prefix(head.id, &head.checkpoint);
         let is_replaced = |key: &Bytes| (key < later.as_bytes()).then(|| !key.starts_with(current.as_bytes()));
@@ -336,13 +360,14 @@ impl Log {
         self.delete_all(guarded, &self.key(&log), is_covered).await.map(drop)
     }
 
-    /// Deletes all keys but the head, for as long as that is `stored`. Returns how many there were.
+    /// Deletes all keys but the head, and stops if the head is no longer `stored`. Returns the number of keys.
     pub(super) async fn erase(&self, stored: Option<&Found>) -> Result<usize, Error> {
         let head = self.key(HEAD);
         self.delete_all(self.if_head(stored), &self.key(""), |key| Some(*key != head)).await
     }
 
-    /// Deletes the keys with a prefix that are `chosen`, until that gives `None` or the conditions of `guarded` fail.
+    /// Deletes the keys with the prefix for which `chosen` returns `Some(true)`. Stops at the first `None`, or when the
+    /// conditions of `guarded` fail.
     async fn delete_all(
         &self,
         guarded: Transaction,
@@ -350,16 +375,26 @@ impl Log {
         chosen: impl Fn(&Bytes) -> Option<bool>,
     ) -> Result<usize, Error> {
         let options = ScanOptions { prefix: prefix.to_owned().into(), keys_only: true, ..ScanOptions::default() };
-        let (mut scan, mut keys, mut count, mut has_ended) = (self.store.scan(options), Vec::new(), 0, false);
+        let mut scan = self.store.scan(options);
+        let mut keys = Vec::new();
+        let mut count = 0;
+        let mut has_ended = false;
         while !has_ended {
-            match scan.try_next().await?.and_then(|item| Some((chosen(&item.key)?, item.key))) {
-                Some((is_chosen, key)) => keys.extend(is_chosen.then_some(key)),
+            match scan.try_next().await? {
+                Some(item) => match chosen(&item.key) {
+                    Some(true) => keys.push(item.key),
+                    Some(false) => {}
+                    None => has_ended = true,
+                },
                 None => has_ended = true,
             }
             if keys.len() == DELETES_MAX || (has_ended && !keys.is_empty()) {
                 count += keys.len();
                 let then = keys.drain(..).map(|key| TransactionOperation::Delete { key }).collect();
-                has_ended |= !self.store.transact(Transaction { then, ..guarded.clone() }).await?.succeeded;
+                let outcome = self.store.transact(Transaction { then, ..guarded.clone() }).await?;
+                if !outcome.succeeded {
+                    break;
+                }
             }
         }
         Ok(count)

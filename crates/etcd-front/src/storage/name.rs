@@ -32,7 +32,8 @@ impl Name {
 
     /// The namespace that a key of the store belongs to, and what it is there.
     pub fn of_key(key: &[u8]) -> Option<(Name, Part)> {
-        let (name, path) = str::from_utf8(key).ok()?.strip_prefix(ROOT)?.split_once("}/")?;
+        let key = str::from_utf8(key).ok()?;
+        let (name, path) = key.strip_prefix(ROOT)?.split_once("}/")?;
         let part = match path {
             HEAD => Part::Head,
             CONTENDED | TURNS => Part::Hint,
@@ -47,10 +48,10 @@ impl FromStr for Name {
 
     fn from_str(text: &str) -> Result<Name, String> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        match (1..=LENGTH_MAX).contains(&text.len()) && text.chars().all(is_allowed) {
-            true => Ok(Name(text.to_owned())),
-            false => Err(format!("a namespace's name has 1 to {LENGTH_MAX} letters, digits and `.`, `_`, `-`")),
+        if !(1..=LENGTH_MAX).contains(&text.len()) || !text.chars().all(is_allowed) {
+            return Err(format!("a namespace's name has 1 to {LENGTH_MAX} letters, digits and `.`, `_`, `-`"));
         }
+        Ok(Name(text.to_owned()))
     }
 }
 

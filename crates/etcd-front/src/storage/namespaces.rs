@@ -62,7 +62,7 @@ impl Namespaces {
         self.create_for(name, settings, None).await
     }
 
-    /// `owner` is that of a namespace which this one continues.
+    /// `owner` is the [`Head::owner`] of an earlier namespace that the new one continues.
     pub(super) async fn create_for(
         &self,
         name: &Name,
@@ -70,12 +70,14 @@ impl Namespaces {
         owner: Option<u64>,
     ) -> Result<Summary, Error> {
         let log = self.log(name);
-        let (mut head, mut changes) = (Head::new(log.new_id(), log.cluster(), settings), Vec::new());
+        let mut head = Head::new(log.new_id(), log.cluster(), settings);
         head.continues = owner;
+        let mut changes = Vec::new();
         if let Some(removed) = self.vacancy(name).await? {
             log.erase(removed.stored.as_ref()).await?;
             // P36 (etcd namespaces): clients may remember the revisions of the removed namespace.
-            (head.revision, head.stored) = (log.unused_revision_after(removed.revision), removed.stored);
+            head.revision = log.unused_revision_after(removed.revision);
+            head.stored = removed.stored;
             Change::new(head.revision, Kind::Begin(head.revision)).append_to(&mut changes);
         }
         match log.swap(head, changes.into(), Precedence::First).await? {
@@ -119,7 +121,11 @@ impl Namespaces {
     }
 
     async fn change(&self, name: &Name, change: impl Fn(&mut Head)) -> Result<Summary, Error> {
-        self.try_change(name, |head| Ok(()).inspect(|()| change(head))).await
+        self.try_change(name, |head| {
+            change(head);
+            Ok(())
+        })
+        .await
     }
 
     pub(super) async fn try_change(
@@ -150,10 +156,11 @@ impl Namespaces {
                 head => head?,
             };
             if head.is_removed {
-                let had_rest = log.erase(Some(&stored)).await? > 0;
-                return if had_rest { Ok(()) } else { Err(Error::Missing(name.clone())) };
+                let erased_keys = log.erase(Some(&stored)).await?;
+                return if erased_keys > 0 { Ok(()) } else { Err(Error::Missing(name.clone())) };
             }
-            (head.is_removed, head.stored) = (true, Some(stored));
+            head.is_removed = true;
+            head.stored = Some(stored);
             if let Swap::Done { head, .. } = log.swap(head, Bytes::new(), Precedence::First).await? {
                 return log.erase(head.stored.as_ref()).await.map(drop);
             }
@@ -169,14 +176,17 @@ impl Namespaces {
         let removed = self.vacancy(name).await?;
         let head = match decode(name, head.clone()) {
             Ok(mut head) => {
-                head.revision = head.revision.max(removed.as_ref().map_or(0, |removed| removed.revision));
+                if let Some(removed) = &removed {
+                    head.revision = head.revision.max(removed.revision);
+                }
                 // P36 (etcd namespaces): this tells fronts of the restore, even within one cluster.
                 head.cluster.clear();
                 head.encode()
             }
             Err(_) => head,
         };
-        let is_stored = self.log(name).put_head(removed.and_then(|removed| removed.stored).as_ref(), head).await?;
+        let stored = removed.and_then(|removed| removed.stored);
+        let is_stored = self.log(name).put_head(stored.as_ref(), head).await?;
         if is_stored { Ok(()) } else { Err(Error::Exists(name.clone())) }
     }
 
@@ -195,12 +205,16 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Incomplete`], and then its keys are deleted; [`Error::Damaged`], [`Error::NewerFormat`], and those of a restore.
     pub async fn import(&self, name: &Name, head: Bytes) -> Result<bool, Error> {
-        let (log, decoded) = (self.log(name), decode(name, head.clone())?);
+        let log = self.log(name);
+        let decoded = decode(name, head.clone())?;
         if !decoded.is_removed && log.load(&decoded, |_| 0).await?.is_err() {
-            log.erase(self.vacancy(name).await?.and_then(|removed| removed.stored).as_ref()).await?;
+            let removed = self.vacancy(name).await?;
+            let stored = removed.and_then(|removed| removed.stored);
+            log.erase(stored.as_ref()).await?;
             return Err(Error::Incomplete(name.clone()));
         }
-        self.restore(name, head).await.map(|()| !decoded.is_removed)
+        self.restore(name, head).await?;
+        Ok(!decoded.is_removed)
     }
 
     /// Makes fronts skip revisions as after a restore, in the namespaces of partitions that may have lost their last writes.
@@ -242,7 +256,10 @@ impl Namespaces {
             let Some((name, _)) = Name::of_key(&key) else { continue };
             match Head::decode(&name, stored) {
                 Ok(head) if head.is_removed => {}
-                head => drop(all.insert(name.clone(), head.map(|head| Summary::of(&name, &head)))),
+                head => {
+                    let summary = head.map(|head| Summary::of(&name, &head));
+                    all.insert(name, summary);
+                }
             }
         }
         Ok(all.into_values().collect())

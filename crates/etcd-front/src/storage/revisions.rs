@@ -1,6 +1,7 @@
 //! Where revisions continue when clients may know some that the log lacks: after a restore, and in a namespace that is created again.
 //!
-//! Their number is unknown. So the next one follows from the calendar, and grows faster than any namespace is written.
+//! A front can't know how many revisions the log lacks. So it derives the next revision from the calendar, at a rate
+//! that is faster than any namespace is written.
 
 use crate::machine::NUMBER_MAX;
 use types::limits::numbers_unused_at;
@@ -17,7 +18,8 @@ const JUMP_MIN: i64 = 1 << 32;
 
 /// A revision that no client has seen, if the last known one is `revision`.
 pub(crate) fn unused_at(revision: i64, now_ms: u64) -> i64 {
-    let age_ms = now_ms.saturating_sub(FIRST_MS).min((CALENDAR_MAX / PER_MILLISECOND).cast_unsigned()).cast_signed();
+    let age_ms_max = (CALENDAR_MAX / PER_MILLISECOND).cast_unsigned();
+    let age_ms = now_ms.saturating_sub(FIRST_MS).min(age_ms_max).cast_signed();
     match age_ms * PER_MILLISECOND {
         by_calendar if by_calendar > revision => by_calendar,
         // Version 0.3 has jumped this far, and may have done so again since the backup.

@@ -1,8 +1,10 @@
 //! The line in which writers wait when racing for the head doesn't work for them.
 //!
-//! While the key `turns` exists, ordinary commits fail. It lists the writers that wait, and the first has its turn. Each shows that it
-//! is alive by counting up, and the others drop it from the list when it stops. The line is only about progress: a writer that has
-//! lost its place, or a front of version 0.3 that knows no line, still can't commit on an old head.
+//! While the key `turns` exists, ordinary commits fail. The key lists the writers that wait, and the first has its
+//! turn. Each writer increments a counter as its heartbeat, and the others drop it from the list when that stops.
+//!
+//! Safety doesn't depend on the line: a writer that has lost its place, or a front of version 0.3 that knows no line,
+//! still can't commit on an old head.
 
 use bytes::Bytes;
 use client::{DeleteOutcome, Error, PutOutcome};
@@ -15,42 +17,45 @@ use tokio::time::{Instant, timeout};
 use types::Condition;
 
 /// How often a writer that waits looks at the line.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-const BEAT_EVERY: Duration = Duration::from_millis(200);
-/// A writer is dropped after this long without a beat, and later if the store is slow.
+const POLL_EVERY: Duration = Duration::from_millis(10);
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
+/// A writer is dropped after this long without a heartbeat, and later if the store is slow.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const _: () =
-    assert!(3 * BEAT_EVERY.as_millis() < SILENCE_MAX.as_millis(), "a late beat would cost a writer its place");
+    assert!(3 * HEARTBEAT_EVERY.as_millis() < SILENCE_MAX.as_millis(), "a late beat would cost a writer its place");
 /// More than any namespace has fronts.
 const PLACES_MAX: usize = 256;
 /// If leaving fails this often, the others drop the writer.
 const LEAVING_ATTEMPTS: usize = 5;
 
-/// Each writer's random number, and its count.
+/// Each writer's random ID, and its heartbeat counter.
 type Line = Vec<(u64, u64)>;
 
 /// A place in the line. It is given up when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Turn {
     is_first: watch::Receiver<bool>,
+    /// Dropping it tells the task to leave the line.
     stays: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Turn {
     pub(super) fn join(store: Store, key: Bytes) -> Turn {
-        let ((announce, is_first), (stays, leaves)) = (watch::channel(false), oneshot::channel());
-        let waiter =
-            Waiter { id: store.random() >> 1, store, key, beaten_at: Instant::now(), others: Others::default() };
-        Turn { is_first, stays, task: tokio::spawn(waiter.run(announce, leaves)) }
+        let (announce, is_first) = watch::channel(false);
+        let (stays, leaves) = oneshot::channel();
+        let id = store.random() >> 1;
+        let waiter = Waiter { id, store, key, heartbeat_at: Instant::now(), others: Others::default() };
+        let task = tokio::spawn(waiter.run(announce, leaves));
+        Turn { is_first, stays, task }
     }
 
     /// Waits until all earlier writers have left, or until the store fails.
-    pub(crate) async fn come(&mut self) {
+    pub(crate) async fn wait(&mut self) {
         let _failed = self.is_first.wait_for(|is_first| *is_first).await;
     }
 
-    /// Unlike dropping it, this returns only when the writer's own next commit isn't held up any more.
+    /// Unlike a drop, this waits until the place is removed, so that it doesn't block the writer's own next commit.
     pub(crate) async fn leave(self) {
         drop(self.stays);
         let _ended = timeout(SILENCE_MAX, self.task).await;
@@ -61,7 +66,7 @@ struct Waiter {
     store: Store,
     key: Bytes,
     id: u64,
-    beaten_at: Instant,
+    heartbeat_at: Instant,
     others: Others,
 }
 
@@ -71,7 +76,8 @@ impl Waiter {
             let Ok(line) = self.update(true).await else { break };
             let has_turn = line.is_some_and(|line| line.first().is_some_and(|(id, _)| *id == self.id));
             is_first.send_replace(has_turn);
-            if timeout(if has_turn { BEAT_EVERY } else { LOOK_EVERY }, &mut leaves).await.is_ok() {
+            let pause = if has_turn { HEARTBEAT_EVERY } else { POLL_EVERY };
+            if timeout(pause, &mut leaves).await.is_ok() {
                 break;
             }
         }
@@ -83,21 +89,27 @@ impl Waiter {
         }
     }
 
-    /// Returns the line, or `None` if another writer has changed it meanwhile.
+    /// Joins the line, sends a heartbeat or leaves, and drops dead writers. Returns the new line, or `None` if another
+    /// writer has changed it meanwhile.
     async fn update(&mut self, stays: bool) -> Result<Option<Line>, Error> {
         let began = Instant::now();
         let found = self.store.get(self.key.clone()).await?;
         let before = found.as_ref().map(|found| decode(&found.value)).unwrap_or_default();
         let mut line = self.others.alive(&before, Instant::now());
-        match line.iter_mut().find(|(id, _)| *id == self.id) {
-            _ if !stays => line.retain(|(id, _)| *id != self.id),
-            Some((_, count)) => *count = count.wrapping_add(u64::from(self.beaten_at.elapsed() >= BEAT_EVERY)),
-            None => line.push((self.id, self.store.random() >> 1)),
+        if !stays {
+            line.retain(|(id, _)| *id != self.id);
+        } else if let Some((_, count)) = line.iter_mut().find(|(id, _)| *id == self.id) {
+            if self.heartbeat_at.elapsed() >= HEARTBEAT_EVERY {
+                *count = count.wrapping_add(1);
+            }
+        } else {
+            line.push((self.id, self.store.random() >> 1));
         }
         if line == before {
             return Ok(Some(line));
         }
-        let (key, condition) = (self.key.clone(), found.map_or(Condition::Absent, |it| Condition::Version(it.version)));
+        let key = self.key.clone();
+        let condition = found.map_or(Condition::Absent, |found| Condition::Version(found.version));
         let is_written = if line.is_empty() {
             self.store.delete(key, condition).await.map(|outcome| matches!(outcome, DeleteOutcome::Done(_)))
         } else {
@@ -105,11 +117,11 @@ impl Waiter {
             self.store.put(key, value.into(), condition).await.map(|outcome| matches!(outcome, PutOutcome::Done(_)))
         };
         self.others.slowest_update = self.others.slowest_update.max(began.elapsed());
-        let is_written = is_written?;
-        if is_written {
-            self.beaten_at = Instant::now();
+        if !is_written? {
+            return Ok(None);
         }
-        Ok(is_written.then_some(line))
+        self.heartbeat_at = Instant::now();
+        Ok(Some(line))
     }
 }
 
@@ -120,7 +132,7 @@ fn decode(bytes: &[u8]) -> Line {
 
 #[derive(Default)]
 struct Others {
-    /// Since when each place has been as it is.
+    /// When this writer first saw each ID with its present counter.
     unchanged_since: BTreeMap<(u64, u64), Instant>,
     slowest_update: Duration,
 }
@@ -141,8 +153,10 @@ mod tests {
     /// Guards against a dead front that holds up the others for good, and against cutting a long turn short.
     #[test]
     fn only_a_writer_that_stops_counting_is_dropped() {
-        let (mut others, began) = (Others::default(), Instant::now());
-        let mut alive = |beats: u32| others.alive(&vec![(1, beats.into()), (2, 0)], began + BEAT_EVERY * beats).len();
+        let mut others = Others::default();
+        let began = Instant::now();
+        let mut alive =
+            |beats: u32| others.alive(&vec![(1, beats.into()), (2, 0)], began + HEARTBEAT_EVERY * beats).len();
         assert_eq!([0, 5, 6, 900].map(&mut alive), [2, 2, 1, 1]);
     }
 }

@@ -13,14 +13,16 @@ use std::time::{Duration, Instant};
 use types::health::{Severity, Trouble};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
-const PULSE_EVERY_ROUNDS: u32 = 10;
-const PULSE_FILE: &str = "pulse";
-const PULSE_BYTES: usize = 4096;
+const PROBE_EVERY_ROUNDS: u32 = 10;
+const PROBE_FILE: &str = "pulse";
+const PROBE_BYTES: usize = 4096;
 /// A busy disk takes a second or two for a small write.
 const HANGS_AFTER: Duration = Duration::from_secs(4);
 const SLOW_AFTER: Duration = Duration::from_millis(500);
-/// For how many rounds the directory must be missing, and one of its entries. That is gone for a sync while it is replaced.
-const MISSES_TO_BE_LOST: (u32, u32) = (2, 15);
+/// The directory counts as lost when it has been missing for this many rounds.
+const DIRECTORY_MISSES_MAX: u32 = 2;
+/// An entry gets more rounds, because it is missing for the duration of a sync while it is replaced.
+const ENTRY_MISSES_MAX: u32 = 15;
 
 /// A server's data directory, and what in it must stay.
 #[derive(Clone, Copy, Debug)]
@@ -38,8 +40,10 @@ pub struct Watched<'a> {
 pub(super) struct DiskWatch {
     shared: Arc<Mutex<Shared>>,
     directory: PathBuf,
-    /// The round that was under way at the last look, and for how long this process has seen it.
-    seen: (Option<Instant>, Duration),
+    /// When the round began that was under way at the last look.
+    seen_round: Option<Instant>,
+    /// For how long this process has seen that round.
+    seen_for: Duration,
 }
 
 #[derive(Default)]
@@ -67,21 +71,25 @@ impl DiskWatch {
         let log = directory.join(watched.log);
         let others = watched.others.iter().map(|name| directory.join(name)).filter(|path| path.exists()).collect();
         let open_log = File::open(&log).map_err(failed)?;
-        let looker = Looker { directory: directory.clone(), log, open_log, others, files, pulse: None };
+        let checker = Checker { directory: directory.clone(), log, open_log, others, files, probe_file: None };
         let shared = Arc::default();
         let of_thread = Arc::downgrade(&shared);
-        let thread = std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || looker.run(&of_thread));
+        let thread = std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || checker.run(&of_thread));
         thread.map_err(|source| Error::Thread { job: "watches the disk", source })?;
-        Ok(DiskWatch { shared, directory, seen: (None, Duration::ZERO) })
+        Ok(DiskWatch { shared, directory, seen_round: None, seen_for: Duration::ZERO })
     }
 
     /// Must be called every `interval`. Time in which the process did not run then doesn't count against the disk.
     pub(super) fn look(&mut self, interval: Duration) -> DiskState {
         let shared = lock(&self.shared);
-        let seen_for = if self.seen.0 == shared.round_began { self.seen.1 + interval } else { Duration::ZERO };
-        self.seen = (shared.round_began, seen_for);
+        if self.seen_round == shared.round_began {
+            self.seen_for += interval;
+        } else {
+            self.seen_round = shared.round_began;
+            self.seen_for = Duration::ZERO;
+        }
         let mut state = shared.state.clone();
-        if shared.round_began.is_some_and(|began| began.elapsed().min(seen_for) >= HANGS_AFTER) {
+        if shared.round_began.is_some_and(|began| began.elapsed().min(self.seen_for) >= HANGS_AFTER) {
             state.trouble =
                 Some(Severity::Disabling.because(format!("the disk with {} hangs", self.directory.display())));
         }
@@ -89,31 +97,32 @@ impl DiskWatch {
     }
 }
 
-struct Looker {
+struct Checker {
     directory: PathBuf,
     log: PathBuf,
-    /// While the log's directory is open, no other one can get its number.
+    /// While the log's directory is open, no other directory can get its inode number.
     open_log: File,
     others: Vec<PathBuf>,
     files: Arc<dyn wal::Files>,
-    pulse: Option<Box<dyn wal::File>>,
+    probe_file: Option<Box<dyn wal::File>>,
 }
 
-impl Looker {
+impl Checker {
     fn run(mut self, shared: &Weak<Mutex<Shared>>) {
-        let (mut state, mut misses) = (DiskState::default(), 0);
-        for round in (0..PULSE_EVERY_ROUNDS).cycle() {
+        let mut state = DiskState::default();
+        let mut misses = 0;
+        for round in (0..PROBE_EVERY_ROUNDS).cycle() {
             std::thread::sleep(ROUND_PAUSE);
             let Some(shared) = shared.upgrade() else { return };
             lock(&shared).round_began = Some(Instant::now());
             let missing = self.missing();
             misses = if missing.is_some() { misses + 1 } else { 0 };
-            let misses_max = if missing == Some(&self.directory) { MISSES_TO_BE_LOST.0 } else { MISSES_TO_BE_LOST.1 };
+            let misses_max = if missing == Some(&self.directory) { DIRECTORY_MISSES_MAX } else { ENTRY_MISSES_MAX };
             state.lost = missing.filter(|_| misses >= misses_max).map(|path| {
                 format!("{} was deleted, moved or unmounted, so a restart would lose its data", path.display())
             });
             if round == 0 && misses == 0 {
-                state.trouble = self.feel_pulse();
+                state.trouble = self.probe_disk();
                 let disk = rustix::fs::statvfs(&self.directory).ok();
                 state.free_bytes = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
             }
@@ -129,18 +138,21 @@ impl Looker {
         };
         let has_content = |path: &Path| Ok(!fs::metadata(path)?.is_dir() || fs::read_dir(path)?.next().is_some());
         let is_same_log = || {
-            let (open, named) = (self.open_log.metadata()?, fs::metadata(&self.log)?);
+            let open = self.open_log.metadata()?;
+            let named = fs::metadata(&self.log)?;
             Ok((open.dev(), open.ino()) == (named.dev(), named.ino()) && has_content(&self.log)?)
         };
-        match is_gone(is_same_log()) {
-            true => Some(&self.directory),
-            false => self.others.iter().map(PathBuf::as_path).find(|path| is_gone(has_content(path))),
+        if is_gone(is_same_log()) {
+            return Some(&self.directory);
         }
+        self.others.iter().map(PathBuf::as_path).find(|path| is_gone(has_content(path)))
     }
 
-    fn feel_pulse(&mut self) -> Option<Trouble> {
+    /// Syncs a small write, and reports if that is slow or fails.
+    fn probe_disk(&mut self) -> Option<Trouble> {
         let began = Instant::now();
-        let (outcome, directory) = (self.write_pulse(), self.directory.display());
+        let outcome = self.write_probe();
+        let directory = self.directory.display();
         match outcome {
             Ok(()) if began.elapsed() < SLOW_AFTER => None,
             Ok(()) => {
@@ -154,18 +166,18 @@ impl Looker {
         }
     }
 
-    fn write_pulse(&mut self) -> io::Result<()> {
-        let pulse = match &mut self.pulse {
-            Some(pulse) => pulse,
+    fn write_probe(&mut self) -> io::Result<()> {
+        let probe_file = match &mut self.probe_file {
+            Some(probe_file) => probe_file,
             none => {
-                let path = self.directory.join(PULSE_FILE);
+                let path = self.directory.join(PROBE_FILE);
                 let file = self.files.create(&path)?;
                 self.files.remove(&path)?;
                 none.insert(file)
             }
         };
-        pulse.write_at(&[0; PULSE_BYTES], 0)?;
-        pulse.sync_data()
+        probe_file.write_at(&[0; PROBE_BYTES], 0)?;
+        probe_file.sync_data()
     }
 }
 
@@ -191,14 +203,16 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let directory = root.path().join("data");
             fill(&directory);
-            let (log, others, files) =
-                (directory.join("wal"), vec![directory.join("identity")], Arc::new(wal::RealFiles));
-            let mut looker = Looker { directory, open_log: File::open(&log).unwrap(), log, others, files, pulse: None };
-            looker.write_pulse().unwrap();
-            assert_eq!(looker.missing(), None);
-            assert!(!looker.directory.join(PULSE_FILE).exists());
-            lose(&looker.directory);
-            assert!(looker.missing().is_some(), "loss {number}");
+            let log = directory.join("wal");
+            let others = vec![directory.join("identity")];
+            let files = Arc::new(wal::RealFiles);
+            let mut checker =
+                Checker { directory, open_log: File::open(&log).unwrap(), log, others, files, probe_file: None };
+            checker.write_probe().unwrap();
+            assert_eq!(checker.missing(), None);
+            assert!(!checker.directory.join(PROBE_FILE).exists());
+            lose(&checker.directory);
+            assert!(checker.missing().is_some(), "loss {number}");
         }
     }
 }

@@ -61,20 +61,25 @@ impl ClusterUsers {
     }
 
     /// Refuses only after the next poll, so that a new user or permission counts at once.
-    pub(crate) async fn patiently(&self, decide: impl Fn(&Users) -> Result<(), Refusal>) -> Result<(), Refusal> {
+    pub(crate) async fn check_with_newest_users(
+        &self,
+        decide: impl Fn(&Users) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let decide = |users: &KnownUsers| decide(users.as_ref().map_err(Refusal::clone)?);
         let first = decide(&self.users.borrow());
         let Err(refusal) = first else { return Ok(()) };
-        let (mut users, patience) =
-            (self.users.clone(), if refusal == Refusal::Timeout { CALL_TIMEOUT } else { 2 * POLL_EVERY });
+        let patience = if refusal == Refusal::Timeout { CALL_TIMEOUT } else { 2 * POLL_EVERY };
+        let mut users = self.users.clone();
         users.mark_unchanged();
         let _unchanged = timeout(patience, users.changed()).await;
         decide(&users.borrow())
     }
 }
 
-/// P49 (revoked): older users come from a deposed leader, or from a cluster that was put back from a cold copy. All viewleaders stop for
-/// that. So older users count only when no process is left that ran with the newer ones.
+/// The viewleader processes that ran with the known users.
+///
+/// P49 (revoked): older users come either from a deposed leader, or from a cluster that was put back from a cold copy.
+/// A cold copy restarts all viewleaders. So older users count only when none of these processes is left.
 #[derive(Default)]
 struct Witnesses {
     processes: BTreeSet<u64>,
@@ -87,7 +92,8 @@ impl Witnesses {
         self.asked_at.is_none_or(|at| at.elapsed() >= WITNESSES_EVERY)
     }
 
-    /// `running` was asked for just before `users`. It is empty if nobody has asked or answered.
+    /// Whether `users` may replace `known`. `running` has the viewleader processes just before `users` was read. It is
+    /// empty if the front has not asked, or got no answer.
     fn accept(&mut self, users: &Users, known: Option<&Users>, running: BTreeSet<u64>) -> bool {
         if known != Some(users) {
             self.asked_at = None;
@@ -102,11 +108,14 @@ impl Witnesses {
 }
 
 async fn follow_users(store: Store, known: watch::Sender<KnownUsers>) -> String {
-    let (mut refused_since, mut last_failure, mut witnesses) = (None, String::new(), Witnesses::default());
+    let mut refused_since = None;
+    let mut last_failure = String::new();
+    let mut witnesses = Witnesses::default();
     loop {
         let refuse = |why: &str| {
             let refusal = Refusal::Unusable(format!("this front can't read the cluster's users: {why}"));
-            if known.send_replace(Err(refusal.clone())).err().as_ref() != Some(&refusal) {
+            let before = known.send_replace(Err(refusal.clone()));
+            if before.err().as_ref() != Some(&refusal) {
                 tracing::error!("{refusal}");
             }
         };
@@ -122,11 +131,14 @@ async fn follow_users(store: Store, known: watch::Sender<KnownUsers>) -> String 
             Ok(Ok(None)) => refuse("upgrade the viewleaders"),
             Ok(Err(client::Error::NotDone { code: ErrorCode::Refused, message })) => {
                 refuse(&message);
-                if refused_since.insert(since.unwrap_or_else(Instant::now)).elapsed() > REFUSED_MAX {
+                let since = since.unwrap_or_else(Instant::now);
+                refused_since = Some(since);
+                if since.elapsed() > REFUSED_MAX {
                     return message;
                 }
             }
-            Ok(Err(error)) if std::mem::replace(&mut last_failure, error.to_string()) != last_failure => {
+            Ok(Err(error)) if error.to_string() != last_failure => {
+                last_failure = error.to_string();
                 tracing::warn!(%error, "the users stay as they are");
             }
             Ok(Err(_)) | Err(_) => {}

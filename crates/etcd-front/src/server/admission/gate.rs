@@ -15,7 +15,7 @@ use types::access::{self, ANYONE, Permission, Users};
 
 pub(crate) const REVOKED: Refusal = Refusal::Uncertified("the certificate was revoked, or its namespace was removed");
 
-/// One for each namespace.
+/// Each namespace has its own.
 #[derive(Debug)]
 pub(crate) struct Gate {
     namespace: Name,
@@ -23,14 +23,19 @@ pub(crate) struct Gate {
     prefix: String,
     cluster_users: ClusterUsers,
     logins: Arc<Logins>,
-    /// A flood of logins holds up only its own namespace.
+    /// The namespace hashes one password at a time, so a flood of logins holds up no other namespace.
     passwords: Mutex<()>,
 }
 
 impl Gate {
     pub(crate) fn new(namespace: &Name, cluster_users: ClusterUsers, logins: Arc<Logins>) -> Gate {
-        let (namespace, prefix) = (namespace.clone(), namespace.prefix());
-        Gate { namespace, prefix, cluster_users, logins, passwords: Mutex::default() }
+        Gate {
+            namespace: namespace.clone(),
+            prefix: namespace.prefix(),
+            cluster_users,
+            logins,
+            passwords: Mutex::default(),
+        }
     }
 
     /// `head` and `state` are those that answer the request, so a revocation or a change of a role counts at once.
@@ -45,7 +50,7 @@ impl Gate {
         if !state.accounts.is_enabled {
             return self.check_in_cluster(sender, needs).map(|()| Rights::ALL);
         }
-        // Beside the namespace's own users, those of the cluster keep their permissions, unless a name is taken.
+        // The cluster's users keep their permissions, unless the namespace has a user with the same name.
         let user = match (&sender.token, sender.common_name()) {
             (Token::OfLogin(token), _) => self.logins.user_with(token, &self.namespace, state)?,
             (Token::OfCluster(_), _) => return self.check_in_cluster(sender, needs).map(|()| Rights::ALL),
@@ -72,7 +77,7 @@ impl Gate {
         !sender.is_tenant() && has_users && self.check_in_cluster(sender, needs).is_ok()
     }
 
-    /// While the front has no state: whether the sender may wait for one, or learn why there is none. It allows nothing else.
+    /// For use while the front has no state. Only decides whether the sender may wait for one, or learn why there is none.
     pub(crate) fn check_without_state(&self, sender: &Sender, needs: &[Permission]) -> Result<(), Refusal> {
         match &sender.token {
             Token::OfLogin(token) if self.logins.name_in(token, &self.namespace).is_some() => Ok(()),
@@ -81,7 +86,7 @@ impl Gate {
         }
     }
 
-    /// Waits for news that could turn a refusal around, so that a new user or permission counts at once.
+    /// Waits for the tenant CA or for newer users of the cluster, so that a new user or permission counts at once.
     pub(crate) async fn catch_up(
         &self,
         sender: &Sender,
@@ -89,10 +94,10 @@ impl Gate {
         has_own_users: bool,
     ) -> Result<(), Refusal> {
         match sender.token {
-            Token::OfLogin(_) if has_own_users => self.logins.authority().await.map(drop),
+            Token::OfLogin(_) if has_own_users => self.logins.tenant_ca().await.map(drop),
             Token::Missing if has_own_users => Ok(()),
             _ if sender.is_tenant() => Ok(()),
-            _ => self.cluster_users.patiently(|users| permit(users, sender, needs, &self.prefix)).await,
+            _ => self.cluster_users.check_with_newest_users(|users| permit(users, sender, needs, &self.prefix)).await,
         }
     }
 
@@ -100,12 +105,14 @@ impl Gate {
     pub(crate) async fn log_in(
         &self,
         sender: &Sender,
-        (name, password): (&str, String),
+        name: &str,
+        password: String,
         snapshot: Arc<Snapshot>,
     ) -> Result<String, Refusal> {
         check_credentials(sender, &snapshot.head)?;
         let accounts = &snapshot.state.accounts;
-        let (has_own_users, user): (bool, Option<User>) = (accounts.is_enabled, accounts.users.get(name).cloned());
+        let has_own_users = accounts.is_enabled;
+        let user: Option<User> = accounts.users.get(name).cloned();
         drop(snapshot);
         let hash = hash_of_cluster_token(&password);
         if !sender.is_tenant() && (!has_own_users || hash.is_some()) {
@@ -114,10 +121,11 @@ impl Gate {
                 _ if users.is_open() => Err(Refusal::AuthenticationOff),
                 _ => Err(Refusal::AuthenticationFailed),
             };
-            let known = self.cluster_users.patiently(identify).await;
-            return known
-                .map(|()| password)
-                .map_err(|why| if has_own_users { Refusal::AuthenticationFailed } else { why });
+            return match self.cluster_users.check_with_newest_users(identify).await {
+                Ok(()) => Ok(password),
+                Err(_) if has_own_users => Err(Refusal::AuthenticationFailed),
+                Err(why) => Err(why),
+            };
         }
         if !has_own_users {
             return Err(Refusal::AuthenticationOff);
@@ -137,7 +145,10 @@ impl Gate {
         if !matches!(refusal, AuthenticationFailed | InvalidToken | PermissionDenied | UserEmpty) {
             return;
         }
-        let in_cluster = |hash| Some(self.cluster_users.known().ok()?.with_token(hash)?.name.clone());
+        let in_cluster = |hash| {
+            let users = self.cluster_users.known().ok()?;
+            users.with_token(hash).map(|user| user.name.clone())
+        };
         let by_token = match &sender.token {
             Token::OfLogin(token) => self.logins.name_in(token, &self.namespace),
             Token::OfCluster(hash) => hash.and_then(in_cluster),
@@ -160,14 +171,14 @@ pub(crate) fn check_credentials(sender: &Sender, head: &Head) -> Result<(), Refu
     }
 }
 
-/// By the permissions that the cluster's users have for the namespace's keys.
+/// Decides by the permissions that the cluster's users have for the namespace's keys.
 fn permit(users: &Users, sender: &Sender, needs: &[Permission], prefix: &str) -> Result<(), Refusal> {
     let may = |user: &Arc<access::User>| needs.iter().all(|need| user.permissions.allow(*need, prefix.as_bytes()));
     let (user, otherwise) = match (&sender.token, &sender.certificate) {
-        (Token::OfCluster(hash), _) => (
-            Some(hash.and_then(|hash| users.with_token(hash)).ok_or(Refusal::InvalidToken)?),
-            Refusal::PermissionDenied,
-        ),
+        (Token::OfCluster(hash), _) => {
+            let user = hash.and_then(|hash| users.with_token(hash)).ok_or(Refusal::InvalidToken)?;
+            (Some(user), Refusal::PermissionDenied)
+        }
         // An encrypted port is meant for other machines, and must not be open to them by accident.
         (_, Certificate::Missing { is_encrypted: true }) if users.is_open() => return Err(Refusal::UserEmpty),
         _ if users.is_open() => return Ok(()),

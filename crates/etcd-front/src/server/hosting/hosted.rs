@@ -1,13 +1,13 @@
 //! P40 (tenants): the namespaces of a front, and which of them are in its memory.
 //!
 //! One watch reports the heads of all. A namespace with a port of its own is always loaded. A tenant's is loaded when a client
-//! comes or a lease should have ended, and dropped when it has had no client for a while.
+//! connects or a lease should have ended, and unloaded when it has had no client for a while.
 
 use super::report;
-use crate::namespace::{Lasting, LeaseTime, Uptimes};
+use crate::namespace::{LeaseTime, Retained, Uptimes};
 use crate::refusal::Refusal;
 use crate::server::admission::gate::REVOKED;
-use crate::server::services::counters::Shown;
+use crate::server::services::counters::NamespaceMetrics;
 use crate::server::services::service::{Common, Service};
 use crate::storage::{Credential, Error, Head, Name, Namespaces, Part};
 use bytes::Bytes;
@@ -29,8 +29,9 @@ const WAKES_PER_TICK: usize = 8;
 /// How long a removed namespace is reported as done. An earlier report may have overtaken that of its removal.
 const REMOVAL_SHOWN: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// P49 (revoked): a watch that is ahead of its partition is silent, and after a loss of writes it may be. So it begins again this often.
-const WATCH_LASTS: Duration = Duration::from_secs(30);
+/// P49 (revoked): after a loss of writes, a watch may be ahead of its partition, and then reports nothing. So the front
+/// restarts its watches this often.
+const WATCH_RESTART_EVERY: Duration = Duration::from_secs(30);
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
 const READS_AT_ONCE: usize = 8;
 
@@ -45,13 +46,13 @@ pub(crate) struct Hosted {
 
 struct Entry {
     service: Option<Arc<Service>>,
-    lasting: Arc<Lasting>,
+    retained: Arc<Retained>,
     has_port: bool,
     used_at: Instant,
-    /// The last one that the store has reported. It is for sizes and reports, and never lets anybody in.
+    /// The last head that the store has reported. It is used for sizes and reports, never to admit a client.
     head: Option<Head>,
     heard_at: Instant,
-    /// Why a later one can't be read.
+    /// Why a later head can't be read.
     trouble: Option<String>,
 }
 
@@ -59,13 +60,15 @@ impl Entry {
     /// `None` if the store has no head.
     fn observe(&mut self, head: Option<Head>) {
         let was_gone = self.is_gone();
-        (self.head, self.heard_at, self.trouble) = (head, Instant::now(), None);
+        self.head = head;
+        self.heard_at = Instant::now();
+        self.trouble = None;
         if self.is_gone() && !was_gone {
             self.used_at = Instant::now();
         }
     }
 
-    /// It was removed, and may have been created again without credentials.
+    /// Whether a tenant's namespace was removed. It may have been created again without credentials.
     fn is_gone(&self) -> bool {
         !self.has_port && self.head.as_ref().is_none_or(|head| head.is_removed || head.credentials.is_none())
     }
@@ -73,20 +76,21 @@ impl Entry {
     fn unload(&mut self) {
         let Some(service) = self.service.take() else { return };
         if let Ok(snapshot) = service.namespace.published() {
-            self.lasting.leases.rest(&snapshot.head, &snapshot.state);
+            self.retained.leases.unload(&snapshot.head, &snapshot.state);
         }
         tracing::info!(namespace = %service.namespace.name(), "let go of the namespace");
         crate::blocking::free_later(service);
     }
 
-    /// P51 (memory): the claim stays while the namespace rests. Its reserve depends on the number of namespaces.
+    /// P51 (memory): the claim stays while the namespace is not loaded. It is renewed because its reserve depends on
+    /// the number of namespaces.
     fn renew_claim(&self) {
         let published = self.service.as_ref().and_then(|service| service.namespace.published().ok());
         let reported = self.head.as_ref().filter(|_| !self.is_gone());
         let head = published.as_ref().map(|snapshot| &snapshot.head).or(reported);
-        self.lasting.memory.set_stored(head.map_or(0, |head| head.used_bytes));
+        self.retained.memory.set_stored(head.map_or(0, |head| head.used_bytes));
         if self.service.is_none() {
-            self.lasting.memory.unload();
+            self.retained.memory.unload();
         }
     }
 }
@@ -103,14 +107,15 @@ impl Hosted {
     fn entry<'a>(&self, entries: &'a mut BTreeMap<Name, Entry>, name: &Name) -> &'a mut Entry {
         entries.entry(name.clone()).or_insert_with(|| {
             let leases = LeaseTime::new(&self.namespaces.log(name), &self.uptimes);
-            let (lasting, now) = (Arc::new(Lasting { memory: self.common.memory.claim(), leases }), Instant::now());
-            Entry { service: None, lasting, has_port: false, used_at: now, head: None, heard_at: now, trouble: None }
+            let retained = Arc::new(Retained { memory: self.common.memory.claim(), leases });
+            let now = Instant::now();
+            Entry { service: None, retained, has_port: false, used_at: now, head: None, heard_at: now, trouble: None }
         })
     }
 
     fn load(&self, name: &Name, entry: &mut Entry) -> Arc<Service> {
         entry.used_at = Instant::now();
-        let start = || Arc::new(Service::start(self.namespaces.log(name), entry.lasting.clone(), &self.common));
+        let start = || Arc::new(Service::start(self.namespaces.log(name), entry.retained.clone(), &self.common));
         entry.service.get_or_insert_with(start).clone()
     }
 
@@ -122,8 +127,9 @@ impl Hosted {
         self.load(name, entry)
     }
 
-    /// The authority has signed the holder's certificate. It may just have been issued or revoked, so the store decides. This only keeps
-    /// strangers from loading a namespace: the gate judges each call.
+    /// Loads the namespace of a certificate that the tenant CA has signed. It reads the head first, because the
+    /// certificate may just have been issued or revoked. This only keeps strangers from loading a namespace: the gate
+    /// still checks each call.
     pub(crate) async fn admit(&self, holder: &Holder) -> Result<(Arc<Service>, Credential), Refusal> {
         let name: Name = holder.namespace.parse().map_err(|_| REVOKED)?;
         let head = match self.namespaces.log(&name).head().await {
@@ -146,7 +152,7 @@ impl Hosted {
         let entry = self.entry(entries, name);
         match head {
             Ok(head) => {
-                entry.lasting.leases.hear(&head);
+                entry.retained.leases.note_head(&head);
                 entry.observe(Some(head));
             }
             Err(Error::Missing(_)) => entry.observe(None),
@@ -173,8 +179,11 @@ impl Hosted {
     /// Returns why the cluster refuses the watch.
     async fn follow_watch(&self, begin: impl Fn() -> Items<WatchEvent>) -> String {
         loop {
-            let round = async { futures::join!(self.hear(begin()), self.ask_for_the_silent()).0 };
-            let Ok(ended) = timeout(WATCH_LASTS, round).await else { continue };
+            let round = async {
+                let (ended, ()) = futures::join!(self.observe_watch(begin()), self.read_silent_heads());
+                ended
+            };
+            let Ok(ended) = timeout(WATCH_RESTART_EVERY, round).await else { continue };
             match ended {
                 Err(Error::Store(client::Error::NotDone { code: ErrorCode::Refused, message })) => return message,
                 Err(error) => tracing::debug!(%error, "watching the heads again"),
@@ -184,17 +193,18 @@ impl Hosted {
         }
     }
 
-    /// A cold copy may lack a namespace, and no watch reports that.
-    async fn ask_for_the_silent(&self) {
-        let is_silent =
-            |entry: &Entry| entry.head.is_some() && entry.heard_at.elapsed() > WATCH_LASTS + WATCH_LASTS / 2;
+    /// Reads the heads that the watch has not reported lately. A cold copy may lack a namespace, and no watch reports that.
+    async fn read_silent_heads(&self) {
+        let is_silent = |entry: &Entry| {
+            entry.head.is_some() && entry.heard_at.elapsed() > WATCH_RESTART_EVERY + WATCH_RESTART_EVERY / 2
+        };
         let silent: Vec<Name> =
-            self.entries().iter().filter(|(_, it)| is_silent(it)).map(|(name, _)| name.clone()).collect();
+            self.entries().iter().filter(|(_, entry)| is_silent(entry)).map(|(name, _)| name.clone()).collect();
         let ask = |name: Name| async move { self.observe(&name, self.namespaces.log(&name).head().await) };
         stream::iter(silent).for_each_concurrent(READS_AT_ONCE, ask).await;
     }
 
-    async fn hear(&self, mut watch: Items<WatchEvent>) -> Result<(), Error> {
+    async fn observe_watch(&self, mut watch: Items<WatchEvent>) -> Result<(), Error> {
         while let Some(event) = watch.try_next().await? {
             let (key, value, version) = match event {
                 WatchEvent::Present { key, value, version, .. } => (key, Some(value), version),
@@ -213,8 +223,7 @@ impl Hosted {
         Ok(())
     }
 
-    /// Loads and drops the namespaces of tenants.
-    pub(crate) async fn look_after_tenants(&self) {
+    pub(crate) async fn load_and_unload_tenants(&self) {
         let Some(unload_after) = self.unload_after else { return };
         loop {
             self.tick(unload_after);
@@ -223,7 +232,8 @@ impl Hosted {
     }
 
     fn tick(&self, unload_after: Duration) {
-        let (mut entries, mut wakes) = (self.entries(), 0);
+        let mut entries = self.entries();
+        let mut wakes = 0;
         self.common.memory.set_namespaces(entries.len());
         for (name, entry) in entries.iter_mut() {
             match &entry.service {
@@ -232,7 +242,7 @@ impl Hosted {
                 Some(service) if entry.used_at.elapsed() >= unload_after && !service.namespace.has_work() => {
                     entry.unload();
                 }
-                None if !entry.is_gone() && wakes < WAKES_PER_TICK && entry.lasting.leases.is_due() => {
+                None if !entry.is_gone() && wakes < WAKES_PER_TICK && entry.retained.leases.is_due() => {
                     wakes += 1;
                     self.load(name, entry);
                 }
@@ -243,7 +253,7 @@ impl Hosted {
         entries.retain(|_, entry| !entry.is_gone() || entry.used_at.elapsed() < REMOVAL_SHOWN);
     }
 
-    /// P53 (recovery): asks for one namespace after the other, so a single partition that is down doesn't make all fronts unready.
+    /// P53 (recovery): probes the namespaces in turn, so that one partition that is down doesn't make all fronts unready.
     pub(crate) async fn keep_contact(&self) {
         let ask = |turn: usize| {
             let entries = self.entries();
@@ -257,7 +267,14 @@ impl Hosted {
             self.uptimes.contact.probe(answers).map(drop)
         };
         let turns = stream::iter(0..).then(|turn| async move {
-            sleep(if self.has_contact() { CONTACT_EVERY } else { RETRY_PAUSE * u32::from(turn > 0) }).await;
+            let pause = if self.has_contact() {
+                CONTACT_EVERY
+            } else if turn == 0 {
+                Duration::ZERO
+            } else {
+                RETRY_PAUSE
+            };
+            sleep(pause).await;
             turn
         });
         turns.for_each_concurrent(None, ask).await;
@@ -276,22 +293,25 @@ impl Hosted {
         let task = |(name, entry): (&Name, &Entry)| match (&entry.service, &entry.head, &entry.trouble) {
             _ if entry.is_gone() => report::loading(name).done(),
             (Some(service), ..) => report::loaded(name, service),
-            (None, Some(head), None) => report::resting(name, head),
+            (None, Some(head), None) => report::unloaded(name, head),
             (None, _, why) => {
-                Task { trouble: why.clone().map(|it| Severity::Disabling.because(it)), ..report::loading(name) }
+                let trouble = why.clone().map(|why| Severity::Disabling.because(why));
+                Task { trouble, ..report::loading(name) }
             }
         };
         self.entries().iter().map(task).collect()
     }
 
-    /// For `/metrics`.
-    pub(crate) fn shown(&self) -> Vec<Shown> {
-        let shown = |(name, entry): (&Name, &Entry)| match &entry.service {
-            Some(service) => service.shown(),
-            None => {
-                Shown { name: name.clone(), head: entry.head.clone(), works: entry.trouble.is_none(), counters: None }
-            }
+    pub(crate) fn metrics(&self) -> Vec<NamespaceMetrics> {
+        let metrics = |(name, entry): (&Name, &Entry)| match &entry.service {
+            Some(service) => service.metrics(),
+            None => NamespaceMetrics {
+                name: name.clone(),
+                head: entry.head.clone(),
+                works: entry.trouble.is_none(),
+                counters: None,
+            },
         };
-        self.entries().iter().filter(|(_, entry)| !entry.is_gone()).map(shown).collect()
+        self.entries().iter().filter(|(_, entry)| !entry.is_gone()).map(metrics).collect()
     }
 }

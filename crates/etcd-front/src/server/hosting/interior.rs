@@ -35,12 +35,14 @@ pub struct Interior {
 }
 
 impl Interior {
-    /// The future keeps it in step with the store. It ends if the cluster no longer accepts the front.
+    /// The returned future follows the store. It ends if the cluster no longer accepts the front.
     pub fn new(store: Store, duties: Duties) -> (Arc<Interior>, impl Future<Output = Failure>) {
         let Duties { with_ports, unload_after, memory_bytes } = duties;
-        let ((cluster_users, follow_users), logins) = (ClusterUsers::new(store.clone()), Arc::new(Logins::new()));
+        let (cluster_users, follow_users) = ClusterUsers::new(store.clone());
+        let logins = Arc::new(Logins::new());
         let memory = Memory::new(memory_bytes, with_ports.len(), unload_after.is_some());
-        let (namespaces, common) = (Namespaces::new(store), Common::new(memory, cluster_users.clone(), logins.clone()));
+        let namespaces = Namespaces::new(store);
+        let common = Common::new(memory, cluster_users.clone(), logins.clone());
         let hosted = Hosted::new(namespaces.clone(), common, unload_after);
         let interior = Arc::new(Interior { hosted, cluster_users, logins, namespaces });
         let this = interior.clone();
@@ -49,9 +51,9 @@ impl Interior {
             let follow = async {
                 futures::join!(
                     hosted.follow(&with_ports),
-                    hosted.look_after_tenants(),
+                    hosted.load_and_unload_tenants(),
                     hosted.keep_contact(),
-                    logins.follow_authority(namespaces)
+                    logins.follow_tenant_ca(namespaces)
                 );
                 std::future::pending().await
             };
@@ -77,7 +79,7 @@ impl Interior {
                 created => Ok(created.unwrap_or(false)),
             }
         };
-        if insist(create).await? {
+        if retry_until_answered(create).await? {
             tracing::info!(namespace = %name, "created the namespace");
         }
         let service = self.hosted.pin(name);
@@ -91,7 +93,7 @@ impl Interior {
         self.hosted.tasks()
     }
 
-    /// Those that concern the whole front.
+    /// The troubles that concern the whole front.
     pub fn troubles(&self) -> Vec<Trouble> {
         Vec::from_iter(self.hosted.shortage())
     }
@@ -102,11 +104,12 @@ impl Interior {
     }
 }
 
-/// Repeats a call until the cluster answers.
-pub(crate) async fn insist<T, F: Future<Output = Result<T, client::Error>>>(
+/// Stops early if the cluster refuses the front, or its address is wrong.
+pub(crate) async fn retry_until_answered<T, F: Future<Output = Result<T, client::Error>>>(
     call: impl Fn() -> F,
 ) -> Result<T, Failure> {
-    let (mut has_said, mut has_warned) = (false, false);
+    let mut has_said = false;
+    let mut has_warned = false;
     loop {
         match call().await {
             Ok(answer) => return Ok(answer),
@@ -118,7 +121,8 @@ pub(crate) async fn insist<T, F: Future<Output = Result<T, client::Error>>>(
             }
             Err(error) if !has_warned && !daemon::logging::is_starting() => {
                 tracing::warn!(%error, "waiting for the cluster");
-                (has_said, has_warned) = (true, true);
+                has_said = true;
+                has_warned = true;
             }
             Err(error) if !has_said => {
                 tracing::info!(%error, "waiting for the cluster");

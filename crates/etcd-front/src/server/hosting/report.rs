@@ -16,7 +16,7 @@ fn sizes(head: &Head) -> Usage {
     Usage { used_bytes: head.used_bytes, quota_bytes: head.settings.quota_bytes, ..Usage::default() }
 }
 
-pub(crate) fn resting(name: &Name, head: &Head) -> Task {
+pub(crate) fn unloaded(name: &Name, head: &Head) -> Task {
     Task { trouble: fullness(name, head), usage: Some(sizes(head)), ..loading(name) }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn loaded(name: &Name, Service { namespace, counters, .. }: &Service)
     Task { trouble, ..task }
 }
 
-/// It concerns one tenant, and must not hold up work on the cluster.
+/// A full namespace is only a notice: it concerns one tenant, and must not hold up work on the cluster.
 fn fullness(name: &Name, head: &Head) -> Option<Trouble> {
     let state = match head.used_bytes.saturating_mul(100) / head.settings.quota_bytes.max(1) {
         _ if head.is_full() => "it is full, and refuses new values",
@@ -54,7 +54,8 @@ fn fullness(name: &Name, head: &Head) -> Option<Trouble> {
 
 /// P51 (memory).
 pub(crate) fn shortage((stored_bytes, fitting_bytes): (u64, u64)) -> Trouble {
-    let (stored_mib, fitting_mib) = (stored_bytes >> 20, fitting_bytes >> 20);
+    let stored_mib = stored_bytes >> 20;
+    let fitting_mib = fitting_bytes >> 20;
     Severity::Warning.because(format!(
         "its namespaces have {stored_mib} MiB, and it holds {fitting_mib} MiB, so they will soon refuse new values; give the fronts more --memory"
     ))

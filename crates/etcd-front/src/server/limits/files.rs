@@ -1,7 +1,8 @@
 //! Shares a front's connections among its namespaces. Each takes an open file, and memory.
 //!
-//! A namespace may open connections until it has four times as many as are still free. So one that is alone gets four fifths. The last
-//! eighth is only for namespaces that have hardly any, so a quiet one finds some, however many others are busy.
+//! A namespace may have up to four times as many connections as are still free, so one that is alone gets four fifths.
+//! The last eighth is reserved for namespaces that have hardly any, so a quiet namespace can connect however many
+//! others are busy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -23,13 +24,14 @@ pub(crate) struct Files {
     reserved: usize,
 }
 
-/// It is free again when this is dropped.
+/// One connection's file. It is free again when this is dropped.
 #[derive(Debug)]
 pub(crate) struct File(Files);
 
 impl Files {
     pub(crate) fn new(files_max: usize, memory_bytes: Option<u64>, ports: usize, has_tenants: bool) -> Files {
-        let kept = files_max / OWN_SHARE + 2 * ports + if has_tenants { Files::newcomers_max(files_max) } else { 0 };
+        let for_newcomers = if has_tenants { Files::newcomers_max(files_max) } else { 0 };
+        let kept = files_max / OWN_SHARE + 2 * ports + for_newcomers;
         let fitting = memory_bytes.map_or(usize::MAX, |bytes| (bytes / 4 / CONNECTION_BYTES) as usize);
         let count = files_max.saturating_sub(kept).min(fitting);
         Files { free: Arc::new(AtomicUsize::new(count)), reserved: count / RESERVED_SHARE }

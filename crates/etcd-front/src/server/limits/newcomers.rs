@@ -1,4 +1,4 @@
-//! Places for connections that belong to no namespace yet. When all are taken, the oldest stranger loses its own.
+//! Places for connections that belong to no namespace yet. When all are taken, the oldest connection is evicted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,16 +8,24 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 /// A newcomer keeps its place for at least this long.
-const PRESSED_STAY_MAX: Duration = Duration::from_secs(1);
+const STAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct Newcomers {
-    /// The oldest first. One that is dropped here is lost.
-    places: VecDeque<(Instant, Arc<AtomicBool>, oneshot::Sender<()>)>,
+    /// The oldest first.
+    places: VecDeque<Occupant>,
     places_max: usize,
 }
 
+struct Occupant {
+    since: Instant,
+    is_pinned: Arc<AtomicBool>,
+    /// Dropping it evicts the connection.
+    kept: oneshot::Sender<()>,
+}
+
 pub(crate) struct Place {
-    is_sure: Arc<AtomicBool>,
+    is_pinned: Arc<AtomicBool>,
     lost: oneshot::Receiver<()>,
 }
 
@@ -28,25 +36,24 @@ impl Newcomers {
 
     pub(crate) async fn make_room(&mut self) {
         loop {
-            self.places.retain(|(.., kept)| !kept.is_closed());
+            self.places.retain(|occupant| !occupant.kept.is_closed());
             if self.places.len() < self.places_max {
                 return;
             }
-            match self
-                .places
-                .iter()
-                .position(|(since, is_sure, _)| !is_sure.load(Relaxed) && since.elapsed() >= PRESSED_STAY_MAX)
-            {
+            let can_evict =
+                |occupant: &Occupant| !occupant.is_pinned.load(Relaxed) && occupant.since.elapsed() >= STAY_MIN;
+            match self.places.iter().position(can_evict) {
                 Some(oldest) => drop(self.places.remove(oldest)),
-                None => sleep(Duration::from_millis(5)).await,
+                None => sleep(RETRY_PAUSE).await,
             }
         }
     }
 
     pub(crate) fn enter(&mut self) -> Place {
-        let ((kept, lost), is_sure) = (oneshot::channel(), Arc::<AtomicBool>::default());
-        self.places.push_back((Instant::now(), is_sure.clone(), kept));
-        Place { is_sure, lost }
+        let (kept, lost) = oneshot::channel();
+        let is_pinned = Arc::<AtomicBool>::default();
+        self.places.push_back(Occupant { since: Instant::now(), is_pinned: is_pinned.clone(), kept });
+        Place { is_pinned, lost }
     }
 }
 
@@ -60,11 +67,11 @@ impl Place {
         }
     }
 
-    /// P53 (recovery): for work that waits for the store. Pushing this client out would only make it begin again, and add to the load.
-    pub(crate) async fn keep_surely<T>(&self, work: impl Future<Output = T>) -> T {
-        self.is_sure.store(true, Relaxed);
+    /// P53 (recovery): for work that waits for the store. Evicting the client would only make it begin again, and add load.
+    pub(crate) async fn pin_during<T>(&self, work: impl Future<Output = T>) -> T {
+        self.is_pinned.store(true, Relaxed);
         let done = work.await;
-        self.is_sure.store(false, Relaxed);
+        self.is_pinned.store(false, Relaxed);
         done
     }
 }

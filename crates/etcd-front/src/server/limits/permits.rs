@@ -30,30 +30,36 @@ const OWN_BYTES: usize = 32 << 10;
 const PRESS_EVERY: Duration = Duration::from_millis(500);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// Of the namespace, and of the front.
+/// A permit of the namespace, and one of the front's [`Pool`] if that is needed.
 pub(crate) type Permit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
-/// The memory for the traffic of all namespaces: for requests, for watchers, and for medium and large answers.
+/// The memory for the traffic of all namespaces, in bytes.
 #[derive(Debug)]
-pub(crate) struct Pool([Arc<Semaphore>; 4]);
+pub(crate) struct Pool {
+    requests: Arc<Semaphore>,
+    watchers: Arc<Semaphore>,
+    medium_answers: Arc<Semaphore>,
+    large_answers: Arc<Semaphore>,
+}
 
 impl Pool {
     pub(crate) fn new(traffic_bytes: usize) -> Pool {
-        Pool([2, 1, 1, 1].map(|fifths| Arc::new(Semaphore::new(traffic_bytes / 5 * fifths))))
+        let fifths = |count: usize| Arc::new(Semaphore::new(traffic_bytes / 5 * count));
+        Pool { requests: fifths(2), watchers: fifths(1), medium_answers: fifths(1), large_answers: fifths(1) }
     }
 }
 
 /// Logs that a limit is reached, but not for each client that meets it.
 #[derive(Debug)]
-pub(crate) struct Alarm {
+pub(crate) struct LimitWarning {
     namespace: Name,
     what: &'static str,
     logged_at: Mutex<Option<Instant>>,
 }
 
-impl Alarm {
-    pub(crate) fn new(namespace: &Name, what: &'static str) -> Alarm {
-        Alarm { namespace: namespace.clone(), what, logged_at: Mutex::new(None) }
+impl LimitWarning {
+    pub(crate) fn new(namespace: &Name, what: &'static str) -> LimitWarning {
+        LimitWarning { namespace: namespace.clone(), what, logged_at: Mutex::new(None) }
     }
 
     pub(crate) fn raise(&self) {
@@ -70,19 +76,23 @@ struct Limit {
     free: Arc<Semaphore>,
     count: usize,
     pool: Option<Arc<Semaphore>>,
-    alarm: Alarm,
+    warning: LimitWarning,
 }
 
 impl Limit {
-    /// Call it after taking from the namespace's own limit.
+    /// The pool, if the namespace has taken more than [`OWN_BYTES`]. Call it after taking from the namespace's own limit.
     fn pool(&self) -> Option<&Arc<Semaphore>> {
         self.pool.as_ref().filter(|_| self.count - self.free.available_permits() > OWN_BYTES)
     }
 
     fn take(&self, count: usize) -> Result<Permit, Refusal> {
         let take = |free: &Arc<Semaphore>| free.clone().try_acquire_many_owned(u32::try_from(count).ok()?).ok();
-        let permit = take(&self.free).zip(self.pool().map_or(Some(None), |pool| take(pool).map(Some)));
-        permit.ok_or(Refusal::TooManyRequests).inspect_err(|_| self.alarm.raise())
+        let own = take(&self.free);
+        let permit = match self.pool() {
+            Some(pool) => own.zip(take(pool)).map(|(own, pooled)| (own, Some(pooled))),
+            None => own.map(|own| (own, None)),
+        };
+        permit.ok_or(Refusal::TooManyRequests).inspect_err(|_| self.warning.raise())
     }
 
     async fn wait_for(&self, count: u32) -> Option<Permit> {
@@ -105,38 +115,38 @@ pub(crate) struct Limits {
     large_answer_bytes: Limit,
     /// No answer counts for more, so one client can't take all the room.
     counted_answer_bytes: usize,
-    pub(crate) waiting_writes: Alarm,
-    pub(crate) connections: Alarm,
-    pub(crate) rates: Alarm,
-    /// Rings while an answer waits for room.
+    pub(crate) waiting_writes: LimitWarning,
+    pub(crate) connections: LimitWarning,
+    pub(crate) rates: LimitWarning,
+    /// Notified repeatedly while an answer waits for room.
     pub(crate) pressure: Notify,
 }
 
 impl Limits {
     /// Requests get two fifths of `traffic_bytes`. Watchers and the two kinds of answers get one each.
-    pub(crate) fn new(namespace: &Name, traffic_bytes: usize, Pool(pool): &Pool) -> Limits {
+    pub(crate) fn new(namespace: &Name, traffic_bytes: usize, pool: &Pool) -> Limits {
         let fifth = traffic_bytes / 5;
         let limit = |count, what| Limit {
             free: Arc::new(Semaphore::new(count)),
             count,
             pool: None,
-            alarm: Alarm::new(namespace, what),
+            warning: LimitWarning::new(namespace, what),
         };
-        let pooled = |kind: usize, bytes, what| Limit { pool: Some(pool[kind].clone()), ..limit(bytes, what) };
+        let pooled = |pool: &Arc<Semaphore>, bytes, what| Limit { pool: Some(pool.clone()), ..limit(bytes, what) };
         Limits {
             calls: limit(CALLS_MAX, "calls and streams"),
             strangers: limit(STRANGERS_MAX, "calls without a known user"),
             scans: limit(SCANS_MAX, "reads of ranges"),
             snapshots: limit(SNAPSHOTS_MAX, "snapshots"),
             scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
-            request_bytes: pooled(0, 2 * fifth, "memory for requests"),
-            watcher_bytes: pooled(1, fifth, "memory for watchers"),
-            medium_answer_bytes: pooled(2, fifth, "memory for unsent answers"),
-            large_answer_bytes: pooled(3, fifth, "memory for large unsent answers"),
+            request_bytes: pooled(&pool.requests, 2 * fifth, "memory for requests"),
+            watcher_bytes: pooled(&pool.watchers, fifth, "memory for watchers"),
+            medium_answer_bytes: pooled(&pool.medium_answers, fifth, "memory for unsent answers"),
+            large_answer_bytes: pooled(&pool.large_answers, fifth, "memory for large unsent answers"),
             counted_answer_bytes: fifth / 4,
-            waiting_writes: Alarm::new(namespace, "writes that wait"),
-            connections: Alarm::new(namespace, "connections; raise --memory, or the limit of open files"),
-            rates: Alarm::new(namespace, "requests or bytes per second"),
+            waiting_writes: LimitWarning::new(namespace, "writes that wait"),
+            connections: LimitWarning::new(namespace, "connections; raise --memory, or the limit of open files"),
+            rates: LimitWarning::new(namespace, "requests or bytes per second"),
             pressure: Notify::new(),
         }
     }
@@ -153,8 +163,8 @@ impl Limits {
         self.strangers.take(1)
     }
 
-    /// A watcher would lose its stream by an error, so it waits as long as it takes.
-    pub(crate) async fn scan_patiently(&self) -> Option<Permit> {
+    /// An error would end a watcher's stream, so this waits without a timeout.
+    pub(crate) async fn wait_for_scan(&self) -> Option<Permit> {
         self.scans.wait_for(1).await
     }
 
@@ -163,7 +173,12 @@ impl Limits {
             return Ok(None);
         }
         let limit = if writes { &self.scanning_writes } else { &self.scans };
-        timeout(CALL_TIMEOUT, limit.wait_for(1)).await.or_else(|_| limit.take(1).map(Some))
+        let waited = timeout(CALL_TIMEOUT, limit.wait_for(1)).await;
+        match waited {
+            Ok(permit) => Ok(permit),
+            // One last attempt, which logs the limit if it fails.
+            Err(_) => limit.take(1).map(Some),
+        }
     }
 
     pub(crate) fn request(&self, bytes: usize) -> Result<Permit, Refusal> {
@@ -186,7 +201,7 @@ impl Limits {
             if let Ok(room) = timeout(PRESS_EVERY, &mut room).await {
                 return room;
             }
-            limit.alarm.raise();
+            limit.warning.raise();
             self.pressure.notify_waiters();
         }
     }

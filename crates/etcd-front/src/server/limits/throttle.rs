@@ -12,32 +12,34 @@ use tokio::time::{Instant, timeout};
 const BURST: Duration = Duration::from_secs(1);
 /// A call that would have to wait longer is refused.
 const DELAY_MAX: Duration = Duration::from_secs(3);
-/// So a burst is soon forgotten.
+/// Debt is capped, so that a burst doesn't block a namespace for long.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// While several namespaces are busy, each has this many reads and as many writes under way. So it gets the same share whatever the
-/// number of its clients, and the queues that a quiet one meets stay short.
+/// While several namespaces are busy, each has at most this many reads and as many writes in flight. So each gets the
+/// same share however many clients it has, and a quiet namespace meets short queues.
 const SHARED_CALLS_MAX: usize = 64;
-/// Calls that take longer wait for the store or for a long write, and take no processor meanwhile.
+/// After this long, a call goes on without a permit. The calls in flight are then waiting for the store or for a long
+/// write, and use no CPU.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A namespace is alone if no other has had a call for this long.
 const ALONE_AFTER_MS: u64 = 2_000;
 
 /// Whether a front's calls come from several namespaces.
 #[derive(Debug)]
-pub(crate) struct Company {
+pub(crate) struct Contention {
     began: Instant,
     last_namespace: AtomicU64,
     shared_until_ms: AtomicU64,
 }
 
-impl Company {
-    pub(crate) fn new() -> Company {
-        Company { began: Instant::now(), last_namespace: AtomicU64::new(0), shared_until_ms: AtomicU64::new(0) }
+impl Contention {
+    pub(crate) fn new() -> Contention {
+        Contention { began: Instant::now(), last_namespace: AtomicU64::new(0), shared_until_ms: AtomicU64::new(0) }
     }
 
     fn is_shared(&self, namespace: u64) -> bool {
         let now_ms = self.began.elapsed().as_millis() as u64;
-        if ![0, namespace].contains(&self.last_namespace.swap(namespace, Relaxed)) {
+        let previous = self.last_namespace.swap(namespace, Relaxed);
+        if previous != 0 && previous != namespace {
             self.shared_until_ms.store(now_ms + ALONE_AFTER_MS, Relaxed);
         }
         now_ms < self.shared_until_ms.load(Relaxed)
@@ -47,11 +49,11 @@ impl Company {
 /// What happens to a use beyond the rates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Excess {
-    /// It is refused rather than delayed for long.
+    /// The call is delayed, or refused if the delay would be long.
     Refused,
-    /// Later uses wait for it.
+    /// It is never refused, and later calls wait until it is paid for.
     Owed,
-    /// It can't wait, so there may be any amount of it. It delays other calls a little, but never has them refused.
+    /// For renewals, which can't wait and so have no limit. They delay other calls a little, but never get them refused.
     Forgiven,
 }
 
@@ -65,7 +67,8 @@ struct Account {
 impl Account {
     /// A new rate cancels the debts.
     fn delay(&mut self, per_second: u64, now: Instant) -> Duration {
-        if std::mem::replace(&mut self.per_second, per_second) != per_second {
+        if self.per_second != per_second {
+            self.per_second = per_second;
             self.paid_at = now;
         }
         self.paid_at.saturating_duration_since(now + BURST)
@@ -83,33 +86,42 @@ impl Account {
 pub(crate) struct Throttle {
     /// For requests and for bytes.
     accounts: Mutex<[Account; 2]>,
-    company: Arc<Company>,
-    /// Tells it from the others.
+    contention: Arc<Contention>,
+    /// Tells this namespace from the others.
     id: u64,
-    /// For reads and for writes.
-    under_way: [Semaphore; 2],
+    reads_in_flight: Semaphore,
+    writes_in_flight: Semaphore,
 }
 
 impl Throttle {
-    pub(crate) fn new(company: Arc<Company>, id: u64) -> Throttle {
+    pub(crate) fn new(contention: Arc<Contention>, id: u64) -> Throttle {
         let accounts = Mutex::new([Account { per_second: 0, paid_at: Instant::now() }; 2]);
-        Throttle { accounts, company, id, under_way: [(); 2].map(|()| Semaphore::new(SHARED_CALLS_MAX)) }
+        Throttle {
+            accounts,
+            contention,
+            id,
+            reads_in_flight: Semaphore::new(SHARED_CALLS_MAX),
+            writes_in_flight: Semaphore::new(SHARED_CALLS_MAX),
+        }
     }
 
     /// Charges requests and bytes, and returns how long they must wait.
     pub(crate) fn charge(
         &self,
         settings: &Settings,
-        [requests, bytes]: [usize; 2],
+        requests: usize,
+        bytes: usize,
         excess: Excess,
     ) -> Result<Duration, Refusal> {
         if settings.requests_per_second == 0 && settings.bytes_per_second == 0 {
             return Ok(Duration::ZERO);
         }
-        let ([of_requests, of_bytes], now) =
-            (&mut *self.accounts.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let for_requests = Some(of_requests.delay(settings.requests_per_second, now)).filter(|_| requests > 0);
-        let delay = of_bytes.delay(settings.bytes_per_second, now).max(for_requests.unwrap_or_default());
+        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let [of_requests, of_bytes] = &mut *accounts;
+        let now = Instant::now();
+        let for_requests = of_requests.delay(settings.requests_per_second, now);
+        let for_bytes = of_bytes.delay(settings.bytes_per_second, now);
+        let delay = if requests > 0 { for_bytes.max(for_requests) } else { for_bytes };
         if excess == Excess::Refused && delay > DELAY_MAX {
             return Err(Refusal::TooManyRequests);
         }
@@ -119,12 +131,13 @@ impl Throttle {
         Ok(delay)
     }
 
-    /// Keep the permit while the call is under way.
+    /// Keep the permit while the call is in flight.
     pub(crate) async fn share(&self, writes: bool) -> Option<SemaphorePermit<'_>> {
-        if !self.company.is_shared(self.id) {
+        if !self.contention.is_shared(self.id) {
             return None;
         }
-        timeout(PERMIT_WAIT_MAX, self.under_way[usize::from(writes)].acquire()).await.ok()?.ok()
+        let in_flight = if writes { &self.writes_in_flight } else { &self.reads_in_flight };
+        timeout(PERMIT_WAIT_MAX, in_flight.acquire()).await.ok()?.ok()
     }
 }
 
@@ -135,10 +148,10 @@ mod tests {
     /// Guards against a flood that gets more than its rate, and against refused calls that count.
     #[tokio::test(start_paused = true)]
     async fn calls_beyond_the_rate_wait_and_are_then_refused() {
-        let throttle = Throttle::new(Arc::new(Company::new()), 1);
+        let throttle = Throttle::new(Arc::new(Contention::new()), 1);
         let settings = Settings { requests_per_second: 10, ..Settings::default() };
         let flood = |settings| {
-            (0..1000).filter_map(|_| throttle.charge(settings, [1, 9], Excess::Refused).ok()).collect::<Vec<_>>()
+            (0..1000).filter_map(|_| throttle.charge(settings, 1, 9, Excess::Refused).ok()).collect::<Vec<_>>()
         };
         let delays = flood(&settings);
         assert_eq!((delays.len(), delays[10], delays[40]), (41, Duration::ZERO, DELAY_MAX));
@@ -151,24 +164,25 @@ mod tests {
     /// Guards against renewals or large answers that keep a namespace shut long after they have ended.
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_soon_forgotten() {
-        let throttle = Throttle::new(Arc::new(Company::new()), 1);
+        let throttle = Throttle::new(Arc::new(Contention::new()), 1);
         let settings = Settings { requests_per_second: 10, bytes_per_second: 1000, ..Settings::default() };
-        let call = || throttle.charge(&settings, [1, 9], Excess::Refused);
-        (0..10_000).for_each(|_| drop(throttle.charge(&settings, [1, 9], Excess::Forgiven)));
+        let call = || throttle.charge(&settings, 1, 9, Excess::Refused);
+        (0..10_000).for_each(|_| drop(throttle.charge(&settings, 1, 9, Excess::Forgiven)));
         assert_eq!(call(), Ok(BURST));
-        drop(throttle.charge(&settings, [0, 1 << 30], Excess::Owed));
+        drop(throttle.charge(&settings, 0, 1 << 30, Excess::Owed));
         assert_eq!(call(), Err(Refusal::TooManyRequests));
         tokio::time::advance(DEBT_MAX).await;
         assert_eq!(call(), Ok(Duration::ZERO));
     }
 
-    /// Guards against a namespace that is slowed down although it is alone, and against one that isn't although it has company.
+    /// Guards against slowing down a namespace that is alone, and against not slowing down one that has busy neighbours.
     #[tokio::test(start_paused = true)]
     async fn a_busy_namespace_waits_only_beside_others() {
-        let company = Arc::new(Company::new());
-        let [busy, quiet] = [1, 2].map(|id| Throttle::new(company.clone(), id));
+        let contention = Arc::new(Contention::new());
+        let [busy, quiet] = [1, 2].map(|id| Throttle::new(contention.clone(), id));
         let flood = async || {
-            let (began, mut permits) = (Instant::now(), Vec::new());
+            let began = Instant::now();
+            let mut permits = Vec::new();
             for _ in 0..=SHARED_CALLS_MAX {
                 permits.push(busy.share(true).await);
             }

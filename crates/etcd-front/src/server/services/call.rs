@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use hyper::http::uri::Authority;
+use hyper::http::uri;
 use prost::Message;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::convert::Infallible;
@@ -21,13 +21,13 @@ use types::access::Permission;
 
 /// As in etcd, a message may be somewhat larger than a write.
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
-/// A request that strangers can send.
+/// The limit for requests that need no user, such as a login.
 const LOGIN_BYTES_MAX: usize = 4096;
 /// Larger messages are converted on another thread.
 pub(crate) const LONG_MESSAGE_BYTES: usize = 128 << 10;
 /// Some clients of the JSON gateway take each HTTP chunk of a stream for a message, so only longer ones are divided.
 const STREAMED_JSON_BYTES_MAX: usize = 4 << 20;
-/// No front has terms. Clients only check that theirs never falls.
+/// Fronts have no Raft terms. Clients only check that the term never falls.
 pub(crate) const TERM: u64 = 1;
 
 static SCHEMA: LazyLock<DescriptorPool> =
@@ -84,7 +84,7 @@ pub(crate) const READ: &[Permission] = &[Permission::Read];
 pub(crate) const WRITE: &[Permission] = &[Permission::Read, Permission::Write];
 /// A watch can begin in the past.
 pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::Watch];
-/// It watches those who are ahead.
+/// A caller that waits for a lock watches the key ahead of it.
 const QUEUE_UP: &[Permission] = &[Permission::Read, Permission::Write, Permission::Watch];
 
 /// Each method with its gRPC name, its JSON route if it has one, and the permissions that it needs at least. Patroni may
@@ -139,7 +139,7 @@ impl Method {
     pub(crate) fn of_grpc_path(path: &str) -> Option<Method> {
         let (package, name) = path.strip_prefix('/')?.rsplit_once('.')?;
         let (method, ..) = METHODS.iter().find(|(_, known, ..)| *known == name)?;
-        Some(*method).filter(|method| method.package() == package)
+        (method.package() == package).then_some(*method)
     }
 
     /// `route` is what follows `/v3/`.
@@ -153,20 +153,23 @@ impl Method {
     }
 
     pub(crate) fn needs(self) -> &'static [Permission] {
-        self.row().3
+        let (.., needs) = self.row();
+        needs
     }
 
     pub(crate) fn message_bytes_max(self) -> usize {
         if self.needs().is_empty() { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX }
     }
 
-    /// Of its service, and its own.
+    /// The name of its service, and its own name.
     pub(crate) fn names(self) -> (&'static str, &'static str) {
-        self.row().1.split_once('/').unwrap_or_default()
+        let (_, grpc_name, ..) = self.row();
+        grpc_name.split_once('/').unwrap_or_default()
     }
 
     pub(crate) fn package(self) -> &'static str {
-        match self.names().0 {
+        let (service, _) = self.names();
+        match service {
             "Lock" => "v3lockpb",
             "Election" => "v3electionpb",
             "Health" => "grpc.health.v1",
@@ -190,7 +193,8 @@ impl Method {
     pub(crate) fn descriptor(self) -> MethodDescriptor {
         let (service, method) = self.names();
         let service = SCHEMA.get_service_by_name(&format!("{}.{service}", self.package()));
-        service.and_then(|service| service.methods().find(|it| it.name() == method)).expect("it is in the schema")
+        let service = service.expect("it is in the schema");
+        service.methods().find(|known| known.name() == method).expect("it is in the schema")
     }
 }
 
@@ -232,8 +236,8 @@ impl Encoded {
 pub(crate) struct Call {
     pub(crate) method: Method,
     pub(crate) sender: Arc<Sender>,
-    /// The address that the client has used, if it tells.
-    pub(crate) authority: Option<Authority>,
+    /// The address that the client has used, from its host header.
+    pub(crate) host: Option<uri::Authority>,
     /// The client wants to be refused, and its stream to end, if the front is cut off from the store.
     pub(crate) requires_leader: bool,
     pub(crate) connection: Arc<Connection>,
@@ -243,15 +247,18 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn new(method: Method, encoding: Encoding, token: Option<&str>, connection: Arc<Connection>) -> Call {
         let sender = Arc::new(connection.sender.with_token(token));
-        Call { method, sender, authority: None, requires_leader: false, connection, encoding }
+        Call { method, sender, host: None, requires_leader: false, connection, encoding }
     }
 
     /// Where this client reaches the front.
     pub(crate) fn address(&self) -> String {
-        self.authority.as_ref().map_or_else(|| self.connection.address.to_string(), Authority::to_string)
+        match &self.host {
+            Some(host) => host.to_string(),
+            None => self.connection.address.to_string(),
+        }
     }
 
-    /// `cluster_id` is the ID of the namespace. Also returns the answer's length in protobuf.
+    /// Clients see the ID of the namespace as `cluster_id`. Also returns the answer's length in protobuf.
     pub(crate) async fn encode(
         &self,
         mut answer: impl Answer + Divisible,
@@ -262,7 +269,8 @@ impl Call {
             let member_id = self.connection.members.own_id();
             *header = ResponseHeader { cluster_id, member_id, revision: header.revision, raft_term: TERM };
         }
-        let (length, encoding) = (answer.encoded_len(), self.encoding.clone());
+        let length = answer.encoded_len();
+        let encoding = self.encoding.clone();
         let (bytes, whole_bytes_max) = match encoding {
             Encoding::Grpc => (length, PIECE_BYTES),
             Encoding::Json { is_stream: false, .. } => (2 * length, 2 * PIECE_BYTES),
@@ -277,7 +285,10 @@ impl Call {
         let unsent = self.connection.track(bytes, room);
         let pieces = Pieces::new(answer, length, &encoding).map(move |piece| unsent.piece(piece));
         // A client that reads quickly must not keep the thread.
-        let pieces = stream::iter(pieces).then(|piece| async { (tokio::task::yield_now().await, piece).1 });
+        let pieces = stream::iter(pieces).then(|piece| async move {
+            tokio::task::yield_now().await;
+            piece
+        });
         (Encoded::Divided(pieces.boxed()), length)
     }
 }

@@ -15,20 +15,20 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
-/// How long a client may read nothing of an answer. All of it may take a second more for each megabyte.
+/// How long a client may read nothing of an answer. The whole answer may take this long, plus a second per megabyte.
 const SEND_MAX: Duration = Duration::from_secs(30);
-/// The same while another client waits for the answer's room.
+/// The limit while another client waits for the memory that the answer takes.
 const PRESSED_SEND_MAX: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const HEALTH_WATCHES_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// The front's end of it.
+    /// The front's own address on this connection.
     pub(crate) address: SocketAddr,
     /// Without a token, which belongs to a call.
     pub(crate) sender: Sender,
-    /// Of its port.
+    /// The members that its port advertises.
     pub(crate) members: Arc<Members>,
     /// The answers that have not been sent, by a serial number.
     unsent: Mutex<BTreeMap<u64, Progress>>,
@@ -70,7 +70,7 @@ impl Connection {
         Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0), health_watches }
     }
 
-    /// Such a watch has no user and never ends. Among the calls of strangers, it would soon keep all logins out.
+    /// A health watch has no user and never ends. Under the limit for strangers, such watches would soon block all logins.
     pub(crate) fn admit_health_watch(&self) -> Result<Permit, Refusal> {
         let permit = self.health_watches.clone().try_acquire_owned().map_err(|_| Refusal::TooManyRequests)?;
         Ok((permit, None))
@@ -92,7 +92,8 @@ impl Connection {
     }
 
     pub(crate) fn track(self: &Arc<Self>, bytes: usize, room: Option<Permit>) -> Arc<Unsent> {
-        let (moved_at, serial) = (Instant::now(), self.serial.fetch_add(1, Ordering::Relaxed));
+        let moved_at = Instant::now();
+        let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         let deadline = moved_at + SEND_MAX + Duration::from_micros(bytes as u64);
         self.unsent().insert(serial, Progress { deadline, moved_at, has_room: room.is_some() });
         Arc::new(Unsent { connection: self.clone(), serial, _room: room })
@@ -101,7 +102,8 @@ impl Connection {
     /// Returns when an answer has waited too long.
     pub(crate) async fn stalled(&self, pressure: &Notify) {
         loop {
-            let (is_pressed, now) = (timeout(CHECK_EVERY, pressure.notified()).await.is_ok(), Instant::now());
+            let is_pressed = timeout(CHECK_EVERY, pressure.notified()).await.is_ok();
+            let now = Instant::now();
             let has_stalled = |answer: &Progress| {
                 let patience = if is_pressed && answer.has_room { PRESSED_SEND_MAX } else { SEND_MAX };
                 now >= answer.deadline.min(answer.moved_at + patience)

@@ -11,15 +11,18 @@ use tokio::time::Instant;
 use tonic::Code;
 use types::health::Usage;
 
-/// Rates are those of this time.
+/// Rates are averaged over this time.
 const WINDOW: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Count(Arc<AtomicU64>);
 
-/// It counts until this is dropped.
+/// An amount that is subtracted from its count again when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Count, u64);
+pub(crate) struct Counted {
+    count: Count,
+    amount: u64,
+}
 
 impl Count {
     pub(crate) fn add(&self, count: usize) {
@@ -32,13 +35,13 @@ impl Count {
 
     pub(crate) fn count(&self, count: usize) -> Counted {
         self.add(count);
-        Counted(self.clone(), count as u64)
+        Counted { count: self.clone(), amount: count as u64 }
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(self.1, Relaxed);
+        self.count.0.fetch_sub(self.amount, Relaxed);
     }
 }
 
@@ -51,7 +54,7 @@ pub(crate) struct Counters {
     pub(crate) limited: Count,
     pub(crate) received_bytes: Count,
     pub(crate) sent_bytes: Count,
-    /// Of calls that are no streams.
+    /// Streams and waits for locks are left out.
     pub(crate) durations: Durations,
     handled: Mutex<BTreeMap<(Method, i32), u64>>,
     samples: Mutex<VecDeque<Sample>>,
@@ -60,12 +63,13 @@ pub(crate) struct Counters {
 #[derive(Debug)]
 struct Sample {
     at: Instant,
+    /// Reads, writes, limited calls and bytes.
     totals: [u64; 4],
     durations: Vec<u64>,
 }
 
 /// A namespace, as `/metrics` shows it.
-pub(crate) struct Shown {
+pub(crate) struct NamespaceMetrics {
     pub(crate) name: Name,
     pub(crate) head: Option<Head>,
     pub(crate) works: bool,
@@ -75,7 +79,8 @@ pub(crate) struct Shown {
 
 impl Counters {
     pub(crate) fn note_end(&self, method: Method, code: Code) {
-        *self.handled.lock().unwrap_or_else(PoisonError::into_inner).entry((method, code as i32)).or_default() += 1;
+        let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
+        *handled.entry((method, code as i32)).or_default() += 1;
     }
 
     /// How many calls of each method have ended with each code.
@@ -86,7 +91,8 @@ impl Counters {
     /// Call it about once a second. It leaves out the sizes.
     pub(crate) fn usage(&self) -> Usage {
         let bytes = self.received_bytes.get() + self.sent_bytes.get();
-        let (at, totals) = (Instant::now(), [self.reads.get(), self.writes.get(), self.limited.get(), bytes]);
+        let at = Instant::now();
+        let totals = [self.reads.get(), self.writes.get(), self.limited.get(), bytes];
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         if samples.is_empty() {
             let durations = vec![0; self.durations.counts().len()];
@@ -99,7 +105,7 @@ impl Counters {
         let first = &samples[0];
         let window_ms = ((at - first.at).as_millis() as u64).max(1000);
         let [reads, writes, limited, bytes] =
-            std::array::from_fn(|it| (totals[it] - first.totals[it]) * 60_000 / window_ms);
+            std::array::from_fn(|index| (totals[index] - first.totals[index]) * 60_000 / window_ms);
         Usage {
             loaded: 1,
             connections: self.connections.get(),

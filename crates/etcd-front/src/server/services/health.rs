@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(500);
 
 impl Service {
     async fn encode_health(&self, call: &Call, status: ServingStatus) -> Encoded {
@@ -34,7 +34,8 @@ impl Service {
     pub(super) fn watch_health(self: Arc<Self>, call: Arc<Call>, request: &HealthCheckRequest) -> Output {
         let is_known = request.service.is_empty();
         let next = move |sent: Option<ServingStatus>| {
-            let (service, call) = (self.clone(), call.clone());
+            let service = self.clone();
+            let call = call.clone();
             async move {
                 let status = if is_known { service.health_after(sent).await } else { unknown_after(sent).await };
                 Some((Ok(service.encode_health(&call, status).await), Some(status)))
@@ -43,13 +44,16 @@ impl Service {
         stream::unfold(None, next).boxed()
     }
 
+    /// Returns the status as soon as it differs from `sent`.
     async fn health_after(&self, sent: Option<ServingStatus>) -> ServingStatus {
         loop {
             let status = if self.namespace.has_outage() { ServingStatus::NotServing } else { ServingStatus::Serving };
+            if Some(status) != sent {
+                return status;
+            }
             match status {
-                _ if Some(status) != sent => return status,
                 ServingStatus::Serving => self.namespace.outage().await,
-                _ => tokio::time::sleep(LOOK_EVERY).await,
+                _ => tokio::time::sleep(POLL_EVERY).await,
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::api::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse}
 use crate::api::watch_create_request::FilterType;
 use crate::api::watch_request::RequestUnion;
 use crate::api::{DeleteRangeRequest, Event, KeyValue, WatchCreateRequest, WatchRequest, header};
-use crate::machine::{Joined, Place, Queue, Standing, checks};
+use crate::machine::{Draft, Joined, Place, Queue, Rights, Standing, checks};
 use crate::namespace::Snapshot;
 use crate::refusal::Refusal;
 use bytes::Bytes;
@@ -21,10 +21,10 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// As in etcd, a caller without a lease gets one.
+/// As in etcd, a caller without a lease gets one with this TTL.
 const DEFAULT_TTL_S: i64 = 60;
 
-/// A call's lease in a queue. If this is dropped before its turn has come, the lease leaves the queue.
+/// A call that waits in a queue. If it is dropped before its turn, its lease leaves the queue.
 struct Waiter {
     service: Arc<Service>,
     call: Arc<Call>,
@@ -49,23 +49,27 @@ impl Service {
         let LockRequest { name, lease } = request.decode()?;
         let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
         let joined = waiter.join(None).await?;
-        drop((name, request));
-        let (place, revision, id) = waiter.wait_for_turn(joined, None).await?;
-        Ok(self.encode(&call, LockResponse { header: header(revision), key: place.key }, id).await)
+        // A waiting call must not keep its memory for requests.
+        drop(name);
+        drop(request);
+        let (place, revision, namespace_id) = waiter.wait_for_turn(joined, None).await?;
+        Ok(self.encode(&call, LockResponse { header: header(revision), key: place.key }, namespace_id).await)
     }
 
     async fn campaign(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
         let CampaignRequest { name, lease, value } = request.decode()?;
         let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
-        // Copies, so that a waiting call keeps no room for requests. They count as the memory of its watchers.
-        let (name, value) = (Bytes::copy_from_slice(&name), Bytes::copy_from_slice(&value));
+        // Copy them, so that a waiting call can release its memory for requests. The copies count as memory for watchers.
+        let name = Bytes::copy_from_slice(&name);
+        let value = Bytes::copy_from_slice(&value);
         let joined = waiter.join(Some(value.clone())).await?;
-        let (revision, room) = (joined.revision, self.limits.watchers(name.len() + value.len())?);
+        let revision = joined.revision;
+        let room = self.limits.watchers(name.len() + value.len())?;
         drop(request);
-        let (place, _, id) = waiter.wait_for_turn(joined, Some(value)).await?;
+        let (place, _, namespace_id) = waiter.wait_for_turn(joined, Some(value)).await?;
         drop(room);
         let leader = LeaderKey { name, key: place.key, rev: place.create_revision, lease: waiter.lease };
-        Ok(self.encode(&call, CampaignResponse { header: header(revision), leader: Some(leader) }, id).await)
+        Ok(self.encode(&call, CampaignResponse { header: header(revision), leader: Some(leader) }, namespace_id).await)
     }
 
     pub(super) async fn unlock(&self, call: &Call, request: UnlockRequest) -> Result<Encoded, Refusal> {
@@ -97,15 +101,17 @@ impl Service {
     }
 
     pub(super) async fn leader(&self, call: &Call, request: LeaderRequest) -> Result<Encoded, Refusal> {
-        let (leader, revision, id) = self.first_in(call, &Queue::named(&request.name)).await?;
-        let response = LeaderResponse { header: header(revision), kv: Some(leader.ok_or(Refusal::NobodyElected)?) };
-        Ok(self.encode(call, response, id).await)
+        let (leader, revision, namespace_id) = self.first_in(call, &Queue::named(&request.name)).await?;
+        let leader = leader.ok_or(Refusal::NobodyElected)?;
+        let response = LeaderResponse { header: header(revision), kv: Some(leader) };
+        Ok(self.encode(call, response, namespace_id).await)
     }
 
-    /// Also returns the revision, and the namespace's ID.
+    /// The first key in the queue, the revision at which it was read, and the namespace's ID.
     async fn first_in(&self, call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, i64, u64), Refusal> {
         let queue = queue.clone();
-        let (first, at, _permit) = self.look(call, true, move |draft, rights| queue.first(draft, rights)).await?;
+        let (first, at, _permit) =
+            self.evaluate_read(call, true, move |draft, rights| queue.first(draft, rights)).await?;
         Ok((first, at.state.revision, at.head.id))
     }
 
@@ -113,18 +119,19 @@ impl Service {
     pub(super) fn observe(self: Arc<Self>, call: Arc<Call>, request: &LeaderRequest) -> Output {
         let observer = Observer { service: self, call, queue: Queue::named(&request.name), followed: None };
         stream::try_unfold(observer, |mut observer| async {
-            let (leader, revision, id) = Box::pin(observer.next()).await?;
+            let (leader, revision, namespace_id) = Box::pin(observer.next()).await?;
             let Observer { service, call, .. } = &observer;
-            service.until_paid().await?;
+            service.wait_for_rates().await?;
             service.check(call, call.method.needs())?;
-            let answer = service.encode(call, LeaderResponse { header: header(revision), kv: Some(leader) }, id).await;
+            let answer =
+                service.encode(call, LeaderResponse { header: header(revision), kv: Some(leader) }, namespace_id).await;
             Ok(Some((answer, observer)))
         })
         .boxed()
     }
 }
 
-/// With its lease.
+/// The place that a `LeaderKey` names, and its lease.
 fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Refusal> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or(Refusal::LeaderMissing)?;
     Ok((Place { key, create_revision: rev }, lease))
@@ -134,9 +141,9 @@ impl Waiter {
     async fn new(service: &Arc<Service>, call: &Arc<Call>, name: &[u8], lease: i64) -> Result<Waiter, Refusal> {
         let lease = match lease {
             0 => {
-                let id = service.namespace.new_id().cast_signed();
-                service.change(call, false, move |draft, _| draft.grant(id, DEFAULT_TTL_S)).await?;
-                id
+                let granted = service.namespace.new_id().cast_signed();
+                service.commit_write(call, false, move |draft, _| draft.grant(granted, DEFAULT_TTL_S)).await?;
+                granted
             }
             given => given,
         };
@@ -144,21 +151,21 @@ impl Waiter {
     }
 
     async fn join(&self, value: Option<Bytes>) -> Result<Joined, Refusal> {
-        let (queue, lease) = (self.queue.clone(), self.lease);
-        let join = self
-            .service
-            .change(&self.call, false, move |draft, rights| queue.join(draft, rights, lease, value.as_ref()));
-        Ok(join.await?.0)
+        let queue = self.queue.clone();
+        let lease = self.lease;
+        let join = move |draft: &mut Draft, rights: &Rights| queue.join(draft, rights, lease, value.as_ref());
+        let (joined, ..) = self.service.commit_write(&self.call, false, join).await?;
+        Ok(joined)
     }
 
     /// Returns its place, a revision at which that was first, and the namespace's ID.
     async fn wait_for_turn(&mut self, mut joined: Joined, value: Option<Bytes>) -> Result<(Place, i64, u64), Refusal> {
         loop {
-            let (standing, revision, id) = self.standing(&joined.place).await?;
+            let (standing, revision, namespace_id) = self.standing(&joined.place).await?;
             match standing {
                 Standing::First => {
                     self.has_turn = true;
-                    return Ok((joined.place, revision, id));
+                    return Ok((joined.place, revision, namespace_id));
                 }
                 Standing::Behind(ahead) => {
                     let deletions = [ahead, joined.place.key.clone()].map(|key| WatchCreateRequest {
@@ -167,19 +174,22 @@ impl Waiter {
                         filters: vec![FilterType::Noput.into()],
                         ..WatchCreateRequest::default()
                     });
-                    Events::new(&self.service, deletions)?.next(&self.service, &self.call).await?;
+                    let mut events = Events::new(&self.service, deletions)?;
+                    events.next(&self.service, &self.call).await?;
                 }
                 Standing::Gone if joined.is_new => return Err(Refusal::PlaceLost),
-                // The client has given up an earlier call, and that has only now left the queue.
+                // The place came from an earlier call that the client has given up, and that call has now withdrawn it.
                 Standing::Gone => joined = self.join(value.clone()).await?,
             }
         }
     }
 
     async fn standing(&self, place: &Place) -> Result<(Standing, i64, u64), Refusal> {
-        let (queue, place) = (self.queue.clone(), place.clone());
-        let look = self.service.look(&self.call, true, move |draft, rights| queue.standing(draft, rights, &place));
-        let (standing, at, _permit) = look.await?;
+        let queue = self.queue.clone();
+        let place = place.clone();
+        let read =
+            self.service.evaluate_read(&self.call, true, move |draft, rights| queue.standing(draft, rights, &place));
+        let (standing, at, _permit) = read.await?;
         Ok((standing, at.state.revision, at.head.id))
     }
 }
@@ -189,10 +199,14 @@ impl Drop for Waiter {
         if self.has_turn {
             return;
         }
-        let (service, call, queue, lease) = (self.service.clone(), self.call.clone(), self.queue.clone(), self.lease);
+        let service = self.service.clone();
+        let call = self.call.clone();
+        let queue = self.queue.clone();
+        let lease = self.lease;
         tokio::spawn(async move {
-            let _ends_with_its_lease =
-                service.change(&call, true, move |draft, rights| queue.withdraw(draft, rights, lease)).await;
+            // If this fails, the key stays until its lease ends.
+            let _best_effort =
+                service.commit_write(&call, true, move |draft, rights| queue.withdraw(draft, rights, lease)).await;
         });
     }
 }
@@ -209,34 +223,38 @@ impl Observer {
     /// The leader's key, its revision, and the namespace's ID.
     async fn next(&mut self) -> Result<(KeyValue, i64, u64), Refusal> {
         let Observer { service, call, queue, followed } = self;
-        if let Some((events, id)) = followed
+        if let Some((events, namespace_id)) = followed
             && let Some(proclaimed) = events.next(service, call).await?.and_then(written)
         {
             let revision = proclaimed.mod_revision;
-            return Ok((proclaimed, revision, *id));
+            return Ok((proclaimed, revision, *namespace_id));
         }
-        let (leader, revision, id) = loop {
-            let (first, revision, id) = service.first_in(call, queue).await?;
+        let (leader, revision, namespace_id) = loop {
+            let (first, revision, namespace_id) = service.first_in(call, queue).await?;
             if let Some(first) = first {
-                break (first, revision, id);
+                break (first, revision, namespace_id);
             }
-            let (key, range_end) = (queue.prefix.clone(), queue.end.clone());
-            let all = WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
-            if let Some(first) = Events::new(service, [all])?.next(service, call).await?.and_then(written) {
+            let all = WatchCreateRequest {
+                key: queue.prefix.clone(),
+                range_end: queue.end.clone(),
+                start_revision: revision + 1,
+                ..WatchCreateRequest::default()
+            };
+            let event = Events::new(service, [all])?.next(service, call).await?;
+            if let Some(first) = event.and_then(written) {
                 let revision = first.mod_revision;
-                break (first, revision, id);
+                break (first, revision, namespace_id);
             }
         };
         let own = WatchCreateRequest { key: leader.key.clone(), start_revision: revision + 1, ..Default::default() };
-        *followed = Some((Events::new(service, [own])?, id));
-        Ok((leader, revision, id))
+        *followed = Some((Events::new(service, [own])?, namespace_id));
+        Ok((leader, revision, namespace_id))
     }
 }
 
 /// `None` for a deletion.
 fn written(event: Event) -> Option<KeyValue> {
-    let is_put = event.r#type() == EventType::Put;
-    event.kv.filter(|_| is_put)
+    if event.r#type() == EventType::Put { event.kv } else { None }
 }
 
 impl Events {

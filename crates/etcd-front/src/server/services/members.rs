@@ -18,9 +18,13 @@ fn has_port(entry: &str) -> bool {
 }
 
 impl Members {
-    /// As a certificate names it.
+    /// The host of an entry as a certificate names it: without a port and without brackets.
     pub(crate) fn host_of(entry: &str) -> &str {
-        entry.rsplit_once(':').filter(|_| has_port(entry)).map_or(entry, |(host, _)| host).trim_matches(['[', ']'])
+        let host = match entry.rsplit_once(':') {
+            Some((host, _)) if has_port(entry) => host,
+            _ => entry,
+        };
+        host.trim_matches(['[', ']'])
     }
 
     /// An entry of `advertised` without a port has that of `listen`.
@@ -53,9 +57,9 @@ impl Members {
             peer_ur_ls: Vec::new(),
             client_ur_ls: vec![format!("{scheme}://{address}")],
         };
-        match self.addresses.is_empty() {
-            true => vec![member(self.own_id, used)],
-            false => self.addresses.iter().map(|address| member(id_of(address), address)).collect(),
+        if self.addresses.is_empty() {
+            return vec![member(self.own_id, used)];
         }
+        self.addresses.iter().map(|address| member(id_of(address), address)).collect()
     }
 }

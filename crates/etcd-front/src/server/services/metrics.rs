@@ -3,18 +3,18 @@
 //! The series of a namespace come and go with it, and a tenant sees only its own. So no recorder for the whole process keeps them.
 
 use super::call::Method;
-use super::counters::{Count, Counters, Shown};
+use super::counters::{Count, Counters, NamespaceMetrics};
 use crate::storage::Head;
 use std::fmt::Write;
 use tonic::Code;
 
 /// Kubernetes has a label `namespace` of its own. A name has no character that needs escaping.
-fn label(shown: &Shown) -> String {
-    format!("etcd_namespace=\"{}\"", shown.name)
+fn label(namespace: &NamespaceMetrics) -> String {
+    format!("etcd_namespace=\"{}\"", namespace.name)
 }
 
 struct Page<'a> {
-    all: &'a [Shown],
+    all: &'a [NamespaceMetrics],
     text: String,
 }
 
@@ -23,28 +23,32 @@ impl Page<'_> {
         let _infallible = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    fn family(&mut self, name: &str, help: &str, value: impl Fn(&Shown) -> Option<u64>) {
+    fn family(&mut self, name: &str, help: &str, value: impl Fn(&NamespaceMetrics) -> Option<u64>) {
         let is_counter = name.ends_with("_total") && !name.ends_with("watcher_total");
         self.begin(name, if is_counter { "counter" } else { "gauge" }, help);
-        for (shown, value) in self.all.iter().filter_map(|shown| Some((shown, value(shown)?))) {
-            let _infallible = writeln!(self.text, "{name}{{{}}} {value}", label(shown));
+        for namespace in self.all {
+            let Some(value) = value(namespace) else { continue };
+            let _infallible = writeln!(self.text, "{name}{{{}}} {value}", label(namespace));
         }
     }
 
     fn stored(&mut self, name: &str, help: &str, value: impl Fn(&Head) -> u64) {
-        self.family(name, help, |shown| shown.head.as_ref().map(&value));
+        self.family(name, help, |namespace| namespace.head.as_ref().map(&value));
     }
 
     fn counted(&mut self, name: &str, help: &str, count: impl Fn(&Counters) -> &Count) {
-        self.family(name, help, |shown| shown.counters.as_ref().map(|counters| count(counters).get()));
+        self.family(name, help, |namespace| namespace.counters.as_ref().map(|counters| count(counters).get()));
     }
 
     fn calls(&mut self) {
-        let loaded = || self.all.iter().filter_map(|shown| Some((label(shown), shown.counters.as_ref()?)));
-        let (mut handled, mut durations) = (String::new(), String::new());
-        for (label, counters) in loaded() {
+        let mut handled = String::new();
+        let mut durations = String::new();
+        for namespace in self.all {
+            let Some(counters) = &namespace.counters else { continue };
+            let label = label(namespace);
             for ((method, code), count) in counters.handled() {
-                let (package, (service, name)) = (method.package(), method.names());
+                let package = method.package();
+                let (service, name) = method.names();
                 let kind = match method {
                     Method::Watch | Method::LeaseKeepAlive => "bidi_stream",
                     _ if method.is_stream() => "server_stream",
@@ -70,13 +74,13 @@ impl Page<'_> {
     }
 }
 
-pub(crate) fn render(all: &[Shown]) -> String {
+pub(crate) fn render(all: &[NamespaceMetrics]) -> String {
     let mut page = Page { all, text: String::new() };
-    page.family("etcd_server_has_leader", "1 unless this front knows that it can't serve the namespace", |it| {
-        Some(it.works.into())
+    page.family("etcd_server_has_leader", "1 unless this front knows that it can't serve the namespace", |namespace| {
+        Some(namespace.works.into())
     });
-    page.family("front_namespace_loaded", "1 while the namespace is in this front's memory", |it| {
-        Some(it.counters.is_some().into())
+    page.family("front_namespace_loaded", "1 while the namespace is in this front's memory", |namespace| {
+        Some(namespace.counters.is_some().into())
     });
     page.stored("etcd_mvcc_db_total_size_in_bytes", "What counts toward the quota", |head| head.used_bytes);
     page.stored("etcd_mvcc_db_total_size_in_use_in_bytes", "The same, because nothing is fragmented", |head| {
@@ -84,17 +88,26 @@ pub(crate) fn render(all: &[Shown]) -> String {
     });
     page.stored("etcd_server_quota_backend_bytes", "The quota", |head| head.settings.quota_bytes);
     page.stored("etcd_debugging_mvcc_current_revision", "The revision", |head| head.revision.cast_unsigned());
-    let first_expiry_s = |it: &Shown| it.head.as_ref()?.credentials.iter().flatten().map(|it| it.expires_s).min();
+    let first_expiry_s = |namespace: &NamespaceMetrics| {
+        let credentials = namespace.head.as_ref()?.credentials.as_ref()?;
+        credentials.iter().map(|credential| credential.expires_s).min()
+    };
     page.family(
         "front_credentials_expiry_timestamp_seconds",
         "When the first of the credentials expires",
         first_expiry_s,
     );
-    page.counted("etcd_debugging_mvcc_watcher_total", "Watchers", |it| &it.watchers);
-    page.counted("etcd_network_client_grpc_received_bytes_total", "Bytes of requests", |it| &it.received_bytes);
-    page.counted("etcd_network_client_grpc_sent_bytes_total", "Bytes of answers and events", |it| &it.sent_bytes);
-    page.counted("front_connections", "Open connections of clients", |it| &it.connections);
-    page.counted("front_limited_calls_total", "Calls that a limit has delayed or refused", |it| &it.limited);
+    page.counted("etcd_debugging_mvcc_watcher_total", "Watchers", |counters| &counters.watchers);
+    page.counted("etcd_network_client_grpc_received_bytes_total", "Bytes of requests", |counters| {
+        &counters.received_bytes
+    });
+    page.counted("etcd_network_client_grpc_sent_bytes_total", "Bytes of answers and events", |counters| {
+        &counters.sent_bytes
+    });
+    page.counted("front_connections", "Open connections of clients", |counters| &counters.connections);
+    page.counted("front_limited_calls_total", "Calls that a limit has delayed or refused", |counters| {
+        &counters.limited
+    });
     page.calls();
     page.text
 }

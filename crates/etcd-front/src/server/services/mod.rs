@@ -4,6 +4,7 @@ pub(super) mod call;
 pub(super) mod connection;
 pub(super) mod counters;
 mod health;
+mod keep_alive;
 mod locks;
 pub(super) mod members;
 pub(super) mod metrics;

@@ -18,9 +18,9 @@ pub(crate) const PIECE_BYTES: usize = 30 << 10;
 
 /// A message whose long fields can be encoded one element at a time.
 pub(crate) trait Divisible: Message + 'static {
-    /// Takes out those that aren't empty, each with its number.
+    /// Takes out the long fields that aren't empty, each with its field number.
     fn take_long_fields(&mut self) -> Vec<(u32, Elements)>;
-    /// How many elements they have, at all levels.
+    /// How many elements the long fields have, at all levels.
     fn count(&self) -> usize;
     fn append_to(&self, bytes: &mut Vec<u8>);
 }
@@ -74,7 +74,10 @@ impl Field for Vec<Bytes> {
 
 impl Field for Bytes {
     fn take(&mut self) -> Option<Elements> {
-        Field::take(&mut Vec::from_iter((!self.is_empty()).then(|| std::mem::take(self))))
+        if self.is_empty() {
+            return None;
+        }
+        Some(Box::new(std::iter::once(Element::Bytes(std::mem::take(self)))))
     }
 
     fn count(&self) -> usize {
@@ -152,7 +155,7 @@ pub(crate) enum Encoding {
 
 /// What is left of an answer.
 pub(crate) struct Pieces {
-    /// The last one comes first.
+    /// A stack: the last entry is encoded next.
     rest: Vec<Rest>,
 }
 
@@ -193,12 +196,18 @@ impl Pieces {
     fn write(&mut self, next: Rest, piece: &mut Vec<u8>) {
         match next {
             Rest::Ready(mut bytes) => {
-                piece.extend_from_slice(&bytes.split_to(bytes.len().min(PIECE_BYTES)));
-                self.rest.extend((!bytes.is_empty()).then_some(Rest::Ready(bytes)));
+                let first = bytes.split_to(bytes.len().min(PIECE_BYTES));
+                piece.extend_from_slice(&first);
+                if !bytes.is_empty() {
+                    self.rest.push(Rest::Ready(bytes));
+                }
             }
             Rest::Base64(mut bytes) => {
-                piece.extend(STANDARD.encode(bytes.split_to(bytes.len().min(PIECE_BYTES))).into_bytes());
-                self.rest.extend((!bytes.is_empty()).then_some(Rest::Base64(bytes)));
+                let first = bytes.split_to(bytes.len().min(PIECE_BYTES));
+                piece.extend(STANDARD.encode(first).into_bytes());
+                if !bytes.is_empty() {
+                    self.rest.push(Rest::Base64(bytes));
+                }
             }
             Rest::Protobuf(mut message) => {
                 let fields = divide(&mut *message).into_iter().rev();
@@ -222,7 +231,11 @@ impl Pieces {
                     self.rest.extend([Rest::JsonField(elements, descriptor.clone()), text(",")]);
                 }
                 match element {
-                    Element::Message(message) => self.rest.extend(descriptor.map(|it| Rest::Json(message, it))),
+                    Element::Message(message) => {
+                        if let Some(descriptor) = descriptor {
+                            self.rest.push(Rest::Json(message, descriptor));
+                        }
+                    }
                     Element::Bytes(bytes) => self.rest.extend([text("\""), Rest::Base64(bytes), text("\"")]),
                 }
             }
@@ -231,11 +244,13 @@ impl Pieces {
 
     /// Writes the short fields, and leaves the object open for the long ones.
     fn begin_object(&mut self, mut message: Box<dyn Divisible>, descriptor: &MessageDescriptor, piece: &mut Vec<u8>) {
-        let (fields, mut short) = (divide(&mut *message), Vec::new());
+        let fields = divide(&mut *message);
+        let mut short = Vec::new();
         message.append_to(&mut short);
         let object = DynamicMessage::decode(descriptor.clone(), &short[..]).expect("the descriptor is the message's");
         let options = SerializeOptions::new().use_proto_field_name(true);
         object.serialize_with_options(&mut serde_json::Serializer::new(&mut *piece), &options).expect("a vector grows");
+        // Remove the closing brace.
         piece.pop();
         let is_empty = piece.last() == Some(&b'{');
         self.rest.push(text("}"));

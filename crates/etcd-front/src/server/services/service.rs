@@ -1,22 +1,20 @@
-//! Carries out the calls of one namespace.
+//! Admits the calls of one namespace, applies its limits, and carries out the calls for keys, leases and the status.
+//! The other services are in the files beside this one.
 
-use super::call::{Call, Encoded, Incoming, Input, Method, Output, TERM, WATCH, WRITE};
-use super::counters::{Counters, Shown};
+use super::call::{Call, Encoded, Incoming, Input, Method, Output, TERM, WRITE};
+use super::counters::{Counters, NamespaceMetrics};
 use super::pieces::Divisible;
-use super::snapshots;
-use super::users;
-use super::watch_stream::WatchStream;
 use crate::api::alarm_request::AlarmAction;
 use crate::api::*;
 use crate::machine::checks::{self, Shape};
 use crate::machine::{Draft, Rights};
-use crate::namespace::{Admits, CALL_TIMEOUT, Lasting, Memory, Namespace, Renewed, Snapshot};
+use crate::namespace::{CALL_TIMEOUT, Memory, Namespace, Retained, Snapshot};
 use crate::refusal::Refusal;
 use crate::server::admission::cluster_users::ClusterUsers;
-use crate::server::admission::gate::{Gate, check_credentials};
+use crate::server::admission::gate::Gate;
 use crate::server::admission::logins::Logins;
 use crate::server::limits::permits::{Limits, Permit, Pool};
-use crate::server::limits::throttle::{Company, Excess, Throttle};
+use crate::server::limits::throttle::{Contention, Excess, Throttle};
 use crate::storage::{Head, Log};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -29,8 +27,6 @@ use types::access::Permission;
 pub(crate) const VERSION: &str = "3.5.24";
 /// What an empty etcd reports as its size. `etcdctl` divides by it.
 const SIZE_BYTES_MIN: u64 = 20_480;
-/// The most renewals of one stream that are written together.
-const RENEWALS_MAX: usize = 256;
 
 /// What the namespaces of a front share.
 #[derive(Debug)]
@@ -39,7 +35,7 @@ pub(crate) struct Common {
     cluster_users: ClusterUsers,
     logins: Arc<Logins>,
     pool: Pool,
-    company: Arc<Company>,
+    contention: Arc<Contention>,
 }
 
 impl Common {
@@ -49,7 +45,7 @@ impl Common {
             memory,
             cluster_users,
             logins,
-            company: Arc::new(Company::new()),
+            contention: Arc::new(Contention::new()),
         }
     }
 }
@@ -60,29 +56,30 @@ pub(crate) struct Service {
     pub(crate) limits: Limits,
     pub(crate) counters: Arc<Counters>,
     throttle: Throttle,
-    gate: Arc<Gate>,
+    pub(super) gate: Arc<Gate>,
 }
 
 impl Service {
-    pub(crate) fn start(log: Log, lasting: Arc<Lasting>, common: &Common) -> Service {
+    pub(crate) fn start(log: Log, retained: Arc<Retained>, common: &Common) -> Service {
         Service {
             limits: Limits::new(log.name(), common.memory.traffic_bytes(), &common.pool),
             gate: Arc::new(Gate::new(log.name(), common.cluster_users.clone(), common.logins.clone())),
-            throttle: Throttle::new(common.company.clone(), log.new_id()),
-            namespace: Namespace::start(log, lasting),
+            throttle: Throttle::new(common.contention.clone(), log.new_id()),
+            namespace: Namespace::start(log, retained),
             counters: Arc::default(),
         }
     }
 
-    pub(crate) fn shown(&self) -> Shown {
+    pub(crate) fn metrics(&self) -> NamespaceMetrics {
         let published = self.namespace.published();
         let works = !self.namespace.has_outage() && !matches!(published, Err(Refusal::Unusable(_)));
         let head = published.ok().map(|snapshot| snapshot.head.clone());
-        Shown { name: self.namespace.name().clone(), head, works, counters: Some(self.counters.clone()) }
+        NamespaceMetrics { name: self.namespace.name().clone(), head, works, counters: Some(self.counters.clone()) }
     }
 
     pub(crate) async fn serve(self: Arc<Self>, call: Call, input: Input) -> Result<Output, Refusal> {
-        let (call, began) = (Arc::new(call), Instant::now());
+        let call = Arc::new(call);
+        let began = Instant::now();
         let answers = self.clone().begin(call.clone(), input).await.inspect_err(|why| self.note_refusal(&call, why));
         if call.method.is_stream() {
             return Ok(answers?.inspect_err(move |why| self.note_refusal(&call, why)).boxed());
@@ -122,11 +119,16 @@ impl Service {
             }
             _ => {
                 let request = self.only_request(&call, input).await?;
-                stream::iter([Ok(Box::pin(self.unary(&call, &request)).await?)]).boxed()
+                let answer = Box::pin(self.unary(&call, &request)).await?;
+                stream::iter([Ok(answer)]).boxed()
             }
         };
-        // The permit lasts as long as the stream.
-        Ok(answers.map(move |answer| (answer, &permit).0).boxed())
+        // The closure owns the permit, so the permit lasts as long as the stream.
+        let keep_permit = move |answer| {
+            let _held = &permit;
+            answer
+        };
+        Ok(answers.map(keep_permit).boxed())
     }
 
     async fn only_request(&self, call: &Call, mut input: Input) -> Result<Incoming, Refusal> {
@@ -134,23 +136,26 @@ impl Service {
         let request = request.ok_or_else(|| Refusal::malformed("it has no message"))?;
         // Strangers must not use up the namespace's rates.
         if !call.method.needs().is_empty() {
-            self.wait(self.receive(&request, Excess::Refused)?).await;
+            let delay = self.receive(&request, Excess::Refused)?;
+            self.wait(delay).await;
         }
         Ok(request)
     }
 
     /// As [`Throttle::charge`].
-    fn charge(&self, amounts: [usize; 2], excess: Excess) -> Result<Duration, Refusal> {
+    fn charge(&self, requests: usize, bytes: usize, excess: Excess) -> Result<Duration, Refusal> {
         let Ok(snapshot) = self.namespace.published() else { return Ok(Duration::ZERO) };
-        self.throttle.charge(&snapshot.head.settings, amounts, excess).inspect_err(|_| self.limits.rates.raise())
+        let delay = self.throttle.charge(&snapshot.head.settings, requests, bytes, excess);
+        delay.inspect_err(|_| self.limits.rates.raise())
     }
 
-    fn receive(&self, request: &Incoming, excess: Excess) -> Result<Duration, Refusal> {
+    /// Counts and charges a request. Returns how long it must wait.
+    pub(super) fn receive(&self, request: &Incoming, excess: Excess) -> Result<Duration, Refusal> {
         self.counters.received_bytes.add(request.bytes.len());
-        self.charge([1, request.bytes.len()], excess)
+        self.charge(1, request.bytes.len(), excess)
     }
 
-    async fn wait(&self, delay: Duration) {
+    pub(super) async fn wait(&self, delay: Duration) {
         if !delay.is_zero() {
             self.counters.limited.add(1);
             self.limits.rates.raise();
@@ -158,10 +163,11 @@ impl Service {
         }
     }
 
-    /// For a stream, just before it sends. Another one may have sent meanwhile, and debts are soon forgotten, so it asks again.
-    pub(super) async fn until_paid(&self) -> Result<(), Refusal> {
+    /// A stream calls this just before it sends. It checks again after each wait, because another stream may have sent
+    /// meanwhile, and the debt is capped.
+    pub(super) async fn wait_for_rates(&self) -> Result<(), Refusal> {
         loop {
-            match self.charge([0, 0], Excess::Owed)? {
+            match self.charge(0, 0, Excess::Owed)? {
                 Duration::ZERO => return Ok(()),
                 delay => self.wait(delay).await,
             }
@@ -191,10 +197,11 @@ impl Service {
     /// For the calls that look only at the head.
     async fn current(&self, call: &Call) -> Result<Arc<Snapshot>, Refusal> {
         let snapshot = self.namespace.current().await?;
-        self.rights(call, call.method.needs(), &snapshot).map(|_| snapshot)
+        self.rights(call, call.method.needs(), &snapshot)?;
+        Ok(snapshot)
     }
 
-    /// Whether the sender is known, by the state that this front has. The request itself is judged by the state that answers it.
+    /// Checks the sender against the state that this front has now. The request is checked again by the state that answers it.
     pub(super) fn check(&self, call: &Call, needs: &[Permission]) -> Result<(), Refusal> {
         match self.namespace.published() {
             Ok(snapshot) => self.rights(call, needs, &snapshot).map(drop),
@@ -210,18 +217,18 @@ impl Service {
         } else if needs.is_empty() {
             return self.limits.stranger();
         }
-        self.check_patiently(call, needs).await?;
+        self.check_with_newest_users(call, needs).await?;
         self.limits.call()
     }
 
-    /// Refuses only by the newest users, so that a new one counts at once.
-    async fn check_patiently(&self, call: &Call, needs: &[Permission]) -> Result<(), Refusal> {
+    /// Before it refuses, it waits for the newest users, so that a new user counts at once.
+    async fn check_with_newest_users(&self, call: &Call, needs: &[Permission]) -> Result<(), Refusal> {
         if self.check(call, needs).is_ok() {
             return Ok(());
         }
         let _waiting = self.limits.stranger()?;
         let has_own_users = match self.namespace.current().await {
-            // It has shown valid credentials when it connected, so it may know why the front can't tell.
+            // A tenant has shown valid credentials when it connected, so it may learn why the front has no state.
             Err(why) if call.sender.is_tenant() => return Err(why),
             current => current.is_ok_and(|snapshot| snapshot.state.accounts.is_enabled),
         };
@@ -231,7 +238,9 @@ impl Service {
 
     fn note_refusal(&self, call: &Call, refusal: &Refusal) {
         self.counters.note_end(call.method, refusal.code());
-        self.counters.limited.add(usize::from(*refusal == Refusal::TooManyRequests));
+        if *refusal == Refusal::TooManyRequests {
+            self.counters.limited.add(1);
+        }
         // A failed login is noted with the name that was tried.
         if call.method != Method::Authenticate {
             self.gate.audit(&call.sender, None, &format!("{:?}", call.method), refusal);
@@ -251,7 +260,8 @@ impl Service {
             }
             Method::Put => {
                 let request: PutRequest = request.decode()?;
-                checks::put(&request).and(checks::write_size(&request))?;
+                checks::put(&request)?;
+                checks::write_size(&request)?;
                 self.write(call, false, move |draft, rights| {
                     rights.put(&request, &draft.state)?;
                     draft.put(&request)
@@ -260,7 +270,8 @@ impl Service {
             }
             Method::DeleteRange => {
                 let request: DeleteRangeRequest = request.decode()?;
-                checks::delete(&request).and(checks::write_size(&request))?;
+                checks::delete(&request)?;
+                checks::write_size(&request)?;
                 self.write(call, !request.range_end.is_empty(), move |draft, rights| {
                     rights.delete(&request)?;
                     draft.delete(&request)
@@ -273,8 +284,11 @@ impl Service {
             }
             Method::Compact => {
                 let CompactionRequest { revision, .. } = request.decode()?;
-                self.write(call, false, move |draft, rights| rights.manage().and_then(|()| draft.compact(revision)))
-                    .await
+                self.write(call, false, move |draft, rights| {
+                    rights.manage()?;
+                    draft.compact(revision)
+                })
+                .await
             }
             Method::LeaseGrant => {
                 let LeaseGrantRequest { id, ttl } = request.decode()?;
@@ -292,7 +306,9 @@ impl Service {
             Method::LeaseTimeToLive => {
                 let request: LeaseTimeToLiveRequest = request.decode()?;
                 self.read(call, request.keys, move |draft, rights| {
-                    request.keys.then(|| rights.read_lease(request.id, &draft.state)).transpose()?;
+                    if request.keys {
+                        rights.read_lease(request.id, &draft.state)?;
+                    }
                     Ok(draft.time_to_live(request))
                 })
                 .await
@@ -300,7 +316,10 @@ impl Service {
             Method::LeaseLeases => {
                 self.read(call, true, |draft, rights| {
                     let all = draft.leases();
-                    all.leases.iter().try_for_each(|lease| rights.read_lease(lease.id, &draft.state)).map(|()| all)
+                    for lease in &all.leases {
+                        rights.read_lease(lease.id, &draft.state)?;
+                    }
+                    Ok(all)
                 })
                 .await
             }
@@ -311,11 +330,7 @@ impl Service {
             }
             Method::Alarm => self.alarm(call, request.decode()?).await,
             Method::Status => self.status(call).await,
-            Method::Authenticate => {
-                let AuthenticateRequest { name, password } = request.decode()?;
-                let audit = |why: &Refusal| self.gate.audit(&call.sender, Some(&name), "Authenticate", why);
-                self.authenticate(call, &name, password).await.inspect_err(audit)
-            }
+            Method::Authenticate => self.authenticate(call, request.decode()?).await,
             Method::Defragment => {
                 self.read(call, false, |_, rights| rights.manage().map(|()| DefragmentResponse { header: None })).await
             }
@@ -333,7 +348,7 @@ impl Service {
         checks::transaction(&request)?;
         let Shape { writes, scans } = Shape::of(&request);
         if writes {
-            self.check_patiently(call, WRITE).await?;
+            self.check_with_newest_users(call, WRITE).await?;
             checks::write_size(&request)?;
         }
         let transact = move |draft: &mut Draft, rights: &Rights| {
@@ -341,60 +356,6 @@ impl Service {
             draft.transact(&request)
         };
         if writes { self.write(call, scans, transact).await } else { self.read(call, scans, transact).await }
-    }
-
-    async fn authenticate(&self, call: &Call, name: &str, password: String) -> Result<Encoded, Refusal> {
-        let snapshot = self.namespace.current().await?;
-        let (id, header) = (snapshot.head.id, header(snapshot.state.revision));
-        let token = self.gate.log_in(&call.sender, (name, password), snapshot).await?;
-        Ok(self.encode(call, AuthenticateResponse { header, token }, id).await)
-    }
-
-    async fn users_and_roles(&self, call: &Call, request: &Incoming) -> Result<Encoded, Refusal> {
-        let at = |draft: &Draft| header(draft.state.revision);
-        match call.method {
-            Method::AuthStatus => {
-                self.read(call, false, move |it, _| {
-                    Ok(AuthStatusResponse { header: at(it), ..it.state.accounts.status() })
-                })
-                .await
-            }
-            Method::UserGet => {
-                let AuthNameRequest { name } = request.decode()?;
-                self.read(call, false, move |it, rights| {
-                    Ok(AuthRolesResponse { header: at(it), roles: it.state.accounts.roles_of(&name, rights)? })
-                })
-                .await
-            }
-            Method::RoleGet => {
-                let AuthRoleRequest { role } = request.decode()?;
-                self.read(call, false, move |it, rights| {
-                    Ok(AuthPermissionsResponse {
-                        header: at(it),
-                        perm: it.state.accounts.permissions_of(&role, rights)?,
-                    })
-                })
-                .await
-            }
-            Method::UserList => {
-                self.read(call, true, move |it, rights| {
-                    rights.manage()?;
-                    Ok(AuthUsersResponse { header: at(it), users: it.state.accounts.users.keys().cloned().collect() })
-                })
-                .await
-            }
-            Method::RoleList => {
-                self.read(call, true, move |it, rights| {
-                    rights.manage()?;
-                    Ok(AuthRolesResponse { header: at(it), roles: it.state.accounts.roles.keys().cloned().collect() })
-                })
-                .await
-            }
-            method => {
-                let change = users::management(method, request, |text| self.gate.hash(text)).await?;
-                self.write(call, false, move |draft, rights| rights.manage().and_then(|()| draft.manage(&change))).await
-            }
-        }
     }
 
     /// The only alarm says that the namespace is full. It ends by itself, so there is nothing to disarm.
@@ -406,18 +367,18 @@ impl Service {
         let alarm = AlarmMember { member_id: call.connection.members.own_id(), alarm: AlarmType::Nospace.into() };
         let is_listed =
             snapshot.head.is_full() && request.action() == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
-        let response = AlarmResponse {
-            header: header(snapshot.state.revision),
-            alarms: Vec::from_iter(is_listed.then_some(alarm)),
-        };
+        let alarms = if is_listed { vec![alarm] } else { Vec::new() };
+        let response = AlarmResponse { header: header(snapshot.state.revision), alarms };
         Ok(self.encode(call, response, snapshot.head.id).await)
     }
 
     /// Each front calls itself the leader, because it needs no other.
     async fn status(&self, call: &Call) -> Result<Encoded, Refusal> {
         let snapshot = self.current(call).await?;
-        let (head, leader) = (&snapshot.head, call.connection.members.own_id());
+        let head = &snapshot.head;
+        let leader = call.connection.members.own_id();
         let size = head.used_bytes.max(SIZE_BYTES_MIN).cast_signed();
+        let errors = if head.is_full() { vec![format!("memberID:{leader} alarm:NOSPACE ")] } else { Vec::new() };
         let response = StatusResponse {
             header: header(snapshot.state.revision),
             version: VERSION.to_owned(),
@@ -427,37 +388,43 @@ impl Service {
             raft_index: head.end.slot,
             raft_applied_index: head.end.slot,
             raft_term: TERM,
-            errors: Vec::from_iter(head.is_full().then(|| format!("memberID:{leader} alarm:NOSPACE "))),
+            errors,
         };
         Ok(self.encode(call, response, snapshot.head.id).await)
     }
 
-    async fn read<T: Answer + Divisible>(
+    pub(super) async fn read<T: Answer + Divisible>(
         &self,
         call: &Call,
         scans: bool,
         request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
-        let (answer, snapshot, _permit) = self.look(call, scans, request).await?;
+        let (answer, snapshot, _permit) = self.evaluate_read(call, scans, request).await?;
         Ok(self.encode(call, answer, snapshot.head.id).await)
     }
 
-    /// Keep the permit while you keep a long answer.
-    pub(super) async fn look<T: Send + 'static>(
+    /// Evaluates a request that changes nothing, with the sender's rights.
+    /// If the answer can be long, keep the permit until the answer is encoded.
+    pub(super) async fn evaluate_read<T: Send + 'static>(
         &self,
         call: &Call,
         scans: bool,
         request: impl FnOnce(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<(T, Arc<Snapshot>, Arc<Option<Permit>>), Refusal> {
         self.counters.reads.add(1);
-        let (gate, sender, needs) = (self.gate.clone(), call.sender.clone(), call.method.needs());
-        let request =
-            move |draft: &mut Draft, head: &Head| request(draft, &gate.rights(&sender, needs, head, &draft.state)?);
+        let gate = self.gate.clone();
+        let sender = call.sender.clone();
+        let needs = call.method.needs();
         let share = self.throttle.share(false).await;
         let permit = Arc::new(self.limits.scan(scans, false).await?);
         // The work goes on if the client leaves, so it keeps the permit, too.
         let kept = permit.clone();
-        let (answer, snapshot) = self.namespace.read(scans, move |draft, head| (request(draft, head), kept).0).await?;
+        let evaluate = move |draft: &mut Draft, head: &Head| {
+            let answer = gate.rights(&sender, needs, head, &draft.state).and_then(|rights| request(draft, &rights));
+            drop(kept);
+            answer
+        };
+        let (answer, snapshot) = self.namespace.read(scans, evaluate).await?;
         drop(share);
         Ok((answer, snapshot, permit))
     }
@@ -468,24 +435,28 @@ impl Service {
         scans: bool,
         request: impl Fn(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<Encoded, Refusal> {
-        let (answer, snapshot, _permit) = self.change(call, scans, request).await?;
+        let (answer, snapshot, _permit) = self.commit_write(call, scans, request).await?;
         Ok(self.encode(call, answer, snapshot.head.id).await)
     }
 
-    /// Keep the permit while you keep a long answer.
-    pub(super) async fn change<T: Send + 'static>(
+    /// Evaluates and commits a request, with the sender's rights.
+    /// If the answer can be long, keep the permit until the answer is encoded.
+    pub(super) async fn commit_write<T: Send + 'static>(
         &self,
         call: &Call,
         scans: bool,
         request: impl Fn(&mut Draft, &Rights) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<(T, Arc<Snapshot>, Option<Permit>), Refusal> {
-        let (gate, sender) = (self.gate.clone(), call.sender.clone());
-        let request =
-            move |draft: &mut Draft, head: &Head| request(draft, &gate.rights(&sender, WRITE, head, &draft.state)?);
+        let gate = self.gate.clone();
+        let sender = call.sender.clone();
+        let evaluate = move |draft: &mut Draft, head: &Head| {
+            let rights = gate.rights(&sender, WRITE, head, &draft.state)?;
+            request(draft, &rights)
+        };
         let share = self.throttle.share(true).await;
         // The writer evaluates one request at a time, so only the answer needs the permit.
         let permit = self.limits.scan(scans, true).await?;
-        let written = self.namespace.write(request).await;
+        let written = self.namespace.write(evaluate).await;
         drop(share);
         match written {
             Err(Refusal::TooManyRequests) => self.limits.waiting_writes.raise(),
@@ -497,77 +468,12 @@ impl Service {
         Ok((answer, snapshot, permit))
     }
 
-    /// `id` is that of the namespace.
-    pub(super) async fn encode(&self, call: &Call, answer: impl Answer + Divisible, id: u64) -> Encoded {
-        let (encoded, bytes) = call.encode(answer, id, &self.limits).await;
+    pub(super) async fn encode(&self, call: &Call, answer: impl Answer + Divisible, namespace_id: u64) -> Encoded {
+        let (encoded, bytes) = call.encode(answer, namespace_id, &self.limits).await;
         self.counters.sent_bytes.add(bytes);
         if !call.method.needs().is_empty() {
-            let _later_calls_wait = self.charge([0, bytes], Excess::Owed);
+            let _later_calls_wait = self.charge(0, bytes, Excess::Owed);
         }
         encoded
-    }
-
-    async fn snapshot(self: Arc<Self>, call: Arc<Call>) -> Result<Output, Refusal> {
-        let (snapshot, permit) = (self.namespace.current().await?, self.limits.snapshot()?);
-        self.rights(&call, call.method.needs(), &snapshot)?.manage()?;
-        let (responses, id) = (snapshots::responses(snapshot.state.clone(), permit)?, snapshot.head.id);
-        let send = move |response| {
-            let (service, call) = (self.clone(), call.clone());
-            async move {
-                service.until_paid().await?;
-                Ok(service.encode(&call, response, id).await)
-            }
-        };
-        Ok(responses.then(send).boxed())
-    }
-
-    fn watch(self: Arc<Self>, call: Arc<Call>, input: Input) -> Output {
-        let service = self.clone();
-        let paced = input.and_then(move |request| {
-            let service = service.clone();
-            async move {
-                service.wait(service.receive(&request, Excess::Owed)?).await;
-                Ok(request)
-            }
-        });
-        let watch = WatchStream::new(&self.namespace, paced.boxed(), self.counters.watchers.clone());
-        let answers = stream::try_unfold((self, call, watch), |(service, call, mut watch)| async {
-            let rights = |at: &Snapshot| service.rights(&call, WATCH, at);
-            let (response, id, _permit) = watch.next(&service.namespace, &service.limits, &rights).await?;
-            service.until_paid().await?;
-            service.check(&call, WATCH)?;
-            let answer = service.encode(&call, response, id).await;
-            Ok(Some((answer, (service, call, watch))))
-        });
-        answers.boxed()
-    }
-
-    fn keep_alive(self: Arc<Self>, call: Arc<Call>, input: Input) -> Output {
-        let renewed = input.ready_chunks(RENEWALS_MAX).then(move |requests| self.clone().renew(call.clone(), requests));
-        renewed.map_ok(stream::iter).try_flatten().boxed()
-    }
-
-    /// Renewals count toward the rates, but never wait for them: their leases would end.
-    async fn renew(
-        self: Arc<Self>,
-        call: Arc<Call>,
-        requests: Vec<Result<Incoming, Refusal>>,
-    ) -> Result<Vec<Result<Encoded, Refusal>>, Refusal> {
-        let id_in =
-            |request: Incoming| self.receive(&request, Excess::Forgiven).and(request.decode::<LeaseKeepAliveRequest>());
-        let ids: Arc<[i64]> = requests.into_iter().map(|it| Ok(id_in(it?)?.id)).collect::<Result<_, Refusal>>()?;
-        self.check(&call, WRITE)?;
-        if let Ok(snapshot) = self.namespace.published() {
-            let rights = self.rights(&call, WRITE, &snapshot)?;
-            ids.iter().try_for_each(|id| rights.change_lease(*id, &snapshot.state))?;
-        }
-        let sender = call.sender.clone();
-        let admits: Admits = Arc::new(move |head| check_credentials(&sender, head));
-        let Renewed { ttls_s, revision, id } = self.namespace.renew(ids.clone(), admits).await?;
-        self.counters.writes.add(ids.len());
-        let responses =
-            ids.iter().zip(ttls_s).map(|(id, ttl)| LeaseKeepAliveResponse { header: header(revision), id: *id, ttl });
-        let responses: Vec<_> = responses.collect();
-        Ok(stream::iter(responses).then(|response| self.encode(&call, response, id)).map(Ok).collect().await)
     }
 }

@@ -1,16 +1,38 @@
 //! Sends a state as a snapshot of etcd, as fast as the client reads it.
 
+use super::call::{Call, Output};
+use super::service::Service;
 use crate::api::{SnapshotResponse, header};
 use crate::machine::{Snapshot, State};
 use crate::refusal::Refusal;
 use crate::server::limits::permits::Permit;
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt, stream};
 use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 const PAGE_BYTES: usize = 4096;
-/// It is sent in one piece.
+/// Small enough for a response to be sent in one piece.
 const BLOB_BYTES: usize = 28 << 10;
+
+impl Service {
+    pub(super) async fn snapshot(self: Arc<Self>, call: Arc<Call>) -> Result<Output, Refusal> {
+        let snapshot = self.namespace.current().await?;
+        let permit = self.limits.snapshot()?;
+        self.rights(&call, call.method.needs(), &snapshot)?.manage()?;
+        let responses = responses(snapshot.state.clone(), permit)?;
+        let namespace_id = snapshot.head.id;
+        let send = move |response| {
+            let service = self.clone();
+            let call = call.clone();
+            async move {
+                service.wait_for_rates().await?;
+                Ok(service.encode(&call, response, namespace_id).await)
+            }
+        };
+        Ok(responses.then(send).boxed())
+    }
+}
 
 struct Responses<'a> {
     sender: &'a mpsc::Sender<SnapshotResponse>,
@@ -28,7 +50,8 @@ impl Write for Responses<'_> {
             remaining_bytes: self.remaining_bytes,
             blob: blob.into(),
         };
-        self.sender.blocking_send(response).map(|()| count).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.sender.blocking_send(response).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+        Ok(count)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -36,13 +59,14 @@ impl Write for Responses<'_> {
     }
 }
 
-/// It takes a thread, which keeps the permit until the client has all of it or has left. P52 (own load): that is none of the runtime's
-/// threads, which all namespaces need for their writes.
-pub(crate) fn responses(state: State, permit: Permit) -> Result<impl Stream<Item = SnapshotResponse>, Refusal> {
+/// Starts a thread, which keeps the permit until the client has the whole snapshot or has left.
+///
+/// P52 (own load): it is not one of the runtime's threads, because all namespaces need those for their writes.
+fn responses(state: State, permit: Permit) -> Result<impl Stream<Item = SnapshotResponse>, Refusal> {
     let (sender, mut responses) = mpsc::channel(4);
     let thread = std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || {
-        let (_permit, open) =
-            (permit, |remaining_bytes| Responses { sender: &sender, revision: state.revision, remaining_bytes });
+        let _permit = permit;
+        let open = |remaining_bytes| Responses { sender: &sender, revision: state.revision, remaining_bytes };
         let hash = Snapshot::of(&state).write(PAGE_BYTES, |bytes| BufWriter::with_capacity(BLOB_BYTES, open(bytes)))?;
         open(0).write_all(&hash)
     });

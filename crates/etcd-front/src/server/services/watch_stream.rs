@@ -1,15 +1,17 @@
-//! Gives the [`Watchers`] of one stream their requests, states and ticks.
+//! The Watch service. Gives the [`Watchers`] of one stream their requests, states and ticks.
 
-use super::call::{Incoming, Input};
+use super::call::{Call, Incoming, Input, Output, WATCH};
 use super::counters::{Count, Counted};
+use super::service::Service;
 use crate::api::WatchResponse;
 use crate::blocking;
 use crate::machine::{Accounts, Rights, Step, Watchers};
 use crate::namespace::{Listener, Namespace, Snapshot};
 use crate::refusal::Refusal;
 use crate::server::limits::permits::{Limits, Permit};
-use futures::StreamExt;
-use futures::stream::{Fuse, ReadyChunks};
+use crate::server::limits::throttle::Excess;
+use futures::stream::{self, Fuse, ReadyChunks};
+use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -18,6 +20,30 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// The most requests that share one read of the head.
 const REQUESTS_MAX: usize = 256;
+
+impl Service {
+    pub(super) fn watch(self: Arc<Self>, call: Arc<Call>, input: Input) -> Output {
+        let service = self.clone();
+        let paced = input.and_then(move |request| {
+            let service = service.clone();
+            async move {
+                let delay = service.receive(&request, Excess::Owed)?;
+                service.wait(delay).await;
+                Ok(request)
+            }
+        });
+        let watch = WatchStream::new(&self.namespace, paced.boxed(), self.counters.watchers.clone());
+        let answers = stream::try_unfold((self, call, watch), |(service, call, mut watch)| async {
+            let rights = |at: &Snapshot| service.rights(&call, WATCH, at);
+            let (response, namespace_id, _permit) = watch.next(&service.namespace, &service.limits, &rights).await?;
+            service.wait_for_rates().await?;
+            service.check(&call, WATCH)?;
+            let answer = service.encode(&call, response, namespace_id).await;
+            Ok(Some((answer, (service, call, watch))))
+        });
+        answers.boxed()
+    }
+}
 
 pub(crate) struct WatchStream {
     watchers: Watchers,
@@ -29,7 +55,10 @@ pub(crate) struct WatchStream {
     id: Option<u64>,
     /// The users and roles by which all watchers are allowed.
     allowed_by: Accounts,
-    counted: (Count, Option<Counted>),
+    /// The number of watchers in the whole namespace.
+    count: Count,
+    /// This stream's part of `count`.
+    counted: Option<Counted>,
 }
 
 /// What the client may do in a state.
@@ -38,16 +67,19 @@ pub(crate) type RightsAt<'a> = &'a (dyn Fn(&Snapshot) -> Result<Rights, Refusal>
 /// The streams of a namespace tick together, so their notices share writes to the sockets. Each namespace has its own moment, so
 /// those of tenants that have connected together don't pile up.
 fn first_tick(namespace: &Namespace) -> Instant {
-    let (every_ms, began) = (PROGRESS_EVERY.as_millis() as u64, namespace.began());
+    let every_ms = PROGRESS_EVERY.as_millis() as u64;
+    let began = namespace.began();
     let phase_ms = u64::from(crc32c::crc32c(namespace.name().prefix().as_bytes())) % every_ms;
-    began + Duration::from_millis((began.elapsed().as_millis() as u64 / every_ms + 1) * every_ms + phase_ms)
+    let next_period = began.elapsed().as_millis() as u64 / every_ms + 1;
+    began + Duration::from_millis(next_period * every_ms + phase_ms)
 }
 
 impl WatchStream {
     pub(crate) fn new(namespace: &Namespace, input: Input, count: Count) -> WatchStream {
         let mut ticks = tokio::time::interval_at(first_tick(namespace), PROGRESS_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (requests, listener) = (input.ready_chunks(REQUESTS_MAX).fuse(), namespace.listen());
+        let requests = input.ready_chunks(REQUESTS_MAX).fuse();
+        let listener = namespace.listen();
         WatchStream {
             watchers: Watchers::default(),
             room: None,
@@ -56,7 +88,8 @@ impl WatchStream {
             ticks,
             id: None,
             allowed_by: Accounts::default(),
-            counted: (count, None),
+            count,
+            counted: None,
         }
     }
 
@@ -86,7 +119,7 @@ impl WatchStream {
             match self.step(namespace, limits, rights_at).await? {
                 (Step::Send(response), permit) => {
                     if response.created || response.canceled {
-                        self.counted.1 = Some(self.counted.0.count(self.watchers.count()));
+                        self.counted = Some(self.count.count(self.watchers.count()));
                     }
                     return Ok((response, id, permit));
                 }
@@ -111,10 +144,15 @@ impl WatchStream {
             return Ok((step, None));
         }
         drop(snapshot);
-        let permit = limits.scan_patiently().await;
-        let (snapshot, mut watchers) = (self.snapshot(namespace, rights_at).await?, std::mem::take(&mut self.watchers));
-        let (step, watchers, permit) =
-            blocking::run(move || (watchers.step(&snapshot.state, true), watchers, permit)).await;
+        let permit = limits.wait_for_scan().await;
+        let snapshot = self.snapshot(namespace, rights_at).await?;
+        let mut watchers = std::mem::take(&mut self.watchers);
+        // The work goes on if the client leaves, so it keeps the permit.
+        let large_step = move || {
+            let step = watchers.step(&snapshot.state, true);
+            (step, watchers, permit)
+        };
+        let (step, watchers, permit) = blocking::run(large_step).await;
         self.watchers = watchers;
         Ok((step, permit))
     }
@@ -135,10 +173,11 @@ impl WatchStream {
     }
 
     fn check_id(&mut self, snapshot: &Snapshot) -> Result<(), Refusal> {
-        match *self.id.get_or_insert(snapshot.head.id) == snapshot.head.id {
-            true => Ok(()),
-            false => Err(Refusal::Unusable("the namespace was removed and created again; watch it anew".to_owned())),
+        let id = *self.id.get_or_insert(snapshot.head.id);
+        if id != snapshot.head.id {
+            return Err(Refusal::Unusable("the namespace was removed and created again; watch it anew".to_owned()));
         }
+        Ok(())
     }
 
     async fn handle(
@@ -155,6 +194,7 @@ impl WatchStream {
         for request in requests {
             self.watchers.handle_within(&rights, request?.decode()?, &snapshot.state);
         }
+        // Release the old permit first, so that the watchers don't count twice.
         self.room = None;
         self.room = Some(limits.watchers(self.watchers.bytes())?);
         Ok(())

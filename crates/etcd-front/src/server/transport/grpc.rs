@@ -65,8 +65,10 @@ async fn begin(
     };
     let call = headers::call(method, Encoding::Grpc, &parts, connection);
     let messages = Messages { service: service.clone(), method, body, unread: Bytes::new() };
-    let input =
-        stream::try_unfold(messages, |mut messages| async { Ok(messages.next().await?.map(|it| (it, messages))) });
+    let input = stream::try_unfold(messages, |mut messages| async {
+        let message = messages.next().await?;
+        Ok(message.map(|message| (message, messages)))
+    });
     service.serve(call, input.boxed()).await
 }
 
@@ -84,8 +86,9 @@ impl Messages {
         }
         let message = async {
             let mut prefix = self.take(GRPC_PREFIX_BYTES).await?;
-            let (is_compressed, bytes, bytes_max) =
-                (prefix.get_u8() != 0, prefix.get_u32() as usize, self.method.message_bytes_max());
+            let is_compressed = prefix.get_u8() != 0;
+            let bytes = prefix.get_u32() as usize;
+            let bytes_max = self.method.message_bytes_max();
             if is_compressed {
                 return Err(Refusal::Unimplemented("compressed messages".to_owned()));
             } else if bytes > bytes_max {

@@ -1,6 +1,6 @@
 //! What the headers of a request say about its call.
 
-use super::authority;
+use super::host_header;
 use crate::server::services::call::{Call, Method};
 use crate::server::services::connection::Connection;
 use crate::server::services::pieces::Encoding;
@@ -8,10 +8,14 @@ use hyper::http::request::Parts;
 use std::sync::Arc;
 
 pub(super) fn call(method: Method, encoding: Encoding, request: &Parts, connection: Arc<Connection>) -> Call {
-    let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).filter(|it| !it.is_empty());
-    let token = header("token").or(header("authorization")).map(|it| it.strip_prefix("Bearer ").unwrap_or(it));
+    let header = |name| {
+        let value = request.headers.get(name)?.to_str().ok()?;
+        (!value.is_empty()).then_some(value)
+    };
+    let token = header("token").or(header("authorization"));
+    let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
     let mut call = Call::new(method, encoding, token, connection);
-    call.authority = authority::of(request);
+    call.host = host_header::of(request);
     call.requires_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
     call
 }

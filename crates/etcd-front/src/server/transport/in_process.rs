@@ -1,4 +1,4 @@
-//! A connection without a socket, for the simulator. It takes the same way as gRPC, from the end of the handshake on.
+//! A connection without a socket, for the simulator. After the handshake, its calls take the same path as gRPC's.
 
 use crate::refusal::Refusal;
 use crate::server::hosting::interior::Interior;
@@ -40,6 +40,7 @@ impl Session {
     /// # Errors
     /// Why the front turns the client away.
     pub async fn of_tenant(front: &Interior, holder: Holder) -> Result<Session, Status> {
+        // Subscribing makes the front follow the tenant CA, as the real port does.
         drop(front.logins.subscribe());
         let (service, credential) = front.hosted.admit(&holder).await.map_err(|why| status(&why))?;
         service.namespace.loaded().await;
@@ -67,7 +68,8 @@ impl Session {
         let known = METHODS.into_iter().find(|(_, name, ..)| *name == method);
         let call = known.map(|(method, ..)| Call::new(method, Encoding::Grpc, token, self.connection.clone()));
         let call = call.ok_or_else(|| Refusal::Unimplemented(method.to_owned()));
-        let (service, bytes) = (self.service.clone(), Bytes::from(request.encode_to_vec()));
+        let service = self.service.clone();
+        let bytes = Bytes::from(request.encode_to_vec());
         let answers = stream::once(async move {
             let request = service.limits.request(bytes.len()).map(|room| Incoming { bytes, _room: room });
             service.serve(call?, stream::iter([request]).boxed()).await

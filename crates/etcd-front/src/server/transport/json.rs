@@ -53,7 +53,10 @@ pub(crate) fn for_stranger(request: Request<body::Incoming>, refusal: &Refusal, 
     match request.uri().path() {
         "/version" | "/livez" => without_namespace(request),
         "/readyz" => readiness(is_ready),
-        _ => (request.map(DrainedBody::new), failure(refusal)).1,
+        _ => {
+            let _drained_when_dropped = request.map(DrainedBody::new);
+            failure(refusal)
+        }
     }
 }
 
@@ -65,7 +68,8 @@ pub(crate) fn for_operator(
 ) -> Response<Body> {
     match (request.uri().path(), metrics) {
         ("/metrics", metrics) => {
-            metrics_page(metrics.map(|render| render()).unwrap_or_default() + &daemon::process_metrics())
+            let of_namespaces = metrics.map(|render| render()).unwrap_or_default();
+            metrics_page(of_namespaces + &daemon::process_metrics())
         }
         ("/readyz" | "/health", Some(_)) => readiness(is_ready),
         ("/version" | "/livez" | "/readyz" | "/health", _) => without_namespace(request),
@@ -73,15 +77,16 @@ pub(crate) fn for_operator(
     }
 }
 
-/// It needs what the call Status needs.
+/// The client needs the same permissions as for the call `Status`.
 async fn own_metrics(
     service: &Service,
     connection: Arc<Connection>,
     request: Request<body::Incoming>,
 ) -> Result<Response<Body>, Refusal> {
-    let _permit =
-        service.admit(&headers::call(Method::Status, Encoding::Grpc, &request.into_parts().0, connection)).await?;
-    Ok(metrics_page(metrics::render(&[service.shown()])))
+    let (parts, _body) = request.into_parts();
+    let call = headers::call(Method::Status, Encoding::Grpc, &parts, connection);
+    let _permit = service.admit(&call).await?;
+    Ok(metrics_page(metrics::render(&[service.metrics()])))
 }
 
 fn metrics_page(text: String) -> Response<Body> {
@@ -91,14 +96,21 @@ fn metrics_page(text: String) -> Response<Body> {
 }
 
 fn failure(refusal: &Refusal) -> Response<Body> {
-    let (text, code) = (refusal.to_string(), refusal.code());
+    let text = refusal.to_string();
+    let code = refusal.code();
     whole(status_of(code), &json!({ "error": text, "message": text, "code": code as i32 }))
 }
 
 /// The line that ends a stream.
 fn last_line(refusal: &Refusal) -> Bytes {
-    let (code, status) = (refusal.code() as i32, status_of(refusal.code()));
-    let error = json!({ "grpc_code": code, "http_code": status.as_u16(), "message": refusal.to_string(), "http_status": status.canonical_reason() });
+    let code = refusal.code() as i32;
+    let status = status_of(refusal.code());
+    let error = json!({
+        "grpc_code": code,
+        "http_code": status.as_u16(),
+        "message": refusal.to_string(),
+        "http_status": status.canonical_reason(),
+    });
     format!("{}\n", json!({ "error": error })).into()
 }
 
@@ -179,19 +191,22 @@ async fn read(
 ) -> Result<Vec<Result<Incoming, Refusal>>, Refusal> {
     // Base64 makes values a third longer.
     let bytes_max = 2 * method.message_bytes_max();
-    let _room =
-        service.limits.request(body.size_hint().upper().map_or(bytes_max, |bytes| bytes_max.min(bytes as usize)))?;
-    let text = tokio::time::timeout(CALL_TIMEOUT, Limited::new(body, bytes_max).collect())
-        .await
-        .map_err(|_| Refusal::Timeout)?;
-    let text = text.map_err(|error| {
-        if error.is::<LengthLimitError>() { Refusal::RequestTooLarge } else { Refusal::malformed(error) }
-    })?;
-    let text = text.to_bytes();
-    let messages =
-        blocking::run_if(text.len() > LONG_MESSAGE_BYTES, move || json_requests::parse(&method.descriptor(), &text))
-            .await?;
-    Ok(messages.into_iter().map(|bytes| Ok(Incoming { _room: service.limits.request(bytes.len())?, bytes })).collect())
+    let expected_bytes = body.size_hint().upper().map_or(bytes_max, |bytes| bytes_max.min(bytes as usize));
+    let _room = service.limits.request(expected_bytes)?;
+    let collected = tokio::time::timeout(CALL_TIMEOUT, Limited::new(body, bytes_max).collect()).await;
+    let text = match collected {
+        Ok(Ok(collected)) => collected.to_bytes(),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(Refusal::RequestTooLarge),
+        Ok(Err(error)) => return Err(Refusal::malformed(error)),
+        Err(_) => return Err(Refusal::Timeout),
+    };
+    let is_long = text.len() > LONG_MESSAGE_BYTES;
+    let messages = blocking::run_if(is_long, move || json_requests::parse(&method.descriptor(), &text)).await?;
+    let with_room = |bytes: Bytes| -> Result<Incoming, Refusal> {
+        let room = service.limits.request(bytes.len())?;
+        Ok(Incoming { bytes, _room: room })
+    };
+    Ok(messages.into_iter().map(with_room).collect())
 }
 
 /// As etcd's gateway answers.

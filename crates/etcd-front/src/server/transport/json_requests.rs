@@ -13,7 +13,8 @@ pub(super) fn parse(descriptor: &MethodDescriptor, text: &[u8]) -> Result<Vec<By
         return Err(Refusal::TooManyOperations);
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let (mut parser, mut messages) = (serde_json::Deserializer::from_slice(text), Vec::new());
+    let mut parser = serde_json::Deserializer::from_slice(text);
+    let mut messages = Vec::new();
     while parser.end().is_err() {
         let message = DynamicMessage::deserialize_with_options(descriptor.input(), &mut parser, &options);
         messages.push(message.map_err(Refusal::malformed)?.encode_to_vec().into());

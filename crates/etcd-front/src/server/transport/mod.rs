@@ -5,9 +5,9 @@
 //! tenants ──┘        └──► json ──┘
 //! ```
 
-mod authority;
 mod grpc;
 mod headers;
+mod host_header;
 pub(super) mod in_process;
 mod json;
 mod json_requests;

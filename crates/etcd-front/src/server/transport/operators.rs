@@ -16,15 +16,19 @@ const SCRAPES_MAX: usize = 16;
 pub(crate) async fn serve(listener: TcpListener, interior: Arc<OnceLock<Arc<Interior>>>) {
     let mut open = std::collections::VecDeque::<tokio::task::JoinHandle<_>>::new();
     loop {
-        let (socket, interior) = (port::accept(&listener).await, interior.clone());
+        let socket = port::accept(&listener).await;
+        let interior = interior.clone();
         let answer = service_fn(move |request| {
-            let metrics = interior.get().map(|interior| || metrics::render(&interior.hosted.shown()));
+            let metrics = interior.get().map(|interior| || metrics::render(&interior.hosted.metrics()));
             let is_ready = interior.get().is_some_and(|interior| interior.is_ready());
             std::future::ready(Ok::<_, Infallible>(json::for_operator(request, metrics, is_ready)))
         });
         let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
         open.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE_MAX, serving)));
         open.retain(|connection| !connection.is_finished());
-        open.drain(..open.len().saturating_sub(SCRAPES_MAX)).for_each(|oldest| oldest.abort());
+        let excess = open.len().saturating_sub(SCRAPES_MAX);
+        for oldest in open.drain(..excess) {
+            oldest.abort();
+        }
     }
 }

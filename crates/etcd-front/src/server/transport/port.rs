@@ -5,7 +5,7 @@
 
 use super::talk::{self, HANDSHAKE_MAX, Socket};
 use crate::server::limits::files::{File, Files};
-use crate::server::limits::permits::Alarm;
+use crate::server::limits::permits::LimitWarning;
 use crate::server::services::connection::Connection;
 use crate::server::services::members::Members;
 use crate::server::services::service::Service;
@@ -45,28 +45,28 @@ pub(crate) async fn accept(listener: &TcpListener) -> TcpStream {
 impl Port {
     /// Closes connections beyond the namespace's share at once, so that their clients try another front.
     pub(crate) async fn serve(mut self, listener: TcpListener, files: Files) {
-        let (mut open, full) =
-            (JoinSet::new(), Alarm::new(&self.namespace, "connections; raise --memory, or the limit of open files"));
+        let mut open = JoinSet::new();
+        let full = LimitWarning::new(&self.namespace, "connections; raise --memory, or the limit of open files");
         drop(timeout(FIRST_WAIT, self.service.wait_for(Option::is_some)).await);
         loop {
             tokio::select! {
                 biased;
                 Some(_) = open.join_next() => {}
                 socket = accept(&listener) => match files.take(open.len()) {
-                    Some(file) => drop(open.spawn(self.clone().greet(socket, file))),
+                    Some(file) => drop(open.spawn(self.clone().handle_connection(socket, file))),
                     None => full.raise(),
                 },
             }
         }
     }
 
-    async fn greet(self, socket: TcpStream, _file: File) {
+    async fn handle_connection(self, socket: TcpStream, _file: File) {
         let Some(connection) = Connection::of(&socket, self.members.clone()) else { return };
         let service = self.service.borrow().clone().filter(|service| !service.namespace.is_reloading());
-        let Some(tls) = &self.tls else { return talk_or_excuse(socket, service, connection).await };
+        let Some(tls) = &self.tls else { return serve_http(socket, service, connection).await };
         let handshake = timeout(HANDSHAKE_MAX, tls.accept(socket, service.is_none()));
         match handshake.await.unwrap_or_else(|late| Err(late.into())) {
-            Ok((socket, holder)) => talk_or_excuse(socket, service, connection.encrypted(holder)).await,
+            Ok((socket, holder)) => serve_http(socket, service, connection.encrypted(holder)).await,
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                 tracing::warn!(namespace = %self.namespace, client = %connection.sender.address, %error, "refused a TLS handshake");
             }
@@ -75,8 +75,9 @@ impl Port {
     }
 }
 
-async fn talk_or_excuse(socket: impl Socket, service: Option<Arc<Service>>, connection: Connection) {
-    let Some(service) = service else { return Box::pin(talk::excuse(socket)).await };
+/// `service` is `None` while the namespace is being loaded.
+async fn serve_http(socket: impl Socket, service: Option<Arc<Service>>, connection: Connection) {
+    let Some(service) = service else { return Box::pin(talk::answer_while_loading(socket)).await };
     let _open = service.counters.connections.count(1);
     talk::talk(socket, service, connection).await;
 }

@@ -1,7 +1,7 @@
 //! Speaks HTTP/1 or HTTP/2 on one connection.
 
-use super::authority::Renaming;
 use super::grpc;
+use super::host_header::Renaming;
 use super::json;
 use crate::refusal::Refusal;
 use crate::server::services::connection::Connection;
@@ -30,20 +30,22 @@ const SEND_BUFFER_BYTES: usize = 32 << 10;
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for T {}
 
-/// Answers one request of HTTP/1. HTTP/2 gets no answer.
-pub(crate) async fn excuse(socket: impl Socket) {
+/// Answers one HTTP/1 request, such as a health check. HTTP/2 gets no answer, so gRPC clients try another front.
+pub(crate) async fn answer_while_loading(socket: impl Socket) {
     let answer = service_fn(async |request| Ok::<_, Infallible>(json::without_namespace(request)));
     let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
     let _ended = timeout(HANDSHAKE_MAX, serving).await;
 }
 
-/// Tells a client why it has no namespace. After a closed connection, it would only report a timeout.
+/// Tells a client why it gets no namespace. If the front just closed the connection, the client would report a timeout.
 pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: bool) {
     let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
-            true => grpc::refuse(refusal.clone()),
-            false => json::for_stranger(request, refusal, is_ready),
-        }))
+        let response = if grpc::is_grpc(request.headers()) {
+            grpc::refuse(refusal.clone())
+        } else {
+            json::for_stranger(request, refusal, is_ready)
+        };
+        std::future::ready(Ok::<_, Infallible>(response))
     });
     let (reader, writer) = tokio::io::split(socket);
     let mut builder = Builder::new(TokioExecutor::new());
@@ -53,15 +55,19 @@ pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: 
 }
 
 pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection: Connection) {
-    let (connection, has_asked) = (Arc::new(connection), AtomicBool::new(false));
+    let connection = Arc::new(connection);
+    let has_asked = AtomicBool::new(false);
     let answer = service_fn(|request| {
         has_asked.store(true, Ordering::Relaxed);
-        let (service, connection) = (service.clone(), connection.clone());
+        let service = service.clone();
+        let connection = connection.clone();
         async move {
-            Ok::<_, Infallible>(match grpc::is_grpc(request.headers()) {
-                true => grpc::serve(service, connection, request).await,
-                false => Box::pin(json::serve(service, connection, request)).await,
-            })
+            let response = if grpc::is_grpc(request.headers()) {
+                grpc::serve(service, connection, request).await
+            } else {
+                Box::pin(json::serve(service, connection, request)).await
+            };
+            Ok::<_, Infallible>(response)
         }
     });
     let is_silent = async {
@@ -92,7 +98,8 @@ pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection:
         _ended = serve => {}
         true = is_silent => {}
         () = connection.stalled(&service.limits.pressure) => {
-            let (namespace, client) = (service.namespace.name(), connection.sender.address);
+            let namespace = service.namespace.name();
+            let client = connection.sender.address;
             tracing::warn!(%namespace, %client, "closed a connection whose client reads nothing");
         }
     }

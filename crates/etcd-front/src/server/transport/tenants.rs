@@ -4,8 +4,7 @@ use super::port::accept;
 use super::talk::{self, HANDSHAKE_MAX, Socket};
 use crate::refusal::Refusal;
 use crate::server::hosting::interior::Interior;
-use crate::server::limits::files::File;
-use crate::server::limits::files::Files;
+use crate::server::limits::files::{File, Files};
 use crate::server::limits::newcomers::{Newcomers, Place};
 use crate::server::services::connection::Connection;
 use crate::server::services::counters::Counted;
@@ -39,47 +38,47 @@ struct Admitted {
     holder: Holder,
     service: Arc<Service>,
     credential: Credential,
+    /// The connection counts toward the limits and the metrics until this is dropped.
     _counted: (File, Counted),
 }
 
 impl TenantsPort {
-    /// Accepts nothing until the authority is known.
+    /// Accepts no connections until the tenant CA is known.
     pub(crate) async fn serve(
         self,
         listener: TcpListener,
-        mut authority: watch::Receiver<Option<Arc<TenantAuthority>>>,
+        mut tenant_ca: watch::Receiver<Option<Arc<TenantAuthority>>>,
     ) -> Failure {
         let places_max = Files::newcomers_max(daemon::connections::files_max());
-        let (port, mut newcomers) = (Arc::new(self), Newcomers::new(places_max));
+        let port = Arc::new(self);
+        let mut newcomers = Newcomers::new(places_max);
         loop {
-            let known = authority.wait_for(Option::is_some).await.ok().and_then(|known| known.clone());
+            let known = tenant_ca.wait_for(Option::is_some).await.ok().and_then(|known| known.clone());
             let Some(known) = known else { return std::future::pending().await };
-            let (tls, reissues_at) = match FileAcceptor::for_tenants(port.own.clone(), &known, &port.hosts) {
-                Ok(tls) => (Arc::new(tls), Instant::now() + REISSUE_EVERY),
+            let tls = match FileAcceptor::for_tenants(port.own.clone(), &known, &port.hosts) {
+                Ok(tls) => Arc::new(tls),
                 Err(why) => return Failure::usage(format!("the port for tenants has no certificate: {why}")),
             };
+            let reissues_at = Instant::now() + REISSUE_EVERY;
             loop {
                 newcomers.make_room().await;
                 let socket = tokio::select! {
                     biased;
-                    _ = authority.changed() => break,
+                    _ = tenant_ca.changed() => break,
                     () = sleep_until(reissues_at) => break,
                     socket = accept(&listener) => socket,
                 };
-                tokio::spawn(port.clone().greet(socket, tls.clone(), newcomers.enter()));
+                tokio::spawn(port.clone().handle_connection(socket, tls.clone(), newcomers.enter()));
             }
         }
     }
 
-    async fn greet(self: Arc<Self>, socket: TcpStream, tls: Arc<FileAcceptor>, mut place: Place) {
+    async fn handle_connection(self: Arc<Self>, socket: TcpStream, tls: Arc<FileAcceptor>, mut place: Place) {
         let Some(connection) = Connection::of(&socket, self.members.clone()) else { return };
-        let Some((socket, holder)) =
-            place.keep_for(Box::pin(self.shake_hands(socket, &tls, &connection))).await.flatten()
-        else {
-            return;
-        };
+        let handshake = Box::pin(self.handshake(socket, &tls, &connection));
+        let Some((socket, holder)) = place.keep_for(handshake).await.flatten() else { return };
         let admitted = match holder {
-            Some(holder) => place.keep_surely(self.admit(holder, &connection)).await,
+            Some(holder) => place.pin_during(self.admit(holder, &connection)).await,
             None => Err(Refusal::Uncertified("this port needs a client certificate")),
         };
         let Admitted { holder, service, credential, _counted } = match admitted {
@@ -108,14 +107,16 @@ impl TenantsPort {
         self.interior.cluster_users.deny(who, connection.sender.address, format!("the port for tenants: {why}"));
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         socket: TcpStream,
         tls: &FileAcceptor,
         connection: &Connection,
     ) -> Option<(impl Socket + use<>, Option<Holder>)> {
         let accepted = timeout(HANDSHAKE_MAX, tls.accept(socket, false)).await.ok()?;
-        if let Some(error) = accepted.as_ref().err().filter(|error| error.kind() == std::io::ErrorKind::InvalidData) {
+        if let Err(error) = &accepted
+            && error.kind() == std::io::ErrorKind::InvalidData
+        {
             self.deny("unknown", connection, error);
         }
         accepted.ok()

@@ -1,12 +1,13 @@
-//! Lets in Go clients whose `:authority` is no address.
+//! Reads a request's host header, and lets in Go clients whose host header (`:authority` in HTTP/2) is not an address.
 //!
-//! Clients of etcd 3.4 send a whole URL, and those of 3.5.0 send `#initially=[…]`. etcd ignores the header, but the HTTP library
-//! refuses the call, and has no setting for it. So the header gets another name before the library sees it. That changes one byte.
-//! Both names are in HPACK's static table and have the same length, so the dynamic tables of both sides stay in step.
+//! Clients of etcd 3.4 send a whole URL, and those of 3.5.0 send `#initially=[…]`. etcd ignores the header, but the HTTP
+//! library refuses the call, and has no setting for that. So the front renames the header before the library sees it,
+//! which changes one byte. Both names are in HPACK's static table and have the same length, so the dynamic tables of
+//! both sides stay in step.
 
 use hyper::header::{HOST, SET_COOKIE};
 use hyper::http::request::Parts;
-use hyper::http::uri::Authority;
+use hyper::http::uri;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,22 +15,26 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// In HPACK, these begin a field with a new value.
-const AUTHORITY: u8 = 0x40 | 1;
+/// In HPACK, these bytes begin a field with a new value. The first stands for `:authority`, the second for `set-cookie`.
+const HOST_NAME: u8 = 0x40 | 1;
 const OTHER_NAME: u8 = 0x40 | 55;
 
 /// The address that the client has used, if it tells.
-pub(crate) fn of(request: &Parts) -> Option<Authority> {
-    let in_header = || request.headers.get(HOST).or(request.headers.get(SET_COOKIE))?.to_str().ok()?.parse().ok();
-    request.uri.authority().cloned().or_else(in_header)
+pub(crate) fn of(request: &Parts) -> Option<uri::Authority> {
+    if let Some(host) = request.uri.authority() {
+        return Some(host.clone());
+    }
+    let header = request.headers.get(HOST).or(request.headers.get(SET_COOKIE))?;
+    header.to_str().ok()?.parse().ok()
 }
 
-/// Renames `:authority` to `set-cookie` in all that is read. Go repeats the value whenever other fields have displaced it.
+/// Renames the host header to `set-cookie` in all that is read. Go sends the value again whenever other fields have
+/// displaced it from the dynamic table.
 pub(crate) struct Renaming<R> {
     reader: R,
-    /// What is still to come of it. Other connections stay as they are.
+    /// The part of HTTP/2's preface that is still to come. `None` on other connections, which stay as they are.
     preface: Option<&'static [u8]>,
-    /// The current frame, as long as an authority may follow.
+    /// The current frame so far, as long as the host header may follow.
     beginning: Vec<u8>,
     /// The rest of the current frame.
     skipped_bytes: usize,
@@ -42,7 +47,9 @@ impl<R> Renaming<R> {
 
     fn rename(&mut self, bytes: &mut [u8]) {
         let mut at = 0;
-        while let (Some(preface), Some(byte)) = (self.preface, bytes.get_mut(at)) {
+        while let Some(preface) = self.preface
+            && let Some(byte) = bytes.get_mut(at)
+        {
             let count = self.skipped_bytes.max(1);
             if !preface.is_empty() {
                 self.preface = preface.strip_prefix(&[*byte]);
@@ -66,7 +73,7 @@ impl<R> Renaming<R> {
         let left_bytes = u32::from_be_bytes([0, a, b, c]) as usize - payload.len();
         match after_path(payload).filter(|_| kind == HEADERS && flags & PADDED_OR_PRIORITY == 0) {
             Some([]) if left_bytes > 0 => return,
-            Some([AUTHORITY]) => *byte = OTHER_NAME,
+            Some([HOST_NAME]) => *byte = OTHER_NAME,
             _ => {}
         }
         self.skipped_bytes = left_bytes;
@@ -113,19 +120,19 @@ mod tests {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Has `name` wherever it should be changed, and `AUTHORITY` in other places.
+    /// Has `name` wherever it should be changed, and `HOST_NAME` in other places.
     fn connection(name: u8) -> Vec<u8> {
-        let lookalike = [0x83, 0x86, 0xbe, AUTHORITY, 1, b'#'];
+        let lookalike = [0x83, 0x86, 0xbe, HOST_NAME, 1, b'#'];
         [
             PREFACE.to_vec(),
             frame(4, 0, &[]),
-            frame(1, 4, &[0x83, 0x86, 0x45, 2, b'/', AUTHORITY, name, 1, b'#']),
+            frame(1, 4, &[0x83, 0x86, 0x45, 2, b'/', HOST_NAME, name, 1, b'#']),
             frame(0, 0, &lookalike),
             frame(0, 0, &frame(1, 4, &lookalike)),
-            frame(1, 4, &[0x83, 0x87, 0xbe, name, 1, AUTHORITY]),
+            frame(1, 4, &[0x83, 0x87, 0xbe, name, 1, HOST_NAME]),
             frame(1, 4, &[0x83, 0x86, 0xbe]),
-            frame(1, 4, &[0x83, 0x86, 0xff, AUTHORITY, name, 1, b'#']),
-            frame(1, 4, &[0x83, 0x86, AUTHORITY, 1, b'a', 0x84]),
+            frame(1, 4, &[0x83, 0x86, 0xff, HOST_NAME, name, 1, b'#']),
+            frame(1, 4, &[0x83, 0x86, HOST_NAME, 1, b'a', 0x84]),
             frame(1, 4 | 0x20, &lookalike),
         ]
         .concat()
@@ -139,8 +146,8 @@ mod tests {
 
     /// Guards against a client that works only until it repeats the field, and against a change to a key or a value.
     #[test]
-    fn only_authorities_are_renamed_however_they_arrive() {
-        let sent = connection(AUTHORITY);
+    fn only_host_headers_are_renamed_however_they_arrive() {
+        let sent = connection(HOST_NAME);
         for read_bytes in 1..=sent.len() {
             assert_eq!(renamed(sent.clone(), read_bytes), connection(OTHER_NAME), "{read_bytes}");
         }
@@ -152,7 +159,7 @@ mod tests {
         #[test]
         fn no_frame_hides_the_next(kind in 0..3_u8, rest in prop::collection::vec(any::<u8>(), 0..200), read_bytes in 1..50_usize) {
             let odd = frame(kind, 4, &[&[0x83, 0x86, 0x45], &rest[..]].concat());
-            let sent = [PREFACE, &odd, &frame(1, 4, &[0x83, 0x86, 0xbe, AUTHORITY])].concat();
+            let sent = [PREFACE, &odd, &frame(1, 4, &[0x83, 0x86, 0xbe, HOST_NAME])].concat();
             prop_assert_eq!(renamed(sent, read_bytes).pop(), Some(OTHER_NAME));
         }
     }
