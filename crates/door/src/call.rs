@@ -16,9 +16,8 @@ use types::access::Action;
 use types::{Condition, ErrorCode, NodeId, OperationResult, RequestId, Stamp, namespaces};
 use wire::requests::ClientOperation;
 
-/// The pause between two attempts doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The pauses between attempts.
+const PAUSES: wire::Backoff = wire::Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 
 pub struct Door {
     /// For everything but operations.
@@ -166,24 +165,24 @@ fn settles_earlier_attempts(answer: &Answer) -> bool {
     }
 }
 
-/// Growing pauses between attempts.
+/// Growing pauses between attempts, until a deadline.
 #[derive(Debug)]
 pub struct Backoff {
     until: Instant,
-    pause: Duration,
+    pauses: wire::Backoff,
 }
 
 impl Backoff {
     pub fn until(until: Instant) -> Backoff {
-        Backoff { until, pause: PAUSE_MIN }
+        Backoff { until, pauses: PAUSES }
     }
 
     /// Returns false at once if no time is left for another attempt.
     pub async fn pause(&mut self) -> bool {
-        let has_time = Instant::now() + self.pause < self.until;
+        let pause = self.pauses.next_pause();
+        let has_time = Instant::now() + pause < self.until;
         if has_time {
-            tokio::time::sleep(self.pause).await;
-            self.pause = PAUSE_MAX.min(self.pause * 2);
+            tokio::time::sleep(pause).await;
         }
         has_time
     }

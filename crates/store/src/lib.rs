@@ -26,6 +26,8 @@ use types::access::Users;
 use types::health::Task;
 use types::{ClusterId, Condition, FencingToken, PartitionCount, PartitionId, Seq, Transaction};
 
+pub use wire::Backoff;
+
 /// One program's connection to a cluster. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Store(Arc<dyn Backend>);

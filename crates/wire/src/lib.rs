@@ -6,6 +6,7 @@
 //! - [`convert`]: views, nodes and log entries
 //! - [`connection`]: settings of connections between processes, and readable errors
 //! - [`timing`]: timeouts that two programs must agree on
+//! - [`Backoff`]: growing pauses between the attempts of a retry loop
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`pinger`]: finds out whether a server answers
@@ -18,6 +19,7 @@
 //! Servers and clients use the generated types only where messages arrive and leave. Conversion from a message checks
 //! everything that the receiver relies on and can fail; conversion to a message cannot.
 
+mod backoff;
 pub mod calls;
 pub mod connection;
 pub mod connector;
@@ -47,6 +49,7 @@ pub mod v1 {
 /// Descriptors of all messages, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+pub use backoff::Backoff;
 pub use connector::Connector;
 pub use convert::Malformed;
 pub use link::Link;

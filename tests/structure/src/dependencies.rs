@@ -25,7 +25,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("http-front", &["types", "client", "daemon", "door"]),
     ("redis-front", &["types", "tls", "client", "daemon", "door"]),
     ("bolt", &[]),
-    ("store", &["types", "client"]),
+    ("store", &["types", "wire", "client"]),
     ("archive", &["types", "tls", "client", "store"]),
     ("etcd-front", &["types", "tls", "client", "store", "daemon", "bolt"]),
     ("restore", &["types", "tls", "wire", "client", "store", "daemon", "archive", "etcd-front"]),

@@ -47,14 +47,13 @@ use types::{ErrorCode, NodeId, PartitionId, Seq, Term, View};
 use wire::connection::{endpoint, status_text};
 use wire::sender::signed;
 use wire::timing::HOLD_ANSWER_MAX;
-use wire::v1;
 use wire::v1::kv_client::KvClient;
+use wire::{Backoff, v1};
 
 /// The pause before primaries are asked again whether their transactions are over.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(2);
-/// The pause before another attempt doubles from the first value to the second, so that writes can catch up.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The pauses between attempts, in which writes can catch up.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// There is time for several attempts, however short the client's timeout is.
 const ATTEMPTS_MIN: Duration = Duration::from_secs(15);
 
@@ -83,7 +82,7 @@ impl Client {
     /// [`Error::NotDone`] if nodes change, fail or don't finish their transactions all the time.
     pub async fn one_instant(&self) -> Result<Cursor, Error> {
         let deadline = Instant::now() + self.timeout().max(ATTEMPTS_MIN);
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let why = match self.try_one_instant().await {
                 Ok((cursor, _)) => return Ok(cursor),
@@ -91,12 +90,12 @@ impl Client {
                 Err(Failed::Now(why)) => why,
             };
             tracing::debug!(why, "no common instant; trying again");
-            if Instant::now() + backoff > deadline {
+            let pause = backoff.next_pause();
+            if Instant::now() + pause > deadline {
                 let message = format!("the partitions have no common instant: {why}; see dhtctl status, and try again");
                 return Err(Error::NotDone { code: ErrorCode::Unavailable, message });
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -15,9 +15,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{Epoch, ErrorCode, FencingToken, NodeId, OperationResult, Page, PartitionId, Seq, Stamp, Term};
-use wire::Malformed;
 use wire::requests::ClientOperation;
-use wire::v1;
+use wire::{Backoff, Malformed, v1};
 
 /// How long the first attempt waits for an answer. Each timeout doubles it, so a primary that hangs costs little, and a
 /// slow one gets its chance.
@@ -26,10 +25,8 @@ const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 const BUSY_TIMEOUTS_MAX: u32 = 4;
 /// A node reads the pages of a scan one after the other. Asking again too soon would make it read them twice.
 const PAGE_TIME_FACTOR: u32 = 8;
-/// The pause between attempts doubles from the first value to the second. Its actual length is random, at least half of
-/// it.
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: Duration = Duration::from_millis(50);
+/// The pauses between attempts. The client sleeps for a random part of each, but at least half.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// An answer that settles a request.
 #[derive(Debug)]
@@ -68,7 +65,7 @@ pub(crate) struct RetriedRequest<'a> {
     target: Target,
     /// The node of the latest attempt, and the epoch of the view that chose it.
     sent_to: Option<(NodeId, Epoch)>,
-    backoff: Duration,
+    backoff: Backoff,
     last_failure: Option<(ErrorCode, String)>,
 }
 
@@ -110,7 +107,7 @@ impl<'a> RetriedRequest<'a> {
             timeouts: 0,
             target: Target::Primary,
             sent_to: None,
-            backoff: BACKOFF_MIN,
+            backoff: BACKOFF,
             last_failure: None,
         }
     }
@@ -350,13 +347,11 @@ impl<'a> RetriedRequest<'a> {
     /// Waits for the backoff, or until there is a newer view than the one that the latest attempt used.
     async fn pause(&mut self) {
         let epoch = self.sent_to.map_or_else(|| self.views.routes().view.epoch, |(_, epoch)| epoch);
-        let pause = self.backoff.mul_f64(0.5 + 0.5 * self.views.random());
+        let pause = self.backoff.next_pause().mul_f64(0.5 + 0.5 * self.views.random());
         let until = self.deadline.min(Instant::now() + pause);
         if tokio::time::timeout_at(until, self.views.newer_than(epoch)).await.is_ok() {
-            self.backoff = BACKOFF_MIN;
+            self.backoff.reset();
             self.target = Target::Primary;
-        } else {
-            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }
     }
 

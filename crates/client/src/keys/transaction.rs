@@ -23,14 +23,13 @@ use types::{
     Condition, Edit, ErrorCode, Fence, FencingToken, Lifetime, NewLifetime, NodeId, OnFailure, OperationResult,
     PartitionId, Record, Seq, Term, Transaction, TransactionOperation,
 };
+use wire::Backoff;
 use wire::requests::ClientOperation;
 
 /// How often keys are read without locks before the client falls back to locks.
 const UNLOCKED_READS_MAX: usize = 5;
-/// The pause after an update that lost against another one doubles from the first value to the second. Its actual
-/// length is random, up to that.
-const BACKOFF_MIN: Duration = Duration::from_millis(2);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// The pauses after an update that lost against another one. The client sleeps for a random part of each.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// Builds a transaction. Steps are executed if all conditions hold. Steps after [`TransactionBuilder::otherwise`] are
 /// executed if one does not.
@@ -220,7 +219,7 @@ impl Client {
         mut compute: impl FnMut(&[Option<Found>]) -> Option<Vec<TransactionOperation>>,
     ) -> Result<Option<Transacted>, Error> {
         let deadline = Instant::now() + self.timeout();
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut attempts = 0u32;
         loop {
             let found = self.read_together(keys).await?;
@@ -235,12 +234,12 @@ impl Client {
                 return Ok(Some(outcome));
             }
             attempts += 1;
-            if Instant::now() + backoff >= deadline {
+            let pause = backoff.next_pause();
+            if Instant::now() + pause >= deadline {
                 let message = format!("other writes changed the keys during each of {attempts} attempts");
                 return Err(Error::NotDone { code: ErrorCode::Conflict, message });
             }
-            tokio::time::sleep(backoff.mul_f64(self.views().random())).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(pause.mul_f64(self.views().random())).await;
         }
     }
 

@@ -14,18 +14,20 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use types::{Epoch, View};
+use wire::Backoff;
 use wire::connection::status_text;
 use wire::convert::apply_view_update;
 
 /// How many viewleaders are watched at a time.
 const WATCHED_MAX: usize = 2;
-/// The pause after a failure doubles from the first value to the second.
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The pauses between rounds of attempts to watch the viewleaders.
+const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 /// The view is requested this often even if nothing happens. The answer also names new viewleaders.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two requests for the view.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The pauses after requests for the view that the viewleaders have not answered.
+const REFRESH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
 /// A storage node that was given as `--leaders` is watched for this long. After that, viewleaders are tried again.
 const STORAGE_NODE_WATCH_MAX: Duration = Duration::from_secs(10);
 
@@ -131,7 +133,7 @@ impl ViewCache {
 /// Watches the view of one server at a time, and goes on to the next one when that fails.
 async fn watch_servers(views: Arc<ViewCache>, first: usize) {
     let mut index = first;
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = WATCH_BACKOFF;
     loop {
         let epoch_before = views.routes.borrow().view.epoch;
         let address = views.leaders.address(index);
@@ -148,11 +150,10 @@ async fn watch_servers(views: Arc<ViewCache>, first: usize) {
         }
         index += 1;
         if views.routes.borrow().view.epoch > epoch_before {
-            backoff = BACKOFF_MIN;
+            backoff.reset();
         }
         if (index - first).is_multiple_of(views.leaders.count()) {
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 }
@@ -181,7 +182,7 @@ async fn watch_server(views: &ViewCache, index: usize) -> String {
 }
 
 async fn refresh_on_request(views: Arc<ViewCache>) {
-    let mut pause = REFRESH_INTERVAL_MIN;
+    let mut backoff = REFRESH_BACKOFF;
     loop {
         let is_outdated = views.nodes.newest_epoch() > views.routes.borrow().view.epoch;
         if !is_outdated {
@@ -192,14 +193,15 @@ async fn refresh_on_request(views: Arc<ViewCache>) {
             }
         }
         let have = views.routes.borrow().view.clone();
+        let mut pause = REFRESH_INTERVAL_MIN;
         let newer = match views.leaders.view_newer_than(Some(&have), views.nodes.newest_epoch()).await {
             Ok(newer) => {
-                pause = REFRESH_INTERVAL_MIN;
+                backoff.reset();
                 newer
             }
             Err(error) => {
                 tracing::debug!(%error, "asking storage nodes for the view");
-                pause = (pause * 2).min(BACKOFF_MAX);
+                pause = backoff.next_pause();
                 views.leaders.view_from_storage_nodes(Some(&have)).await
             }
         };

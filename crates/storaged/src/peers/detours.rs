@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use types::View;
 use wire::pinger::{PingFailure, Pinger};
 use wire::routes::{Relay, Routes};
-use wire::{Connector, connection};
+use wire::{Backoff, Connector, connection};
 
 /// Each kind of way starts this much later than the one that is preferred to it.
 const HEAD_START: Duration = Duration::from_millis(15);
@@ -36,9 +36,8 @@ const SEARCH_MAX: Duration = Duration::from_secs(1);
 const ASKED_MAX: usize = 4;
 /// When a whole zone is lost, a node suspects many servers at once.
 const SEARCHES_MAX: usize = 4;
-/// While a server stays suspected, the pause between two searches doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses between searches while a server stays suspected.
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A server that was not suspected for this long answers again.
 const CALM_AFTER: Duration = Duration::from_millis(500);
 /// A detour ends after so many direct pings in a row, with this pause before each.
@@ -106,12 +105,11 @@ impl Detours {
     }
 
     async fn search_while_suspected(&self, target: &str, suspected: &Notify) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = SEARCH_BACKOFF;
         loop {
             let relay = self.search(target).await;
             self.choose(target, relay);
-            let next_search = Instant::now() + pause;
-            pause = (pause * 2).min(PAUSE_MAX);
+            let next_search = Instant::now() + backoff.next_pause();
             while Instant::now() < next_search {
                 if timeout(CALM_AFTER, suspected.notified()).await.is_err() {
                     return;
@@ -281,7 +279,7 @@ mod tests {
             assert_eq!(routes.relay_to(&target), Some(bridge));
             is_cut.store(false, Ordering::Relaxed);
             while routes.relay_to(&target).is_some() {
-                sleep(PAUSE_MIN).await;
+                sleep(Duration::from_millis(100)).await;
             }
         };
         timeout(Duration::from_secs(30), story).await.unwrap();

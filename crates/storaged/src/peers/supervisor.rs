@@ -24,11 +24,10 @@ use types::limits::MESSAGE_BYTES_MAX;
 use types::{Incarnation, LogMark, NodeId, View};
 use wire::routes::Routes;
 use wire::v1::peer_client::PeerClient;
-use wire::{Connector, connection, v1};
+use wire::{Backoff, Connector, connection, v1};
 
-/// The pause between two attempts to dial doubles from the first value to the second.
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// The pauses between attempts to dial.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 /// How long a probe may take that finds out whether something listens at a peer's address.
 const PROBE_MAX: Duration = Duration::from_millis(300);
 /// The sockets of a killed process close one after the other, so its address is tried several times.
@@ -121,7 +120,7 @@ impl PeerStreams {
 
     async fn keep_dialling(&self, outbox: &Arc<PeerOutbox>) {
         let peer = outbox.peer();
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut reported = false;
         loop {
             let Some(address) = self.address(peer) else { return };
@@ -129,7 +128,8 @@ impl PeerStreams {
                 Ok(ended) => {
                     tracing::info!(%peer, address, why = ended, "the stream to a peer ended");
                     self.tell_shards(peer).await;
-                    (backoff, reported) = (BACKOFF_MIN, false);
+                    backoff.reset();
+                    reported = false;
                 }
                 Err(NotDialled { refused, why }) => {
                     if refused {
@@ -141,8 +141,7 @@ impl PeerStreams {
                     }
                 }
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::{ErrorCode, Lifetime, NodeId, PartitionId, Seq, View};
-use wire::v1;
+use wire::{Backoff, v1};
 
 /// How many partitions are asked for their position at a time.
 const POSITION_REQUESTS_MAX: usize = 512;
@@ -22,9 +22,9 @@ const POSITION_REQUESTS_MAX: usize = 512;
 const VALUE_REQUESTS_MAX: usize = 16;
 /// How many batches from all nodes may wait.
 const NODE_EVENTS_LENGTH: usize = 4;
-/// The pause before a partition is subscribed again doubles from the first value to the second.
-const BACKOFF_MIN: Duration = Duration::from_millis(5);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The pauses before a partition is subscribed again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), PAUSE_MAX);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The watch was dropped or has failed, so this task ends.
 #[derive(Debug)]
@@ -63,15 +63,15 @@ pub(super) struct Subscriber {
     view: Arc<View>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Partition {
     /// All changes up to this one were handled. `None` until the partition is started.
     cursor: Option<Seq>,
     initial_pages: InitialPages,
     subscription: Option<Subscription>,
     was_started: bool,
-    /// The latest pause; zero once the partition has reported something.
-    backoff: Duration,
+    /// Reset whenever the partition reports something.
+    backoff: Backoff,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,11 +83,14 @@ struct Subscription {
 }
 
 impl Partition {
+    fn new(cursor: Option<Seq>, was_started: bool) -> Partition {
+        Partition { cursor, initial_pages: InitialPages::default(), subscription: None, was_started, backoff: BACKOFF }
+    }
+
     /// Ends the subscription. Returns when to subscribe again.
     fn unsubscribe(&mut self) -> Instant {
         self.subscription = None;
-        self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        Instant::now() + self.backoff
+        Instant::now() + self.backoff.next_pause()
     }
 }
 
@@ -105,7 +108,7 @@ impl Subscriber {
         let cursors = if let WatchFrom::After(cursor) = from { cursor.positions } else { BTreeMap::new() };
         let partition = |id: &PartitionId| {
             let cursor = cursors.get(id).copied();
-            (*id, Partition { cursor, was_started: cursor.is_some(), ..Partition::default() })
+            (*id, Partition::new(cursor, cursor.is_some()))
         };
         let partitions: BTreeMap<_, _> = watched.iter().map(partition).collect();
         let (started, to_start): (Vec<PartitionId>, Vec<PartitionId>) =
@@ -252,7 +255,7 @@ impl Subscriber {
             let Some(after) = self.partitions.get(id).and_then(|partition| partition.cursor) else { continue };
             let primary = view.configuration(*id).and_then(|configuration| configuration.primary());
             let Some(node) = primary.filter(|node| view.nodes.contains_key(node)) else {
-                self.unsubscribed.insert(*id, now + BACKOFF_MAX);
+                self.unsubscribed.insert(*id, now + PAUSE_MAX);
                 continue;
             };
             self.unsubscribed.remove(id);
@@ -363,7 +366,7 @@ impl Subscriber {
         partition.initial_pages.reported_through(through);
         let complete_through = partition.initial_pages.is_empty().then_some(through);
         match part.end {
-            None => partition.backoff = Duration::ZERO,
+            None => partition.backoff.reset(),
             Some(End::Error(error)) => {
                 tracing::debug!(partition = %id, message = error.message, "a subscription ended");
                 self.unsubscribed.insert(id, partition.unsubscribe());
@@ -380,7 +383,7 @@ impl Subscriber {
             return self.fail(Error::Compacted { partition: id, after, oldest }).await;
         }
         if let Some(partition) = self.partitions.get_mut(&id) {
-            *partition = Partition { was_started: partition.was_started, ..Partition::default() };
+            *partition = Partition::new(None, partition.was_started);
         }
         self.to_start.push_back(id);
         self.report(id, vec![WatchEvent::Restarted { partition: id }], None).await
