@@ -3,7 +3,6 @@
 //! - [`SledEngine`] and [`RedbEngine`] store on disk. `sled/mod.rs` and `redb/mod.rs` explain how. [`open`] opens the
 //!   one that a directory belongs to.
 //! - [`CachedEngine`] keeps recently read records in front of either.
-//! - [`MemoryEngine`] stores in memory, for the simulator and as a model for tests.
 //!
 //! `tests/doubles/src/conformance.rs` tests that an engine keeps the rules below. Start there to add an engine.
 //!
@@ -31,7 +30,6 @@ mod engine_options;
 mod error;
 mod keyspace;
 mod keyspace_header;
-mod memory_engine;
 mod open;
 mod prefix_range;
 mod read_speed;
@@ -48,7 +46,6 @@ pub use crate::cached_engine::CachedEngine;
 pub use crate::engine_kind::EngineKind;
 pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
-pub use crate::memory_engine::MemoryEngine;
 pub use crate::open::{open, stored_engine};
 pub use crate::redb::RedbEngine;
 pub use crate::replacement::{copy_files, quarantine};

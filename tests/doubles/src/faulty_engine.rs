@@ -213,7 +213,7 @@ impl<E: Engine> Engine for FaultyEngine<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::MemoryEngine;
+    use crate::MemoryEngine;
     use types::{Generation, PartitionId, Seq, Term};
 
     const GOOD: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };

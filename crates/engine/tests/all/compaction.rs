@@ -2,7 +2,8 @@
 
 use crate::support::files;
 use bytes::Bytes;
-use engine::{ApplyBatch, Disk, Engine, EngineKind, EngineOptions, Keyspace, MemoryEngine, VersionedChange};
+use doubles::MemoryEngine;
+use engine::{ApplyBatch, Disk, Engine, EngineKind, EngineOptions, Keyspace, VersionedChange};
 use std::cell::Cell;
 use std::path::Path;
 use std::process::Command;

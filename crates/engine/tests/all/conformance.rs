@@ -1,8 +1,8 @@
 //! Runs [`doubles::conformance`] on every engine.
 
 use crate::support::one_busy_store;
-use doubles::FaultyEngine;
-use engine::{CachedEngine, EngineKind, EngineOptions, MemoryEngine, RedbEngine, SledEngine};
+use doubles::{FaultyEngine, MemoryEngine};
+use engine::{CachedEngine, EngineKind, EngineOptions, RedbEngine, SledEngine};
 use std::path::PathBuf;
 
 /// Less than a few pages, so that mistakes show which only happen when pages are read back from disk.

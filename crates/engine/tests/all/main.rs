@@ -6,6 +6,7 @@
 #[macro_use]
 mod support;
 
+mod cache;
 mod compaction;
 mod conformance;
 mod crash;

@@ -2,7 +2,8 @@
 
 use crate::support::{one_busy_store, open};
 use bytes::Bytes;
-use engine::{ApplyBatch, Engine, EngineError, EngineKind, Keyspace, MemoryEngine, VersionedChange};
+use doubles::MemoryEngine;
+use engine::{ApplyBatch, Engine, EngineError, EngineKind, Keyspace, VersionedChange};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};

@@ -2,7 +2,8 @@
 
 use crate::support::leaders::FakeLeaders;
 use crate::support::nodes::{Asker, TestNode, config};
-use engine::{Engine, MemoryEngine};
+use doubles::MemoryEngine;
+use engine::Engine;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{ErrorCode, RecordKind};

@@ -3,8 +3,8 @@
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
 use crate::support::redis::{self, Redis};
-use doubles::FaultyEngine;
-use engine::{Keyspace, MemoryEngine};
+use doubles::{FaultyEngine, MemoryEngine};
+use engine::Keyspace;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::StreamExt;

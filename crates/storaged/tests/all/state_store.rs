@@ -3,8 +3,7 @@
 use crate::support::cluster::TestCluster;
 use crate::support::leaders::FakeLeaders;
 use crate::support::nodes::{Asker, TestNode, config, metrics_of};
-use doubles::{EngineCall, EngineFault, FaultyEngine};
-use engine::MemoryEngine;
+use doubles::{EngineCall, EngineFault, FaultyEngine, MemoryEngine};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;

@@ -179,7 +179,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::MemoryEngine;
+    use doubles::MemoryEngine;
     use types::{ClusterId, Epoch, NodeId, PartitionCount};
 
     const CLUSTER: ClusterId = ClusterId(7);

@@ -316,8 +316,7 @@ fn to_batch(partition: PartitionId, apply: Apply) -> ApplyBatch {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use doubles::{EngineCall, EngineFault, FaultyEngine};
-    use engine::MemoryEngine;
+    use doubles::{EngineCall, EngineFault, FaultyEngine, MemoryEngine};
     use tokio::sync::mpsc::unbounded_channel;
     use types::{Generation, Seq, Term};
 

@@ -127,7 +127,8 @@ fn read_once(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::{ApplyBatch, MemoryEngine, VersionedChange};
+    use doubles::MemoryEngine;
+    use engine::{ApplyBatch, VersionedChange};
     use types::{EntryId, Generation, PartitionId, RecordKind, Term};
 
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(1), generation: Generation(1) };

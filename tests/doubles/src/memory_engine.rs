@@ -1,11 +1,12 @@
-//! An engine in memory: the model for the tests of other engines, and the simulator's storage.
+//! An engine in memory: the model for the tests of other engines, and the storage of nodes in tests.
 //!
 //! It is deterministic. It remembers all steps since the last checkpoint, so that [`MemoryEngine::crash`] can lose any
 //! number of the latest ones, as a disk may. A clone is independent and cheap, because records are shared until one of
 //! the two changes them.
 
-use crate::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Statistics, VersionedChange, check_sizes};
 use bytes::Bytes;
+use engine::{ApplyBatch, Engine, EngineError, Keyspace, KeyspaceStatistics, Statistics, VersionedChange};
+use engine::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -114,13 +115,33 @@ impl EngineStep {
 
 impl StoredKeyspace {
     fn change(&mut self, change: &VersionedChange) {
-        let new = change.value.as_ref().map(Bytes::len);
         let old = match &change.value {
             Some(value) => self.records.insert(change.key.clone(), Record { seq: change.seq, value: value.clone() }),
             None => self.records.remove(&change.key),
         };
-        self.counts.count(&change.key, old.map(|record| record.value.len()), new);
+        if change.key.kind != RecordKind::User {
+            return;
+        }
+        if let Some(old) = old {
+            self.counts.user_records -= 1;
+            self.counts.user_bytes -= (change.key.name.len() + old.value.len()) as u64;
+        }
+        if let Some(value) = &change.value {
+            self.counts.user_records += 1;
+            self.counts.user_bytes += (change.key.name.len() + value.len()) as u64;
+        }
     }
+}
+
+fn check_sizes(batch: &ApplyBatch) -> Result<(), EngineError> {
+    for change in &batch.changes {
+        let name_bytes = change.key.name.len();
+        let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
+        if name_bytes > NAME_BYTES_MAX || value_bytes > VALUE_BYTES_MAX {
+            return Err(EngineError::TooLarge { keyspace: batch.keyspace, name_bytes, value_bytes });
+        }
+    }
+    Ok(())
 }
 
 impl Engine for MemoryEngine {
@@ -133,7 +154,7 @@ impl Engine for MemoryEngine {
     }
 
     fn apply(&self, batches: &[ApplyBatch]) -> Result<(), EngineError> {
-        check_sizes(batches)?;
+        batches.iter().try_for_each(check_sizes)?;
         let mut inner = self.lock();
         let mut ends = BTreeMap::new();
         for ApplyBatch { keyspace, through, .. } in batches {
