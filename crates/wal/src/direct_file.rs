@@ -150,6 +150,12 @@ mod tests {
         let path = directory.path().join("segment");
         let mut expected = vec![1; 1 << 20];
         RealFiles.create(&path).unwrap().write_at(&expected, 0).unwrap();
+        if super::open_direct(&path).is_none() {
+            doubles::report_skipped(
+                "direct_file::tests::a_write_leaves_the_rest_of_its_page_unchanged",
+                "a file system with direct writes (it only writes through the page cache)",
+            );
+        }
         let file = RealFiles.open(&path).unwrap();
         let after_opening = 512..4096;
         let in_the_last_page = [1024..8192, 4608..8192];

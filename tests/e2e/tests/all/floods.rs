@@ -104,12 +104,20 @@ async fn unfinished_handshakes_neither_fill_the_memory_nor_stop_others() -> Resu
 
 async fn begin_handshakes(playground: &Playground) -> Result<()> {
     const CONNECTIONS: u64 = 10_000;
+    /// What the test may have open besides those connections.
+    const OTHER_FILES: u64 = 1_000;
     /// A TLS record with the first bytes of a `ClientHello`, which should have 512.
     const BEGINNING: [u8; 11] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     let files_max = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: files_max, maximum: files_max })?;
-    // The test has other files.
-    let connections = files_max.map_or(CONNECTIONS, |files| CONNECTIONS.min(files.saturating_sub(1_000)));
+    let connections = files_max.map_or(CONNECTIONS, |files| CONNECTIONS.min(files.saturating_sub(OTHER_FILES)));
+    if connections < CONNECTIONS {
+        let files = CONNECTIONS + OTHER_FILES;
+        doubles::report_skipped(
+            "floods::unfinished_handshakes_neither_fill_the_memory_nor_stop_others",
+            &format!("a limit of {files} open files (it opens only {connections} of {CONNECTIONS} connections)"),
+        );
+    }
     let (node, leaders) = (playground.of(Role::Storaged)?.remove(0), playground.leaders()?);
     let through =
         || Leaders::through(Connector::new(None, playground.credentials()?), &leaders).map_err(anyhow::Error::from);

@@ -37,7 +37,6 @@ const READ_MAX: Duration = Duration::from_secs(3);
 
 /// Runs `test` with the path of an empty disk of [`DISK_MIB`], which is also the directory for temporary files if `for_all`.
 /// `name` is the test's name in this program.
-#[allow(clippy::print_stderr, reason = "a test that is skipped must say so")]
 fn with_small_disk(name: &str, for_all: bool, test: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
     if let Some(mounted) = std::env::var_os(MOUNTED_AT) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -52,7 +51,7 @@ fn with_small_disk(name: &str, for_all: bool, test: impl AsyncFnOnce(&Path) -> R
     };
     let allowed = in_namespace("true").output();
     if !allowed.as_ref().is_ok_and(|output| output.status.success()) {
-        eprintln!("SKIPPED {name}: this machine does not allow mounting a file system: {allowed:?}");
+        doubles::report_skipped(name, &format!("unshare and the permission to mount a file system ({allowed:?})"));
         return Ok(());
     }
     let mut again = in_namespace("exec \"$@\"");
