@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::PartitionId;
 
-/// Random.
+/// The random ID of a chain.
 pub(crate) type Chain = u32;
 
 /// What a block says. Positions are those that watches show.
@@ -25,7 +25,7 @@ pub(crate) enum Fact {
 }
 
 impl Fact {
-    /// Of its points.
+    /// The moments of the block's points. Empty for other blocks.
     pub(crate) fn moments(&self) -> Vec<Moment> {
         match self {
             Fact::Times { times_ms } => times_ms.iter().copied().map(Moment::of_time).collect(),
@@ -34,7 +34,7 @@ impl Fact {
         }
     }
 
-    /// `None` for points, which concern all.
+    /// `None` for points, which concern all partitions.
     pub(crate) fn partition(&self) -> Option<PartitionId> {
         match *self {
             Fact::Changes { partition, .. } | Fact::Values { partition, .. } | Fact::Base { partition, .. } => {
@@ -45,16 +45,17 @@ impl Fact {
     }
 }
 
-/// All values of a partition are written. The greater of two bases is the newer.
+/// A complete copy of a partition's values. Of two bases, the greater is the newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Base {
-    /// Each value is as it was somewhere between these positions.
+    /// Each value was read at some position from `after` to `through`.
     pub(crate) through: u64,
     pub(crate) after: u64,
-    /// Only points with a later stamp may use it. The cluster may have lost writes since earlier ones.
+    /// Only points with a later stamp may use this base. The cluster may have lost writes since an earlier point.
     pub(crate) since: u64,
-    /// Random.
+    /// A random number, by which each [`Fact::Values`] names its base.
     pub(crate) id: u64,
+    /// The number of blocks that hold the values.
     pub(crate) parts: u32,
     pub(crate) bytes: u64,
 }
@@ -90,16 +91,16 @@ pub struct Point {
     pub time_ms: u64,
     /// The newest fencing token.
     pub tokens_issued: u64,
-    /// The users and settings, as the follower was given them.
+    /// The users and settings, as the archiver was given them.
     pub setup: String,
     /// By partition.
     pub(crate) positions: Vec<Position>,
     pub(crate) chain: Chain,
-    /// As in [`client::Lineage`].
+    /// This field and the next two are those of [`client::Lineage`].
     pub(crate) epoch: u64,
     pub(crate) recovered_at: u64,
     pub(crate) viewleaders: Vec<String>,
-    /// As in [`Moment`]. The block's fact has these two.
+    /// This field and the next are those of [`Moment`]. They are stored in the block's fact.
     #[serde(skip)]
     pub(crate) stamp: u64,
     #[serde(skip)]
@@ -110,8 +111,9 @@ pub struct Point {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// No key has changed between the two. So an idle partition needs no new blocks.
+    /// A restore needs the changes up to here. No key has changed from here to `reached`, so an idle partition needs no new blocks.
     pub(crate) needed: u64,
+    /// The partition's position at the point's instant.
     pub(crate) reached: u64,
 }
 
@@ -133,62 +135,73 @@ impl Point {
         self.positions.iter().map(|position| position.reached).max().unwrap_or_default()
     }
 
-    /// Replaces each position by what `combine` makes of it and that of `before`.
-    fn relate(&mut self, before: &Point, combine: fn(u64, u64) -> u64) {
+    /// Replaces each position by `combine(own position, position in before)`.
+    fn combine_positions(&mut self, before: &Point, combine: fn(u64, u64) -> u64) {
         for (own, before) in self.positions.iter_mut().zip(&before.positions) {
-            *own =
-                Position { needed: combine(own.needed, before.needed), reached: combine(own.reached, before.reached) };
+            own.needed = combine(own.needed, before.needed);
+            own.reached = combine(own.reached, before.reached);
         }
     }
 }
 
 pub(crate) fn append(item: &impl Serialize, bytes: &mut Vec<u8>) {
-    *bytes = postcard::to_extend(item, std::mem::take(bytes)).expect("a vector grows");
+    // postcard takes the vector by value, and gives it back.
+    let buffer = std::mem::take(bytes);
+    *bytes = postcard::to_extend(item, buffer).expect("a vector grows");
 }
 
 pub(crate) fn decode_all<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Option<Vec<T>> {
     let mut all = Vec::new();
     while !bytes.is_empty() {
-        let item;
-        (item, bytes) = postcard::take_from_bytes(bytes).ok()?;
+        let (item, rest) = postcard::take_from_bytes(bytes).ok()?;
         all.push(item);
+        bytes = rest;
     }
     Some(all)
 }
 
 impl Block {
-    /// A point stores its positions as differences to the one before, and no setup if that is the same.
+    /// Each point stores its positions as differences from the previous point, and its setup only if that has changed.
     pub(crate) fn of_points(chain: Chain, points: &[Point]) -> Block {
-        let (mut bytes, mut before) = (Vec::new(), &Point::default());
+        let mut bytes = Vec::new();
+        let mut before = &Point::default();
         for point in points {
-            let mut stored = point.clone();
-            stored.relate(before, u64::wrapping_sub);
-            let setup = Some(std::mem::take(&mut stored.setup)).filter(|setup| *setup != before.setup);
-            append(&(stored, setup, &point.witnesses.0), &mut bytes);
+            let mut stored = Point { setup: String::new(), ..point.clone() };
+            stored.combine_positions(before, u64::wrapping_sub);
+            let new_setup = if point.setup == before.setup { None } else { Some(&point.setup) };
+            append(&(stored, new_setup, &point.witnesses.0), &mut bytes);
             before = point;
         }
-        Block { chain, fact: Fact::Points { moments: points.iter().map(Point::moment).collect() }, bytes }
+        let moments = points.iter().map(Point::moment).collect();
+        Block { chain, fact: Fact::Points { moments }, bytes }
     }
 }
 
+/// The reverse of [`Block::of_points`]. `None` if the bytes are damaged.
 pub(crate) fn decode_points(fact: &Fact, bytes: &[u8]) -> Option<Vec<Point>> {
     let stored: Vec<(Point, Option<String>, Vec<u64>)> = match fact {
-        // Viewleaders of that version count as the process 0.
-        Fact::Times { .. } => decode_all(bytes)?.into_iter().map(|(point, setup)| (point, setup, vec![0])).collect(),
+        Fact::Times { .. } => {
+            // The first format has no witnesses. Viewleaders of that version count as the process 0.
+            let stored: Vec<(Point, Option<String>)> = decode_all(bytes)?;
+            stored.into_iter().map(|(point, new_setup)| (point, new_setup, vec![0])).collect()
+        }
         _ => decode_all(bytes)?,
     };
     let mut points: Vec<Point> = Vec::with_capacity(stored.len());
-    for ((mut point, setup, witnesses), moment) in stored.into_iter().zip(fact.moments()) {
-        if let Some(before) = points.last() {
-            point.relate(before, u64::wrapping_add);
+    for ((mut point, new_setup, witnesses), moment) in stored.into_iter().zip(fact.moments()) {
+        let before = points.last();
+        if let Some(before) = before {
+            point.combine_positions(before, u64::wrapping_add);
         }
-        point.setup = setup.or_else(|| Some(points.last()?.setup.clone())).unwrap_or_default();
-        points.push(Point {
-            stamp: moment.stamp,
-            uptime_ms: moment.uptime_ms,
-            witnesses: Witnesses(witnesses),
-            ..point
-        });
+        point.setup = match (new_setup, before) {
+            (Some(setup), _) => setup,
+            (None, Some(before)) => before.setup.clone(),
+            (None, None) => String::new(),
+        };
+        point.stamp = moment.stamp;
+        point.uptime_ms = moment.uptime_ms;
+        point.witnesses = Witnesses(witnesses);
+        points.push(point);
     }
     Some(points)
 }

@@ -1,10 +1,11 @@
-//! The cluster's calendar, as a follower knows it. It has no I/O.
+//! The cluster's calendar, as an archiver knows it. It has no I/O.
 //!
-//! With the values of a base, nodes tell what is left of each TTL, and the follower makes a date of that. So it must use the calendar that the nodes use.
+//! The nodes send each value of a base with its remaining TTL, and the archiver turns that into a date. So the archiver must use the
+//! same calendar as the nodes.
 
 use tokio::time::Instant;
 
-/// This machine's calendar is the more precise one if it is this near to the cluster's.
+/// If this machine's calendar is this near to the cluster's, the archiver uses it, because it can be read without a delay.
 const CALENDARS_AGREE_MS: u64 = 1_000;
 /// A smaller difference between two readings is no jump.
 const JUMP_MIN_MS: u64 = 2_000;
@@ -14,16 +15,18 @@ const JUMP_MIN_MS: u64 = 2_000;
 pub(crate) struct Calendar {
     time_ms: u64,
     at: Instant,
-    /// How long the answer took.
+    /// How long the cluster took to tell its time.
     uncertainty_ms: u64,
 }
 
 impl Calendar {
-    /// The cluster has answered `agreed_ms` to a question from the instant `asked`. `local_ms` is this machine's time now.
+    /// `agreed_ms` is the cluster's answer to a request that was sent at `asked`. `local_ms` is this machine's time now.
     pub(crate) fn read(agreed_ms: u64, asked: Instant, local_ms: u64) -> Calendar {
         let at = Instant::now();
         let uncertainty_ms = (at - asked).as_millis() as u64;
-        let possible = agreed_ms.saturating_sub(CALENDARS_AGREE_MS)..=agreed_ms + uncertainty_ms + CALENDARS_AGREE_MS;
+        let earliest_ms = agreed_ms.saturating_sub(CALENDARS_AGREE_MS);
+        let latest_ms = agreed_ms + uncertainty_ms + CALENDARS_AGREE_MS;
+        let possible = earliest_ms..=latest_ms;
         let time_ms = if possible.contains(&local_ms) { local_ms } else { agreed_ms + uncertainty_ms / 2 };
         Calendar { time_ms, at, uncertainty_ms }
     }
@@ -37,7 +40,9 @@ impl Calendar {
     }
 
     pub(crate) fn has_jumped_to(self, later: Calendar) -> bool {
-        self.time_ms(later.at).abs_diff(later.time_ms) > JUMP_MIN_MS + self.uncertainty_ms + later.uncertainty_ms
+        let expected_ms = self.time_ms(later.at);
+        let tolerance_ms = JUMP_MIN_MS + self.uncertainty_ms + later.uncertainty_ms;
+        expected_ms.abs_diff(later.time_ms) > tolerance_ms
     }
 
     /// Takes a later reading, unless that is much less precise.

@@ -22,21 +22,21 @@ pub(crate) struct Catalog {
     pub(crate) packs: BTreeMap<String, Arc<Pack>>,
     /// The names of the packs that are left out, because they can't be read.
     pub(crate) damaged: BTreeSet<String>,
-    /// An object that is no pack.
-    pub(crate) stranger: Option<String>,
+    /// The name of an object that doesn't belong to an archive, if the target has one.
+    pub(crate) foreign_object: Option<String>,
     pub(crate) has_reserve: bool,
 }
 
-/// What a follower has done to the target itself, until a listing shows it.
+/// The writes and deletes of this process that no listing has shown yet.
 #[derive(Clone, Default)]
 pub(crate) struct OwnChanges {
-    /// Also those whose write has failed, because it may have had its effect.
+    /// Includes failed writes, because their objects may exist all the same.
     pub(crate) written: Listing,
     pub(crate) deleted: BTreeSet<String>,
 }
 
 impl Catalog {
-    /// Makes it the catalog of a listing, and reads the indexes that are new. Returns the packs that don't exist after all.
+    /// Brings the catalog in line with a listing, and reads the indexes of new packs. Returns the new packs that were not found.
     pub(crate) async fn update(
         &mut self,
         target: &Target,
@@ -46,20 +46,25 @@ impl Catalog {
         let is_listed = |name: &String| listed.contains_key(name) && !own.deleted.contains(name);
         self.packs.retain(|name, pack| is_listed(name) && listed[name] == pack.bytes);
         self.damaged.retain(is_listed);
-        self.stranger = listed.keys().find(|name| !name.ends_with(SUFFIX) && !name.starts_with('.')).cloned();
+        self.foreign_object = listed.keys().find(|name| !name.ends_with(SUFFIX) && !name.starts_with('.')).cloned();
         self.has_reserve = listed.contains_key(RESERVE);
 
         let is_known = |name: &String| self.packs.contains_key(name) || self.damaged.contains(name);
-        let mut new: Listing = own.written.iter().chain(listed).map(|(name, bytes)| (name.clone(), *bytes)).collect();
+        let mut new = own.written.clone();
+        new.extend(listed.clone());
         new.retain(|name, _| name.ends_with(SUFFIX) && !is_known(name) && !own.deleted.contains(name));
         let open = |(name, bytes): (String, u64)| async move { target.open(&name, bytes).await };
         let mut opened = stream::iter(new).map(open).buffer_unordered(READS_AT_ONCE);
         let mut absent = Vec::new();
         while let Some(pack) = opened.next().await {
             match pack {
-                Ok(pack) => drop(self.packs.insert(pack.name().to_owned(), Arc::new(pack))),
+                Ok(pack) => {
+                    self.packs.insert(pack.name().to_owned(), Arc::new(pack));
+                }
                 Err(Error::Missing(name)) => absent.push(name),
-                Err(Error::Damaged(name)) => drop(self.damaged.insert(name)),
+                Err(Error::Damaged(name)) => {
+                    self.damaged.insert(name);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -77,12 +82,12 @@ impl Catalog {
         packs
     }
 
-    /// Two followers that begin together choose different IDs. The smallest counts.
+    /// Two archivers that begin at the same time choose different IDs for the archive. The smallest ID counts.
     pub(crate) fn origin(&self) -> Option<Origin> {
         self.packs.values().map(|pack| pack.label.origin).min_by_key(|origin| origin.archive)
     }
 
-    /// The stamp from which on points are kept.
+    /// Points with an earlier stamp have expired.
     pub(crate) fn horizon(&self) -> u64 {
         self.packs.values().map(|pack| pack.label.horizon).max().unwrap_or_default()
     }
@@ -95,15 +100,21 @@ impl Catalog {
         self.packs.values().map(|pack| pack.bytes).sum()
     }
 
-    /// The packs that were written from this stamp on, and that no other has replaced.
+    /// The packs that a label names, but that are gone without having been merged. Packs with a stamp before `from` are ignored.
     pub(crate) fn missing(&self, from: u64) -> BTreeSet<String> {
         let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
-        let is_damaged = |name: &str| self.damaged.iter().any(|it| it.starts_with(name.trim_end_matches(SUFFIX)));
-        let is_missing = |(stamp, name): &&(u64, String)| {
-            *stamp >= from && !self.packs.contains_key(name) && !is_merged(*stamp) && !is_damaged(name)
+        let is_damaged = |name: &str| {
+            // A merged pack's name begins with the same stem.
+            let stem = name.trim_end_matches(SUFFIX);
+            self.damaged.iter().any(|damaged| damaged.starts_with(stem))
         };
-        let earlier = self.packs.values().flat_map(|pack| &pack.label.follows);
-        earlier.filter(is_missing).map(|(_, name)| name.clone()).collect()
+        let mut missing = BTreeSet::new();
+        for (stamp, name) in self.packs.values().flat_map(|pack| &pack.label.follows) {
+            if *stamp >= from && !self.packs.contains_key(name) && !is_merged(*stamp) && !is_damaged(name) {
+                missing.insert(name.clone());
+            }
+        }
+        missing
     }
 }
 

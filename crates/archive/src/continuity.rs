@@ -1,16 +1,16 @@
 //! P42 (one history): finds out whether the cluster still has the history that the archive was written from.
 //!
-//! Numbers can't tell, because a cluster that was put back from a cold copy uses all of them again. But such a copy needs all servers
-//! to stop. So a viewleader's process that ran then and still runs is a *witness* that it didn't happen.
+//! Positions and epochs can't tell, because a cluster that was put back from a cold copy uses them all again. But to put a copy back,
+//! the operator must stop all servers. So a viewleader process that has run ever since a point is a *witness* that this didn't happen.
 
 use crate::error::Error;
 use store::Store;
 use types::ErrorCode;
 
-/// A point stores the newest ones. A group has up to five members.
+/// A point stores only the newest witnesses. This is twice the largest group of viewleaders.
 const WITNESSES_MAX: usize = 10;
 
-/// The random numbers of processes that have run during one history. The newest comes last.
+/// The random IDs of viewleader processes that have run during one history. The newest comes last.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Witnesses(pub(crate) Vec<u64>);
 
@@ -34,10 +34,11 @@ impl Witnesses {
         running.0.iter().any(|process| self.0.contains(process))
     }
 
-    /// They must be of the same history.
+    /// The caller must have checked that `running` belongs to the same history.
     pub(crate) fn add(&mut self, running: Witnesses) {
         self.0.retain(|process| !running.0.contains(process));
         self.0.extend(running.0);
-        self.0.drain(..self.0.len().saturating_sub(WITNESSES_MAX));
+        let excess = self.0.len().saturating_sub(WITNESSES_MAX);
+        self.0.drain(..excess);
     }
 }

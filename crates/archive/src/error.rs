@@ -31,13 +31,13 @@ pub enum Error {
         "a restore keeps what it reads in a temporary file, but can't in {0}; set TMPDIR to a directory with room for it"
     )]
     Spool(String),
-    /// A follower begins again, from what the archive has.
+    /// The session has ended. The archiver begins a new one, from what the archive has.
     #[error("{0}")]
     Interrupted(String),
 }
 
 impl Error {
-    /// Whether trying again can't help.
+    /// Whether a retry would fail in the same way.
     pub fn is_final(&self) -> bool {
         use Error::*;
         matches!(self, Usage(_) | KeyNeeded | WrongKey | NotEncrypted | NewerFormat | Foreign(_))

@@ -1,7 +1,7 @@
 //! Reads all that a point needs before a restore changes anything: P45 (a restore can be finished).
 //!
-//! It goes through the archive pack by pack, with about one request for each. The blocks wait in a [`Spool`], from which the keys come
-//! partition by partition. So neither an expiry nor an outage of the target can interrupt the writing.
+//! The reader goes through the archive pack by pack, with about one request for each, and puts the blocks into a [`Spool`]. The restore
+//! then takes the keys from the spool, partition by partition. So neither an expiry nor an outage of the target can interrupt it.
 
 use crate::block::{self, Expiry, Fact, Point, Record};
 use crate::error::Error;
@@ -17,14 +17,14 @@ use types::PartitionId;
 const READS_AT_ONCE: usize = 4;
 /// How many packs' worth of blocks stay in memory.
 const PACKS_IN_MEMORY: u64 = 4;
-/// A request takes about as long as this many bytes.
+/// An additional request costs about as much time as reading this many bytes.
 const REQUEST_BYTES: u64 = 64 << 10;
 
 /// The keys of a point that begin with a prefix.
 pub struct Fetched {
     point_ms: u64,
     routes: BTreeMap<PartitionId, Route>,
-    /// Each has only the records of those keys.
+    /// Each block is reduced to the records whose keys have the prefix.
     blocks: BTreeMap<Fact, Spooled>,
     spool: Spool,
 }
@@ -33,33 +33,54 @@ pub struct Fetched {
 type Request = Vec<Location>;
 
 fn range_of(request: &[Location]) -> Range<u64> {
-    request[0].entry().place.range().start..request[request.len() - 1].entry().place.range().end
+    let first = request[0].entry().place.range();
+    let last = request[request.len() - 1].entry().place.range();
+    first.start..last.end
 }
 
-/// Reads across the smallest gaps, as long as that at most doubles the bytes.
+fn bytes_of(request: &[Location]) -> u64 {
+    let range = range_of(request);
+    range.end - range.start
+}
+
+/// Groups blocks of one pack into requests. A request reads across the smallest gaps, as long as that at most doubles the bytes.
 fn requests_of_pack(mut blocks: Vec<Location>) -> Vec<Request> {
     blocks.sort_by_key(|block| block.entry().place.range().start);
-    let gap = |pair: &[Location]| pair[1].entry().place.range().start.saturating_sub(pair[0].entry().place.range().end);
-    let mut gaps: Vec<(u64, usize)> = blocks.windows(2).map(gap).zip(1..).collect();
+
+    // The size of each gap, and the index of the block after it.
+    let mut gaps: Vec<(u64, usize)> = Vec::new();
+    for index in 1..blocks.len() {
+        let before = blocks[index - 1].entry().place.range();
+        let after = blocks[index].entry().place.range();
+        gaps.push((after.start.saturating_sub(before.end), index));
+    }
     gaps.sort_unstable();
-    let mut spare_bytes = REQUEST_BYTES + blocks.iter().map(|block| u64::from(block.entry().place.bytes)).sum::<u64>();
+
+    let needed_bytes: u64 = blocks.iter().map(|block| u64::from(block.entry().place.bytes)).sum();
+    let mut spare_bytes = REQUEST_BYTES + needed_bytes;
     let mut cuts = Vec::new();
     for (gap_bytes, index) in gaps {
-        match spare_bytes.checked_sub(gap_bytes) {
-            Some(left) => spare_bytes = left,
-            None => cuts.push(index),
+        if gap_bytes <= spare_bytes {
+            spare_bytes -= gap_bytes;
+        } else {
+            cuts.push(index);
         }
     }
     cuts.sort_unstable();
-    let mut requests: Vec<Request> = cuts.into_iter().rev().map(|index| blocks.split_off(index)).collect();
+
+    let mut requests = Vec::new();
+    for index in cuts.into_iter().rev() {
+        requests.push(blocks.split_off(index));
+    }
     requests.push(blocks);
     requests
 }
 
-/// `None` if the block is damaged.
+/// The block's records whose keys have the prefix, or `None` if the block is damaged. `read` is the pack from the offset `start` on.
 fn records_with(prefix: &[u8], block: &Location, read: &[u8], start: u64) -> Option<Vec<u8>> {
     let place = block.entry().place;
-    let bytes = block.pack.seal.open(place, place.within(read, start)?.to_vec()).ok()?;
+    let stored = place.within(read, start)?;
+    let bytes = block.pack.seal.open(place, stored.to_vec()).ok()?;
     let records = block::decode_all::<Record>(&bytes)?;
     if prefix.is_empty() {
         return Some(bytes);
@@ -72,8 +93,9 @@ fn records_with(prefix: &[u8], block: &Location, read: &[u8], start: u64) -> Opt
 }
 
 impl Reader {
-    /// Reads and verifies the keys with a prefix. If it has a hash tag, only that partition is read. `begin` gets the number of bytes
-    /// to read, and returns a function that gets each number of bytes that has come.
+    /// Reads and verifies the keys with a prefix. If the prefix has a hash tag, only its partition is read.
+    ///
+    /// `begin` is called with the number of bytes to read. It returns a meter, which is called with the size of each answer.
     ///
     /// # Errors
     /// [`Error::Incomplete`], [`Error::Spool`], or the target can't be read.
@@ -83,14 +105,14 @@ impl Reader {
         prefix: &[u8],
         begin: impl Fn(u64) -> Meter,
     ) -> Result<Fetched, Error> {
-        let count = self.catalog().origin().ok_or_else(|| self.incomplete(point.moment()))?.partitions;
+        let Some(origin) = self.catalog().origin() else { return Err(self.incomplete(point.moment())) };
         let spool = Spool::new((PACKS_IN_MEMORY * self.target().pack_bytes()) as usize);
         let mut fetched = Fetched { point_ms: point.time_ms, routes: BTreeMap::new(), blocks: BTreeMap::new(), spool };
         // If a block is gone or damaged, the next round looks for another way to the point.
         loop {
             let history = self.history();
-            for partition in count.partitions_of_prefix(prefix) {
-                if fetched.routes.get(&partition).is_none_or(|route| fetched.lacking(route).next().is_some()) {
+            for partition in origin.partitions.partitions_of_prefix(prefix) {
+                if !fetched.has_all_blocks(partition) {
                     let route = history.route(point, partition).ok_or_else(|| self.incomplete(point.moment()))?;
                     fetched.routes.insert(partition, route);
                 }
@@ -99,8 +121,8 @@ impl Reader {
             if requests.is_empty() {
                 return Ok(fetched);
             }
-            let meter =
-                begin(requests.iter().map(|request| range_of(request)).map(|range| range.end - range.start).sum());
+            let total_bytes = requests.iter().map(|request| bytes_of(request)).sum();
+            let meter = begin(total_bytes);
             self.read_into(&mut fetched, requests, prefix, meter).await?;
         }
     }
@@ -129,7 +151,8 @@ impl Reader {
             for block in request {
                 match records_with(prefix, &block, &bytes, start) {
                     Some(records) => {
-                        drop(fetched.blocks.insert(block.entry().fact.clone(), fetched.spool.put(records)?));
+                        let spooled = fetched.spool.put(records)?;
+                        fetched.blocks.insert(block.entry().fact.clone(), spooled);
                     }
                     None => damaged.push(block.id()),
                 }
@@ -138,12 +161,20 @@ impl Reader {
         if !damaged.is_empty() {
             self.note_damage(damaged);
         }
-        if is_out_of_date { self.refresh().await } else { Ok(()) }
+        if is_out_of_date {
+            self.refresh().await?;
+        }
+        Ok(())
     }
 }
 
 impl Fetched {
-    /// An empty block needs no request.
+    fn has_all_blocks(&self, partition: PartitionId) -> bool {
+        let Some(route) = self.routes.get(&partition) else { return false };
+        self.lacking(route).next().is_none()
+    }
+
+    /// The blocks of a route that must still be read. An empty block needs no request.
     fn lacking<'a>(&self, route: &'a Route) -> impl Iterator<Item = &'a Location> {
         route.blocks().filter(|block| block.entry().place.bytes > 0 && !self.blocks.contains_key(&block.entry().fact))
     }
@@ -158,24 +189,28 @@ impl Fetched {
 
     fn records_in(&self, block: &Location) -> Result<Vec<Record>, Error> {
         let Some(spooled) = self.blocks.get(&block.entry().fact) else { return Ok(Vec::new()) };
-        Ok(block::decode_all(&self.spool.get(spooled)?).expect("it was decoded before"))
+        let bytes = self.spool.get(spooled)?;
+        Ok(block::decode_all(&bytes).expect("it was decoded before"))
     }
 
-    /// The keys that a partition had at the point, in no order, block by block. It remembers the keys that have changed since their
-    /// base.
+    /// The keys that a partition had at the point, block by block, in no particular order. The iterator keeps the names of all keys
+    /// that have changed since the base in memory.
     pub fn records(&self, partition: PartitionId) -> impl Iterator<Item = Result<Vec<Record>, Error>> {
-        let route = self.routes.get(&partition);
-        let changes =
-            route.into_iter().flat_map(|route| &route.changes).map(|(versions, block)| (Some(versions), block));
-        let values = route.into_iter().flat_map(|route| &route.values).map(|block| (None, block));
+        // First the changes, each with the versions that count, and then the values of the base.
+        let mut blocks = Vec::new();
+        if let Some(route) = self.routes.get(&partition) {
+            blocks.extend(route.changes.iter().map(|(versions, block)| (Some(versions), block)));
+            blocks.extend(route.values.iter().map(|block| (None, block)));
+        }
         let mut changed: HashSet<Bytes> = HashSet::new();
-        changes.chain(values).map(move |(versions, block)| {
+        blocks.into_iter().map(move |(versions, block)| {
             let mut records = self.records_in(block)?;
             match versions {
-                // The newest change of a key counts, and comes first.
+                // Only the newest change of a key counts. In reverse order, that is the first one.
                 Some(versions) => {
                     records.reverse();
-                    records.retain(|record| versions.contains(&record.version) && changed.insert(record.key.clone()));
+                    records.retain(|record| versions.contains(&record.version));
+                    records.retain(|record| changed.insert(record.key.clone()));
                 }
                 None => records.retain(|record| !changed.contains(&record.key)),
             }

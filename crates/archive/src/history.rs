@@ -13,7 +13,7 @@ use types::PartitionId;
 #[derive(Clone)]
 pub(crate) struct Location {
     pub(crate) pack: Arc<Pack>,
-    /// Among the pack's entries.
+    /// The block's index in `pack.entries`.
     pub(crate) index: usize,
 }
 
@@ -32,7 +32,7 @@ impl Location {
 
 /// The blocks that make up one partition at one point.
 pub(crate) struct Route {
-    /// From the newest back to the base, each with the versions that count in it.
+    /// From the newest block back to the base. Of each block, only the records with a version in the range count.
     pub(crate) changes: Vec<(RangeInclusive<u64>, Location)>,
     pub(crate) values: Vec<Location>,
 }
@@ -43,54 +43,67 @@ impl Route {
     }
 }
 
-/// One partition in one chain.
+/// The blocks of one partition in one chain.
 #[derive(Default)]
-pub(crate) struct Lane {
+pub(crate) struct PartitionHistory {
     /// By `through` and `after`.
     changes: BTreeMap<(u64, u64), Location>,
+    /// By the ID of their base, and their part.
     values: BTreeMap<(u64, u32), Location>,
-    /// Those that have all their parts, each with the position up to which the changes follow without a gap.
+    /// The bases that have all their parts, each with its *reach*: the position up to which changes follow it without a gap.
     bases: BTreeMap<Base, u64>,
 }
 
 #[derive(Default)]
 pub(crate) struct History {
-    lanes: BTreeMap<(Chain, PartitionId), Lane>,
-    /// By their time of day, from the horizon on.
+    partitions: BTreeMap<(Chain, PartitionId), PartitionHistory>,
+    /// The points that have not expired, by their `time_ms`.
     pub(crate) points: BTreeMap<u64, (Moment, Location)>,
 }
 
-impl Lane {
-    fn find_reaches(&mut self) {
-        let mut ranges: Vec<(u64, u64)> = self.changes.keys().map(|(through, after)| (*after, *through)).collect();
-        ranges.sort_unstable();
-        ranges.dedup_by(|(after, through), (_, reached)| {
-            let follows = after <= reached;
-            *reached = if follows { *through.max(reached) } else { *reached };
-            follows
-        });
+impl PartitionHistory {
+    /// Drops the bases that lack a part, and finds the reach of the others.
+    fn complete_bases(&mut self) {
         let values = &self.values;
-        self.bases.retain(|base, reach| {
-            let range = ranges.iter().find(|(after, through)| (after..=through).contains(&&base.after));
+        self.bases.retain(|base, _| (0..base.parts).all(|part| values.contains_key(&(base.id, part))));
+
+        let ranges = self.ranges_without_gaps();
+        for (base, reach) in &mut self.bases {
+            let range = ranges.iter().find(|(after, through)| *after <= base.after && base.after <= *through);
             *reach = range.map_or(base.after, |(_, through)| *through);
-            (0..base.parts).all(|part| values.contains_key(&(base.id, part)))
-        });
+        }
     }
 
-    /// The block that has the change at this position, and the position after which it begins.
+    /// Joins the blocks of changes that touch or overlap. Returns `after` and `through` of each range, in ascending order.
+    fn ranges_without_gaps(&self) -> Vec<(u64, u64)> {
+        let mut blocks: Vec<(u64, u64)> = self.changes.keys().map(|(through, after)| (*after, *through)).collect();
+        blocks.sort_unstable();
+        let mut ranges: Vec<(u64, u64)> = Vec::new();
+        for (after, through) in blocks {
+            match ranges.last_mut() {
+                Some((_, end)) if after <= *end => *end = through.max(*end),
+                _ => ranges.push((after, through)),
+            }
+        }
+        ranges
+    }
+
+    /// The block that has the change at this position, and the position after which that block begins.
     fn changes_at(&self, position: u64) -> Option<(u64, &Location)> {
-        let mut later = self.changes.range((position, 0)..);
-        later.find(|((_, after), _)| *after < position).map(|((_, after), location)| (*after, location))
+        let mut ending_later = self.changes.range((position, 0)..);
+        let ((_, after), location) = ending_later.find(|((_, after), _)| *after < position)?;
+        Some((*after, location))
     }
 
     /// The size of the changes that follow a base.
     pub(crate) fn bytes_after(&self, base: &Base) -> u64 {
-        self.changes.range((base.after.saturating_add(1), 0)..).map(|(_, it)| u64::from(it.entry().place.bytes)).sum()
+        let later = self.changes.range((base.after.saturating_add(1), 0)..);
+        later.map(|(_, block)| u64::from(block.entry().place.bytes)).sum()
     }
 }
 
 impl History {
-    /// It leaves out the `damaged` blocks.
+    /// Leaves out the `damaged` blocks.
     pub(crate) fn of(catalog: &Catalog, damaged: &BTreeSet<BlockId>) -> History {
         let mut history = History::default();
         let horizon = catalog.horizon();
@@ -102,67 +115,89 @@ impl History {
                 }
             }
         }
-        history.lanes.values_mut().for_each(Lane::find_reaches);
+        for partition in history.partitions.values_mut() {
+            partition.complete_bases();
+        }
         history
     }
 
     fn add(&mut self, location: Location, horizon: u64) {
-        let Entry { chain, ref fact, .. } = *location.entry();
-        let Some(partition) = fact.partition() else {
-            let kept = fact.moments().into_iter().filter(|moment| moment.stamp >= horizon);
-            self.points.extend(kept.map(|moment| (moment.time_ms, (moment, location.clone()))));
+        let entry = location.entry();
+        let Some(partition) = entry.fact.partition() else {
+            for moment in entry.fact.moments() {
+                if moment.stamp >= horizon {
+                    self.points.insert(moment.time_ms, (moment, location.clone()));
+                }
+            }
             return;
         };
-        let lane = self.lanes.entry((chain, partition)).or_default();
-        match *fact {
-            Fact::Changes { after, through, .. } => drop(lane.changes.insert((through, after), location)),
-            Fact::Values { base, part, .. } => drop(lane.values.insert((base, part), location)),
-            Fact::Base { base, .. } => drop(lane.bases.insert(base, 0)),
+        let blocks = self.partitions.entry((entry.chain, partition)).or_default();
+        match entry.fact {
+            Fact::Changes { after, through, .. } => {
+                blocks.changes.insert((through, after), location);
+            }
+            Fact::Values { base, part, .. } => {
+                blocks.values.insert((base, part), location);
+            }
+            Fact::Base { base, .. } => {
+                // `complete_bases` sets the reach.
+                blocks.bases.insert(base, 0);
+            }
             Fact::Times { .. } | Fact::Points { .. } => {}
         }
     }
 
-    /// Of all points, in their order.
+    /// The moments of all points, from the oldest to the newest.
     pub(crate) fn moments(&self) -> Vec<Moment> {
         let mut moments: Vec<Moment> = self.points.values().map(|(moment, _)| *moment).collect();
         moments.sort();
         moments
     }
 
-    /// That of the oldest point of each chain, from this stamp on.
+    /// The moment of each chain's oldest point. Points with a stamp before `from` are ignored.
     pub(crate) fn oldest_moments(&self, from: u64) -> BTreeMap<Chain, Moment> {
         let mut oldest = BTreeMap::new();
         for (moment, location) in self.points.values().filter(|(moment, _)| moment.stamp >= from) {
-            let known = oldest.entry(location.entry().chain).or_insert(*moment);
-            *known = *moment.min(known);
+            let oldest_so_far = oldest.entry(location.entry().chain).or_insert(*moment);
+            if *moment < *oldest_so_far {
+                *oldest_so_far = *moment;
+            }
         }
         oldest
     }
 
-    pub(crate) fn lane(&self, chain: Chain, partition: PartitionId) -> Option<&Lane> {
-        self.lanes.get(&(chain, partition))
+    pub(crate) fn partition(&self, chain: Chain, partition: PartitionId) -> Option<&PartitionHistory> {
+        self.partitions.get(&(chain, partition))
     }
 
     /// P41 (continuous backup): the newest base from which the changes lead to the point.
     pub(crate) fn base_for(&self, point: &Point, partition: PartitionId) -> Option<Base> {
         let needed = point.positions.get(partition.0 as usize)?.needed;
-        let serves =
-            |(base, reach): &(&Base, &u64)| base.since < point.stamp && (base.through..=**reach).contains(&needed);
-        self.lane(point.chain, partition)?.bases.iter().rfind(serves).map(|(base, _)| *base)
+        let blocks = self.partition(point.chain, partition)?;
+        for (base, reach) in blocks.bases.iter().rev() {
+            if base.since < point.stamp && (base.through..=*reach).contains(&needed) {
+                return Some(*base);
+            }
+        }
+        None
     }
 
     /// `None` if the archive lacks a block.
     pub(crate) fn route(&self, point: &Point, partition: PartitionId) -> Option<Route> {
         let base = self.base_for(point, partition)?;
-        let lane = self.lane(point.chain, partition)?;
+        let blocks = self.partition(point.chain, partition)?;
         let mut changes = Vec::new();
         let mut position = point.positions[partition.0 as usize].needed;
         while position > base.after {
-            let (after, block) = lane.changes_at(position)?;
+            let (after, block) = blocks.changes_at(position)?;
             changes.push((base.after + 1..=position, block.clone()));
             position = after;
         }
-        let values = (0..base.parts).map(|part| lane.values.get(&(base.id, part)).cloned()).collect::<Option<_>>()?;
+        let mut values = Vec::new();
+        for part in 0..base.parts {
+            let block = blocks.values.get(&(base.id, part))?;
+            values.push(block.clone());
+        }
         Some(Route { changes, values })
     }
 
@@ -172,25 +207,26 @@ impl History {
 
     /// Whether a block of an expired pack may still be needed. `oldest` has the oldest kept point of each chain that has any.
     ///
-    /// It never drops a block because another has the same fact. So two followers can't each delete one of two copies.
+    /// A block stays needed even if another block has the same fact. Otherwise two archivers could each delete one of two copies.
     pub(crate) fn needs(&self, oldest: &BTreeMap<Chain, Point>, chain: Chain, fact: &Fact) -> bool {
         let Some(point) = oldest.get(&chain) else { return false };
+        // The base of the oldest point is needed, and so are all newer ones.
         let is_needed = |partition, base: &Base| self.base_for(point, partition).is_none_or(|first| *base >= first);
         match *fact {
             Fact::Times { .. } | Fact::Points { .. } => fact.moments().iter().any(|moment| moment.stamp >= point.stamp),
             Fact::Base { partition, ref base } => is_needed(partition, base),
             Fact::Changes { partition, through, .. } => {
-                let bases = self.lane(chain, partition).into_iter().flat_map(|lane| lane.bases.keys());
-                bases
-                    .filter(|base| is_needed(partition, base))
-                    .map(|base| base.after)
-                    .min()
-                    .is_none_or(|after| through > after)
+                let needed_bases = self.bases(chain, partition).filter(|base| is_needed(partition, base));
+                let earliest_start = needed_bases.map(|base| base.after).min();
+                earliest_start.is_none_or(|after| through > after)
             }
             Fact::Values { partition, base: id, .. } => {
-                let mut bases = self.lane(chain, partition).into_iter().flat_map(|lane| lane.bases.keys());
-                bases.any(|base| base.id == id && is_needed(partition, base))
+                self.bases(chain, partition).any(|base| base.id == id && is_needed(partition, base))
             }
         }
+    }
+
+    fn bases(&self, chain: Chain, partition: PartitionId) -> impl Iterator<Item = &Base> {
+        self.partition(chain, partition).into_iter().flat_map(|blocks| blocks.bases.keys())
     }
 }

@@ -1,8 +1,8 @@
-//! The continuous backup. A *follower* writes every change of a cluster into an *archive*, in a directory or a bucket. A *reader*
-//! gets the keys back as they were at any *point*.
+//! The continuous backup. An *archiver* (`dhtctl backup --follow`) writes every change of a cluster into an *archive*, in a directory
+//! or a bucket. A *reader* gets the keys back as they were at any *point*.
 //!
 //! ```text
-//! cluster ──► follower ──► recording ──► packs in the target ──► catalog ──► history ──► reader ──► fetch
+//! cluster ──► archiver ──► recording ──► packs in the target ──► catalog ──► history ──► reader ──► fetch
 //!                 └───────── upkeep: merges packs, and deletes what no point needs ◄──┘
 //! ```
 //!
@@ -15,18 +15,18 @@
 //! | points | the positions of all partitions at some instants, with the users and settings |
 //!
 //! A partition at a point is a base, and the changes from there to the point's position. No block refers to a pack, and a fact that is
-//! there twice does no harm. So packs can be merged at any time, and two followers can't damage each other's work. Facts fit together
-//! only within one *chain*. A new one begins whenever the cluster may have used a position twice.
+//! there twice does no harm. So packs can be merged at any time, and two archivers can't damage each other's work. Facts fit together
+//! only within one *chain*. A new chain begins whenever the cluster may have used a position twice.
 //!
 //! P41 (continuous backup) and the rules after it have the promises, and `tests/service-sim` checks them.
 
+mod archiver;
 mod block;
 mod calendar;
 mod catalog;
 mod continuity;
 mod error;
 mod fetch;
-mod follower;
 mod history;
 mod moment;
 mod pack;
@@ -39,10 +39,10 @@ mod spool;
 mod target;
 mod upkeep;
 
+pub use archiver::{Archiver, Setup};
 pub use block::{Expiry, Point, Record};
 pub use error::Error;
 pub use fetch::Fetched;
-pub use follower::{Follower, Setup};
 pub use moment::{Choice, GAP_MS, Moment, choose, time_text};
 pub use pack::Key;
 pub use progress::Progress;

@@ -1,13 +1,13 @@
 //! When a point was made, and which point a time of day means. It has no I/O or clock.
 //!
-//! A calendar can be wrong, and can jump. So it only names points. Their order and their age follow from steady clocks.
+//! A calendar can be wrong, and can jump. So a date only names a point. The order and the age of points come from steady clocks.
 
 use chrono::{DateTime, Local, SecondsFormat};
 use serde::{Deserialize, Serialize};
 
-/// A follower writes a point at least once a minute. If there is none for longer, it didn't run.
+/// An archiver writes a point at least once a minute. A longer gap than this means that no archiver was running.
 pub const GAP_MS: u64 = 120_000;
-/// Calendars that differ by less are both right.
+/// Two calendars that differ by no more than this count as the same.
 const CALENDARS_AGREE_MS: i128 = 3_000;
 
 /// P43 (true times). Of two moments, the greater is the later.
@@ -17,7 +17,7 @@ pub struct Moment {
     pub(crate) stamp: u64,
     /// The cluster's calendar, in milliseconds since 1970. No other point of the archive has the same.
     pub time_ms: u64,
-    /// Grows only while a follower runs, by its steady clock. So two points are at least as far apart as this says.
+    /// How long archivers have run in total, by their steady clocks. Two points are at least as far apart as their uptimes.
     pub(crate) uptime_ms: u64,
 }
 
@@ -27,12 +27,13 @@ impl Moment {
         Moment { stamp: time_ms, time_ms, uptime_ms: time_ms }
     }
 
-    /// It stays the same while a follower runs, and grows while none does. Only a calendar that goes back lowers it.
+    /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls only if the calendar
+    /// is set back.
     fn offset_ms(self) -> i128 {
         i128::from(self.time_ms) - i128::from(self.uptime_ms)
     }
 
-    /// Whether the dates of both can be right.
+    /// Whether both dates can be right: the calendar was not set back between the two moments.
     fn fits_before(self, later: Moment) -> bool {
         self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
     }
@@ -46,29 +47,33 @@ impl Moment {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
     pub time_ms: u64,
-    /// The times of other points that claim to be from then, because a calendar was wrong.
+    /// Other points that are dated near the wanted time, but by a calendar that seems to have been wrong.
     pub rivals_ms: Vec<u64>,
 }
 
-/// The last point up to a time. `moments` are in their order, and not empty.
+/// The last point up to a time. `moments` must be sorted, and not empty.
 ///
 /// # Errors
-/// If no point is that near, or if the archive can't tell which of two has the true date. The error names the points to choose from.
+/// If no point is within [`GAP_MS`] before that time, or if the archive can't tell which of two points has the true date. The error
+/// names the points to choose from.
 pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
     let near = wanted_ms.saturating_sub(GAP_MS)..=wanted_ms;
-    let is_near = |moment: &&Moment| near.contains(&moment.time_ms);
-    let goes_on =
-        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
-    let passes = moments.chunk_by(goes_on).filter(|run| run.iter().any(|moment| is_near(&moment))).count();
-    let Some(latest_ms) = moments.iter().filter(is_near).map(|moment| moment.time_ms).max() else {
+    let is_near = |moment: &Moment| near.contains(&moment.time_ms);
+    let near_moments: Vec<Moment> = moments.iter().copied().filter(is_near).collect();
+    let Some(latest_ms) = near_moments.iter().map(|moment| moment.time_ms).max() else {
         return Err(format!("the backup has no point for {}; {}", time_text(wanted_ms), nearest(moments, wanted_ms)));
     };
+    // A new run of points begins wherever the dates go back. So each run passes the wanted time at most once.
+    let goes_forward =
+        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
+    let runs = moments.chunk_by(goes_forward);
+    let passes = runs.filter(|run| run.iter().any(is_near)).count();
     // P45 (a restore can be finished): the exact time of a point always means that point.
     if passes == 1 || latest_ms == wanted_ms {
         return Ok(Choice { time_ms: latest_ms, rivals_ms: Vec::new() });
     }
-    let claims: Vec<Moment> = moments.iter().filter(is_near).copied().collect();
-    choose_among_calendars(&claims, moments[moments.len() - 1]).map_err(|times| {
+    let newest = moments[moments.len() - 1];
+    choose_among_calendars(&near_moments, newest).map_err(|times| {
         format!(
             "a clock was set back, so the backup has at least two points for {}; in the order in which they were made: {times}; give \
              one of these to --at",
@@ -77,22 +82,34 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
     })
 }
 
-/// The calendar has passed the time of these points more than once. The error lists those that may be right.
-fn choose_among_calendars(claims: &[Moment], newest: Moment) -> Result<Choice, String> {
-    let stretches = claims.chunk_by(|before, after| before.shares_calendar_with(*after));
+/// Chooses among the points near a time that the calendar has passed more than once. The error lists the points that may be right.
+fn choose_among_calendars(near_moments: &[Moment], newest: Moment) -> Result<Choice, String> {
+    // Each setting of the calendar has one candidate: its last point.
+    let stretches = near_moments.chunk_by(|before, after| before.shares_calendar_with(*after));
     let candidates: Vec<Moment> = stretches.filter_map(|stretch| stretch.last().copied()).collect();
-    // The newest point is believed. It proves that some earlier ones were dated ahead.
+
+    // The date of the newest point is trusted. A candidate that doesn't fit before it was dated ahead.
     let mut plausible: Vec<Moment> = candidates.iter().copied().filter(|moment| moment.fits_before(newest)).collect();
     if plausible.is_empty() {
         plausible.clone_from(&candidates);
     }
+
+    // If the dates of two candidates can both be right, the later candidate wins.
     let has_successor = |moment: &Moment| plausible.iter().any(|later| later > moment && moment.fits_before(*later));
     let best: Vec<Moment> = plausible.iter().copied().filter(|moment| !has_successor(moment)).collect();
     let [chosen] = best[..] else {
-        return Err(best.iter().map(|moment| time_text(moment.time_ms)).collect::<Vec<_>>().join(", "));
+        let times: Vec<String> = best.iter().map(|moment| time_text(moment.time_ms)).collect();
+        return Err(times.join(", "));
     };
-    let is_rival = |other: &&Moment| !chosen.min(**other).fits_before(chosen.max(**other));
-    let rivals_ms = candidates.iter().filter(is_rival).map(|rival| rival.time_ms).collect();
+
+    let mut rivals_ms = Vec::new();
+    for candidate in candidates {
+        let earlier = chosen.min(candidate);
+        let later = chosen.max(candidate);
+        if !earlier.fits_before(later) {
+            rivals_ms.push(candidate.time_ms);
+        }
+    }
     Ok(Choice { time_ms: chosen.time_ms, rivals_ms })
 }
 
@@ -107,9 +124,10 @@ fn nearest(moments: &[Moment], wanted_ms: u64) -> String {
     }
 }
 
-/// In local time. `--at` takes it, and chooses the same point.
+/// The time in the local time zone. Given to `--at`, this text chooses the same point.
 pub fn time_text(time_ms: u64) -> String {
-    let time = DateTime::from_timestamp_millis(time_ms.try_into().unwrap_or(i64::MAX)).unwrap_or_default();
+    let time_ms = i64::try_from(time_ms).unwrap_or(i64::MAX);
+    let time = DateTime::from_timestamp_millis(time_ms).unwrap_or_default();
     time.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 

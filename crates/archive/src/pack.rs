@@ -1,7 +1,19 @@
 //! One object of an archive: its blocks, their index, and a trailer of fixed size.
 //!
-//! Each block and the index have a checksum. With a key, each is sealed with AES-256-GCM first. The pack's own key follows from the
-//! archive's and a random salt, and the nonce is the offset. So nothing can be changed or moved, and a block can be read alone.
+//! Each block and the index have a checksum. In an encrypted archive, each is sealed with AES-256-GCM first. The pack's key is derived
+//! from the archive's key and a random salt, and the nonce is the offset. So nothing can be changed or moved unnoticed, and a block can
+//! be read alone.
+//!
+//! The trailer's numbers are little-endian:
+//!
+//! | Bytes | Content |
+//! | --- | --- |
+//! | 0..4 | the length of the index |
+//! | 4..8 | the checksum of the index |
+//! | 8..24 | the salt |
+//! | 24..32 | the mark of the key, or zeros without encryption |
+//! | 32..36 | the format |
+//! | 36..40 | the checksum of the bytes before |
 
 use crate::block::{Block, Chain, Fact};
 use crate::error::{Error, random};
@@ -16,11 +28,14 @@ use types::{ClusterId, PartitionCount};
 pub(crate) const SUFFIX: &str = ".pack";
 /// The object that keeps room free for the [upkeep](crate::upkeep).
 pub(crate) const RESERVE: &str = ".reserve";
-/// The second format has the [moments](crate::Moment) and the witnesses of points, and the last two fields of a [`Label`].
+/// The second format adds the [moments](crate::Moment) and the witnesses of points, and the last two fields of a [`Label`].
 const FORMAT: u32 = 2;
-/// The index's length and checksum, the salt, what tells the key, the format, and the checksum of all that.
 pub(crate) const TRAILER_BYTES: u64 = 40;
+/// The mark of a pack that is not encrypted.
+const NO_KEY_MARK: [u8; 8] = [0; 8];
 const KEY_BYTES_MIN: usize = 32;
+/// The end of the year 9999. RFC 3339 has no later dates.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Encrypts an archive.
 #[derive(Clone)]
@@ -30,25 +45,29 @@ impl Key {
     /// # Errors
     /// If it is so short that it could be guessed.
     pub fn new(secret: &[u8]) -> Result<Key, String> {
-        let advice = "create one with: head -c 32 /dev/urandom | base64";
-        (secret.len() >= KEY_BYTES_MIN)
-            .then(|| Key(secret.into()))
-            .ok_or(format!("a key has at least {KEY_BYTES_MIN} bytes; {advice}"))
+        if secret.len() < KEY_BYTES_MIN {
+            let advice = "create one with: head -c 32 /dev/urandom | base64";
+            return Err(format!("a key has at least {KEY_BYTES_MIN} bytes; {advice}"));
+        }
+        Ok(Key(secret.into()))
     }
 
-    /// The cipher of one pack, and a mark that tells a wrong key from damage.
+    /// The cipher of one pack, and the mark by which a reader tells a wrong key from damage.
     fn derive(&self, salt: &[u8]) -> (LessSafeKey, [u8; 8]) {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         let cipher: UnboundKey = secret.expand(&[b"blocks"], &AES_256_GCM).expect("a key is short").into();
         let marker: hmac::Key = secret.expand(&[b"mark"], hmac::HMAC_SHA256).expect("a key is short").into();
-        (LessSafeKey::new(cipher), std::array::from_fn(|at| hmac::sign(&marker, &[]).as_ref()[at]))
+        let signature = hmac::sign(&marker, &[]);
+        let mut mark = [0; 8];
+        mark.copy_from_slice(&signature.as_ref()[..8]);
+        (LessSafeKey::new(cipher), mark)
     }
 }
 
 /// The same in all packs of an archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// Random. It names the lock of its followers.
+    /// The archive's random ID. The archivers' lock is named after it.
     pub(crate) archive: u64,
     pub(crate) cluster: ClusterId,
     pub(crate) partitions: PartitionCount,
@@ -58,11 +77,11 @@ pub(crate) struct Origin {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Label {
     pub(crate) origin: Origin,
-    /// The [stamp](crate::Moment) at which it was written, or the first and the last of the packs that it replaces.
+    /// The first and the last [stamp](crate::Moment) of the packs that it was merged from. In a new pack, both are its own stamp.
     pub(crate) span: (u64, u64),
     /// Points with an earlier stamp have expired.
     pub(crate) horizon: u64,
-    /// The packs that were written just before, with their stamps. So a missing one can be named.
+    /// The stamps and names of the packs that were written just before. With them, a reader can name a missing pack.
     pub(crate) follows: Vec<(u64, String)>,
     pub(crate) retention: Option<Retention>,
     /// The packs that it was merged from. They can be deleted.
@@ -108,7 +127,7 @@ impl Place {
         self.offset..self.offset.saturating_add(self.bytes.into())
     }
 
-    /// Its bytes, if they are among those that were read from the offset `start` on.
+    /// The bytes of this place, if `read` has them. `read` is the part of the pack that begins at the offset `start`.
     pub(crate) fn within(self, read: &[u8], start: u64) -> Option<&[u8]> {
         let skipped = usize::try_from(self.offset.checked_sub(start)?).ok()?;
         read.get(skipped..)?.get(..self.bytes as usize)
@@ -116,17 +135,19 @@ impl Place {
 }
 
 pub(crate) fn nonce(offset: u64) -> Nonce {
-    Nonce::assume_unique_for_key(std::array::from_fn(|at| offset.to_le_bytes().get(at).copied().unwrap_or(0)))
+    let mut bytes = [0; ring::aead::NONCE_LEN];
+    bytes[..8].copy_from_slice(&offset.to_le_bytes());
+    Nonce::assume_unique_for_key(bytes)
 }
 
 /// The date in a name is only for people.
 pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
-    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(253_402_300_799_999));
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(TIME_MS_MAX));
     let time = humantime::format_rfc3339_millis(time).to_string().replace([':', '-'], "");
     format!("{time}-{:08x}{SUFFIX}", random as u32)
 }
 
-/// A pack that replaces others begins with the name of the last.
+/// The name of a merged pack. It begins with the name of the last pack that it replaces.
 pub(crate) fn name_after(last: &str, random: u64) -> String {
     let stem = last.trim_end_matches(SUFFIX).split('+').next().unwrap_or_default();
     format!("{stem}+{:08x}{SUFFIX}", random as u32)
@@ -137,24 +158,42 @@ pub(crate) fn is_merged(name: &str) -> bool {
 }
 
 pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>) -> Vec<u8> {
-    // So one request reads all that the pack has of a partition.
+    // With the blocks of a partition side by side, one request can read them all.
     blocks.sort_by_key(|block| (block.chain, block.fact.partition()));
     let salt: [u8; 16] = random();
-    let (cipher, mark) = key.map(|key| key.derive(&salt)).unzip();
-    let mut pack = Vec::with_capacity(blocks.iter().map(|block| block.bytes.len() + 80).sum());
+    let (cipher, mark) = match key {
+        Some(key) => {
+            let (cipher, mark) = key.derive(&salt);
+            (Some(cipher), mark)
+        }
+        None => (None, NO_KEY_MARK),
+    };
+    let expected_bytes = blocks.iter().map(|block| block.bytes.len() + 80).sum();
+    let mut pack = Vec::with_capacity(expected_bytes);
     let mut append = |mut bytes: Vec<u8>| {
         let offset = pack.len() as u64;
-        if let Some(cipher) = cipher.as_ref().filter(|_| !bytes.is_empty()) {
+        if let Some(cipher) = &cipher
+            && !bytes.is_empty()
+        {
             cipher.seal_in_place_append_tag(nonce(offset), Aad::empty(), &mut bytes).expect("a block is short enough");
         }
         pack.extend_from_slice(&bytes);
         Place { offset, bytes: bytes.len() as u32, checksum: crc32c::crc32c(&bytes) }
     };
-    let entries: Vec<Entry> =
-        blocks.into_iter().map(|Block { chain, fact, bytes }| Entry { chain, fact, place: append(bytes) }).collect();
-    let index = append(postcard::to_stdvec(&(label, entries)).expect("a vector grows"));
-    let (length, checksum, format) = (index.bytes.to_le_bytes(), index.checksum.to_le_bytes(), FORMAT.to_le_bytes());
-    let trailer = [&length[..], &checksum, &salt, &mark.unwrap_or_default(), &format].concat();
+    let mut entries = Vec::with_capacity(blocks.len());
+    for Block { chain, fact, bytes } in blocks {
+        let place = append(bytes);
+        entries.push(Entry { chain, fact, place });
+    }
+    let index = postcard::to_stdvec(&(label, entries)).expect("a vector grows");
+    let index_place = append(index);
+
+    let mut trailer: Vec<u8> = Vec::new();
+    trailer.extend(index_place.bytes.to_le_bytes());
+    trailer.extend(index_place.checksum.to_le_bytes());
+    trailer.extend(salt);
+    trailer.extend(mark);
+    trailer.extend(FORMAT.to_le_bytes());
     pack.extend_from_slice(&trailer);
     pack.extend(crc32c::crc32c(&trailer).to_le_bytes());
     pack
@@ -178,23 +217,35 @@ impl Seal {
         let damaged = || Error::Damaged(name.to_owned());
         let trailer: &[u8; TRAILER_BYTES as usize] = trailer.try_into().map_err(|_| damaged())?;
         let number = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| trailer[at + byte]));
-        if crc32c::crc32c(&trailer[..36]) != number(36) || number(32) == 0 {
+        let index_bytes = number(0);
+        let index_checksum = number(4);
+        let salt = &trailer[8..24];
+        let stored_mark = &trailer[24..32];
+        let format = number(32);
+        let checksum = number(36);
+
+        if crc32c::crc32c(&trailer[..36]) != checksum || format == 0 {
             return Err(damaged());
-        } else if number(32) > FORMAT {
+        }
+        if format > FORMAT {
             return Err(Error::NewerFormat);
         }
-        let cipher = match (key.map(|key| key.derive(&trailer[8..24])), &trailer[24..32]) {
-            (None, [0, 0, 0, 0, 0, 0, 0, 0]) => None,
-            (None, _) => return Err(Error::KeyNeeded),
-            (Some(_), [0, 0, 0, 0, 0, 0, 0, 0]) => return Err(Error::NotEncrypted),
-            (Some((cipher, mark)), stored) if mark == stored => Some(cipher),
-            (Some(_), _) => return Err(Error::WrongKey),
+        let is_encrypted = stored_mark != NO_KEY_MARK;
+        let cipher = match key {
+            None if is_encrypted => return Err(Error::KeyNeeded),
+            None => None,
+            Some(_) if !is_encrypted => return Err(Error::NotEncrypted),
+            Some(key) => {
+                let (cipher, mark) = key.derive(salt);
+                if mark != stored_mark {
+                    return Err(Error::WrongKey);
+                }
+                Some(cipher)
+            }
         };
-        let offset = bytes.checked_sub(TRAILER_BYTES + u64::from(number(0))).ok_or_else(damaged)?;
-        Ok((
-            Seal { name: name.to_owned(), cipher, format: number(32) },
-            Place { offset, bytes: number(0), checksum: number(4) },
-        ))
+        let offset = bytes.checked_sub(TRAILER_BYTES + u64::from(index_bytes)).ok_or_else(damaged)?;
+        let seal = Seal { name: name.to_owned(), cipher, format };
+        Ok((seal, Place { offset, bytes: index_bytes, checksum: index_checksum }))
     }
 
     pub(crate) fn damaged(&self) -> Error {
@@ -205,9 +256,11 @@ impl Seal {
         if bytes.len() != place.bytes as usize || crc32c::crc32c(&bytes) != place.checksum {
             return Err(self.damaged());
         }
-        if let Some(cipher) = self.cipher.as_ref().filter(|_| !bytes.is_empty()) {
-            let length =
-                cipher.open_in_place(nonce(place.offset), Aad::empty(), &mut bytes).map_err(|_| self.damaged())?.len();
+        if let Some(cipher) = &self.cipher
+            && !bytes.is_empty()
+        {
+            let opened = cipher.open_in_place(nonce(place.offset), Aad::empty(), &mut bytes);
+            let length = opened.map_err(|_| self.damaged())?.len();
             bytes.truncate(length);
         }
         Ok(bytes)
@@ -225,16 +278,7 @@ pub(crate) struct Pack {
 impl Pack {
     pub(crate) fn of_index(seal: Seal, place: Place, index: Vec<u8>) -> Result<Pack, Error> {
         let index = seal.open(place, index)?;
-        let decoded = if seal.format == FORMAT {
-            postcard::from_bytes::<(Label, Vec<Entry>)>(&index)
-        } else {
-            postcard::from_bytes::<(FirstLabel, Vec<Entry>)>(&index).map(
-                |((origin, span, horizon, follows), entries)| {
-                    (Label { origin, span, horizon, follows, retention: None, replaces: Vec::new() }, entries)
-                },
-            )
-        };
-        let (label, entries) = decoded.map_err(|_| seal.damaged())?;
+        let (label, entries) = decode_index(seal.format, &index).map_err(|_| seal.damaged())?;
         if entries.iter().any(|entry| entry.place.range().end > place.offset) {
             return Err(seal.damaged());
         }
@@ -245,11 +289,22 @@ impl Pack {
         &self.seal.name
     }
 
-    /// All blocks, from all bytes of the pack.
+    /// Opens each block. `bytes` is the whole pack.
     pub(crate) fn blocks(&self, bytes: &[u8]) -> impl Iterator<Item = Result<Block, Error>> {
         self.entries.iter().map(move |Entry { chain, fact, place }| {
             let stored = place.within(bytes, 0).unwrap_or_default();
-            Ok(Block { chain: *chain, fact: fact.clone(), bytes: self.seal.open(*place, stored.to_vec())? })
+            let opened = self.seal.open(*place, stored.to_vec())?;
+            Ok(Block { chain: *chain, fact: fact.clone(), bytes: opened })
         })
     }
+}
+
+fn decode_index(format: u32, index: &[u8]) -> postcard::Result<(Label, Vec<Entry>)> {
+    if format == FORMAT {
+        return postcard::from_bytes(index);
+    }
+    let (first_label, entries): (FirstLabel, Vec<Entry>) = postcard::from_bytes(index)?;
+    let (origin, span, horizon, follows) = first_label;
+    let label = Label { origin, span, horizon, follows, retention: None, replaces: Vec::new() };
+    Ok((label, entries))
 }

@@ -1,4 +1,4 @@
-//! How far a follower is, and what holds it up.
+//! How far an archiver is, and what holds it up.
 
 use crate::error::Error;
 use std::collections::BTreeMap;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::health::{Severity, Task};
 
-/// Shorter troubles are normal.
+/// A trouble counts as a failure once it has lasted this long. Shorter ones are normal.
 const LASTING: Duration = Duration::from_secs(30);
 
-/// What a follower does side by side. If several fail, the first one is most likely the cause.
+/// What an archiver does concurrently. If several activities fail, the first in this order is most likely the cause.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Activity {
     Beginning,
@@ -20,18 +20,18 @@ pub(crate) enum Activity {
 
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
-    /// The archive has everything that was acknowledged before.
+    /// The archive has every write that was acknowledged before this instant.
     pub current_at: Option<Instant>,
-    /// The time of the newest point that this process has written, and when that was.
+    /// The newest point that this process has written: its `time_ms`, and the instant that it shows.
     pub point: Option<(u64, Instant)>,
-    /// The latest error of each activity that fails, and since when it does.
+    /// For each failing activity: its latest error, and when it began to fail.
     troubles: BTreeMap<Activity, (String, Instant)>,
     /// Objects that are missing or damaged.
     pub(crate) findings: Option<String>,
 }
 
 impl Progress {
-    /// Why it has not come further.
+    /// The error that holds the archiver up.
     pub fn trouble(&self) -> Option<&str> {
         self.troubles.values().next().map(|(what, _)| what.as_str())
     }
@@ -41,20 +41,24 @@ impl Progress {
     }
 
     pub(crate) fn note_failure(&mut self, activity: Activity, error: &Error) {
-        let since = self.troubles.get(&activity).map(|(_, since)| *since);
-        if since.is_none() {
-            tracing::warn!(%error, "the backup is held up");
-        }
-        self.troubles.insert(activity, (error.to_string(), since.unwrap_or_else(Instant::now)));
+        let since = match self.troubles.get(&activity) {
+            Some((_, since)) => *since,
+            None => {
+                tracing::warn!(%error, "the backup is held up");
+                Instant::now()
+            }
+        };
+        self.troubles.insert(activity, (error.to_string(), since));
     }
 
     pub(crate) fn note_success(&mut self, activity: Activity) {
-        if self.troubles.remove(&activity).is_some() && self.troubles.is_empty() {
+        let was_failing = self.troubles.remove(&activity).is_some();
+        if was_failing && self.troubles.is_empty() {
             tracing::info!("the backup goes on");
         }
     }
 
-    /// Another follower may do the work from now on. The cluster remembers how far this one has got.
+    /// Another archiver may do the work from now on. The cluster remembers how far this one has got.
     pub(crate) fn end_session(&mut self) {
         self.current_at = None;
         self.findings = None;

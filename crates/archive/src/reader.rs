@@ -1,4 +1,4 @@
-//! Knows what an archive has, and reads its points, also while a follower merges its packs.
+//! Knows what an archive has, and reads its points, also while an archiver merges its packs.
 
 use crate::block::{self, Block, Fact, Point, Record};
 use crate::catalog::{self, Catalog, OwnChanges};
@@ -12,17 +12,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use store::Backoff;
 use tokio::time::{Instant, sleep};
 use types::ClusterId;
 
 const CHECKS_AT_ONCE: usize = 4;
-/// More objects are only counted.
+/// A message names at most this many objects, and counts the rest.
 const NAMES_MAX: usize = 5;
 /// For how long a listing may name packs that are gone.
 const LISTING_LAG_MAX: Duration = Duration::from_secs(90);
-/// The pause before the next listing doubles from the first value to the second.
-const LISTING_PAUSE_MIN: Duration = Duration::from_millis(20);
-const LISTING_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// The pauses before the next listing.
+const LISTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(3));
 
 pub struct Reader {
     target: Target,
@@ -49,16 +49,20 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// `None` if there are none.
+    /// `None` if no object is damaged or missing.
     pub fn text(&self) -> Option<String> {
+        if self.damaged.is_empty() && self.missing.is_empty() {
+            return None;
+        }
         let damaged = self.damaged.iter().cloned().map(Error::Damaged);
         let missing = self.missing.iter().cloned().map(Error::Missing);
         let mut texts: Vec<String> = damaged.chain(missing).map(|finding| finding.to_string()).collect();
         if texts.len() > NAMES_MAX {
-            let rest = texts.drain(NAMES_MAX..).count();
+            let rest = texts.len() - NAMES_MAX;
+            texts.truncate(NAMES_MAX);
             texts.push(format!("so are {rest} more"));
         }
-        Some(texts.join(", and ")).filter(|text| !text.is_empty())
+        Some(texts.join(", and "))
     }
 }
 
@@ -75,11 +79,13 @@ impl Reader {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Lists the target again, and reads the indexes of new packs.
+    ///
     /// P46 (trouble is seen): it waits for a listing that can be trusted, so that no merged pack counts as missing.
     pub(crate) async fn refresh(&self) -> Result<(), Error> {
         let _alone = self.refreshing.lock().await;
         let started = Instant::now();
-        let mut pause = LISTING_PAUSE_MIN;
+        let mut backoff = LISTING_BACKOFF;
         let mut catalog = Catalog::clone(&self.catalog());
         let absent = self.known().absent.clone();
         catalog.packs.retain(|name, _| !absent.contains(name));
@@ -90,6 +96,7 @@ impl Reader {
             let is_late = not_found.iter().any(|name| listed.contains_key(name));
             if !is_late && !catalog::shows_merge(&listed, &self.target.list().await?) {
                 let known = &mut *self.known();
+                // Forget what this listing has settled. Entries that were added during the refresh stay for the next one.
                 known.own.written.retain(|name, _| !listed.contains_key(name) && !not_found.contains(name));
                 known.own.deleted.retain(|name| listed.contains_key(name) || !own.deleted.contains(name));
                 known.absent.retain(|name| !absent.contains(name));
@@ -100,12 +107,11 @@ impl Reader {
             if started.elapsed() > LISTING_LAG_MAX {
                 return Err(Error::Target("the list of its objects stays out of date".to_owned()));
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(LISTING_PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 
-    /// Of its target.
+    /// The name of the target.
     pub fn name(&self) -> &str {
         self.target.name()
     }
@@ -133,12 +139,12 @@ impl Reader {
         (catalog.packs.len(), catalog.bytes())
     }
 
-    /// Of all points, in the order in which they were made. Some may lack a block.
+    /// The moments of all points, in the order in which they were made. Some of these points may lack a block.
     pub fn moments(&self) -> Vec<Moment> {
         self.history().moments()
     }
 
-    /// What is known so far. Packs from before the oldest point are deleted in the normal course.
+    /// The damage and losses that this reader has seen so far. Expired packs don't count as missing, because the upkeep deletes them.
     pub fn findings(&self) -> Findings {
         let Known { catalog, damaged, .. } = &*self.known();
         let with_damage = damaged.iter().map(|(name, _)| name).filter(|name| catalog.packs.contains_key(*name));
@@ -178,17 +184,17 @@ impl Reader {
         }
     }
 
-    /// For a follower. The next refresh finds the pack even if the listing is late.
+    /// Writes a pack, and remembers it. So the next refresh finds the pack even if the listing is late.
     pub(crate) async fn write(&self, name: &str, pack: &Bytes) -> Result<(), Error> {
-        let note = || self.known().own.written.insert(name.to_owned(), pack.len() as u64);
-        note();
+        let remember = || self.known().own.written.insert(name.to_owned(), pack.len() as u64);
+        remember();
         let outcome = self.target.write(name, pack).await;
-        // A refresh may have looked for it too early.
-        note();
+        // A refresh during the write may have looked for the pack too early, and forgotten it.
+        remember();
         outcome
     }
 
-    /// For a follower.
+    /// Deletes a pack, and remembers that. So the next refresh leaves the pack out even if the listing is late.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
         self.known().absent.insert(name.to_owned());
         self.target.delete(name).await?;
@@ -208,37 +214,42 @@ impl Reader {
         for pack in catalog.in_order().into_iter().filter(|pack| !is_being_deleted(pack)) {
             match self.target.read(pack.name(), 0..1).await {
                 Err(Error::Missing(_)) if is_being_deleted(&pack) => {}
-                Err(Error::Missing(name)) => return self.known().absent.insert(name),
+                Err(Error::Missing(name)) => {
+                    let is_newly_absent = self.known().absent.insert(name);
+                    return is_newly_absent;
+                }
                 Ok(_) => return false,
                 // A target that can be neither read nor listed may still take writes.
                 Err(_) => {
-                    let is_unlisted = self.target.list().await.is_ok_and(|listed| !listed.contains_key(pack.name()));
-                    return is_unlisted && !is_being_deleted(&pack);
+                    let Ok(listed) = self.target.list().await else { return false };
+                    return !listed.contains_key(pack.name()) && !is_being_deleted(&pack);
                 }
             }
         }
-        // None is left. After a merge, the catalog may lack the new one.
+        // No pack of the catalog is left. That is no loss if this process has merged them: the catalog may lack the merged pack.
         let known = self.known();
         !catalog.packs.keys().any(|name| known.own.deleted.contains(name))
     }
 
-    /// The points of the block that has this one. If that block is gone or damaged, another may have the same point.
+    /// All points of the block that has the point of `moment`. If that block is gone or damaged, it looks for a copy in another block.
     async fn points_with(&self, moment: Moment) -> Result<Vec<Point>, Error> {
         loop {
             let Some(location) = self.history().points.get(&moment.time_ms).map(|(_, location)| location.clone())
             else {
                 return Err(self.incomplete(moment));
             };
-            let Location { pack, .. } = &location;
+            let pack = &location.pack;
             let entry = location.entry();
             let Some(bytes) = self.read(pack, entry.place.range()).await? else {
                 self.refresh().await?;
                 continue;
             };
-            match pack.seal.open(entry.place, bytes).ok().and_then(|bytes| block::decode_points(&entry.fact, &bytes)) {
-                Some(points) => return Ok(points),
-                None => self.note_damage([location.id()]),
+            if let Ok(opened) = pack.seal.open(entry.place, bytes)
+                && let Some(points) = block::decode_points(&entry.fact, &opened)
+            {
+                return Ok(points);
             }
+            self.note_damage([location.id()]);
         }
     }
 
@@ -247,21 +258,23 @@ impl Reader {
     pub async fn point(&self, time_ms: u64) -> Result<Point, Error> {
         let unknown = || Error::Incomplete("the archive doesn't have it".to_owned());
         let moment = self.history().points.get(&time_ms).map(|(moment, _)| *moment).ok_or_else(unknown)?;
-        self.points_with(moment).await?.into_iter().find(|point| point.time_ms == time_ms).ok_or_else(unknown)
+        let points = self.points_with(moment).await?;
+        points.into_iter().find(|point| point.time_ms == time_ms).ok_or_else(unknown)
     }
 
     /// The newest point whose own block can be read.
     pub(crate) async fn last_point(&self) -> Result<Option<Point>, Error> {
         for moment in self.moments().into_iter().rev() {
             match self.point(moment.time_ms).await {
+                Ok(point) => return Ok(Some(point)),
                 Err(Error::Incomplete(_)) => {}
-                point => return point.map(Some),
+                Err(error) => return Err(error),
             }
         }
         Ok(None)
     }
 
-    /// Each point in its order, and whether the archive has all blocks for it. Only [`Reader::check`] reads those.
+    /// Each point in order, and whether the indexes list all blocks that it needs. Only [`Reader::check`] verifies those blocks.
     ///
     /// # Errors
     /// If the target can't be read.
@@ -279,7 +292,7 @@ impl Reader {
             let history = self.history();
             is_whole.extend(points.iter().map(|point| (point.time_ms, history.can_restore(point))));
         }
-        // Some may have expired meanwhile.
+        // Some points may have expired meanwhile.
         let horizon = self.catalog().horizon();
         let kept = moments.into_iter().filter(|moment| moment.stamp >= horizon);
         Ok(kept.map(|moment| (moment, is_whole.get(&moment.time_ms) == Some(&true))).collect())
@@ -292,13 +305,19 @@ impl Reader {
             Fact::Times { .. } | Fact::Points { .. } => block::decode_points(&block.fact, &block.bytes).is_some(),
             _ => block::decode_all::<Record>(&block.bytes).is_some(),
         };
-        let blocks: Vec<Option<Block>> = pack.blocks(&bytes).map(|block| block.ok().filter(is_readable)).collect();
-        let damaged = (0..blocks.len()).filter(|index| blocks[*index].is_none());
-        let damaged: Vec<BlockId> = damaged.map(|index| Location { pack: pack.clone(), index }.id()).collect();
+        let mut blocks = Vec::new();
+        let mut damaged = Vec::new();
+        for (index, block) in pack.blocks(&bytes).enumerate() {
+            match block {
+                Ok(block) if is_readable(&block) => blocks.push(block),
+                _ => damaged.push(Location { pack: pack.clone(), index }.id()),
+            }
+        }
         if !damaged.is_empty() {
             self.note_damage(damaged);
+            return Ok(None);
         }
-        Ok(blocks.into_iter().collect())
+        Ok(Some(blocks))
     }
 
     /// Reads every byte of the archive.
@@ -306,12 +325,14 @@ impl Reader {
     /// # Errors
     /// If the target can't be read.
     pub async fn check(&self) -> Result<Findings, Error> {
-        let mut checked = BTreeSet::new();
+        let mut checked: BTreeSet<String> = BTreeSet::new();
         // A pack that is merged meanwhile is checked under its new name. Later packs are left out.
-        let last = self.catalog().packs.values().map(|pack| pack.label.span.1).max();
+        let last_stamp = self.catalog().packs.values().map(|pack| pack.label.span.1).max();
         loop {
             let mut packs = self.catalog().in_order();
-            packs.retain(|pack| Some(pack.label.span.0) <= last && checked.insert(pack.name().to_owned()));
+            packs.retain(|pack| last_stamp.is_some_and(|last| pack.label.span.0 <= last));
+            packs.retain(|pack| !checked.contains(pack.name()));
+            checked.extend(packs.iter().map(|pack| pack.name().to_owned()));
             if packs.is_empty() {
                 return Ok(self.findings());
             }

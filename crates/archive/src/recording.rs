@@ -5,21 +5,22 @@ use crate::history::History;
 use client::Cursor;
 use types::{PartitionId, Seq};
 
-/// What a block or a position takes besides its records.
+/// The room that a block takes besides its records.
 const BLOCK_OVERHEAD_BYTES: usize = 128;
 const POSITION_BYTES: usize = size_of::<Position>();
 
 /// What is known of one partition, since the last gap in its changes.
 #[derive(Clone, Debug, Default)]
 struct Track {
-    /// All changes up to here were taken. `None` before the watch has begun.
-    heard: Option<u64>,
-    /// The changes are complete from here on.
+    /// All changes up to this position were received. `None` before the watch has begun.
+    received: Option<u64>,
+    /// The changes have no gap from this position on.
     began: u64,
-    /// The blocks so far end here.
+    /// The position at which the last block of changes ends.
     written: u64,
+    /// The records of the changes after `written`.
     unwritten: Vec<u8>,
-    /// Points from this position on can be restored.
+    /// Points from this position on can be restored. `None` until the partition has a base.
     usable_from: Option<u64>,
     newest_base: Option<Base>,
     bytes_since_base: u64,
@@ -28,14 +29,15 @@ struct Track {
 pub(crate) struct Recording {
     chain: Chain,
     block_bytes: usize,
+    /// By partition.
     tracks: Vec<Track>,
-    /// They wait for a pack.
+    /// The blocks and points that wait for the next pack.
     blocks: Vec<Block>,
     points: Vec<Point>,
     waiting_bytes: usize,
     /// The stamp of the last point. The next one is later.
     pub(crate) last_stamp: u64,
-    /// The last point may lack a change.
+    /// Whether a new point may differ from the last one.
     pub(crate) has_news: bool,
 }
 
@@ -43,6 +45,7 @@ pub(crate) struct Recording {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reach {
     Reached,
+    /// Some changes up to the instant have not been received yet.
     Behind,
     /// A partition has a gap, or no base.
     Impossible,
@@ -66,84 +69,129 @@ impl Recording {
     /// Continues after a point, in the partitions that the archive has all blocks for.
     pub(crate) fn after(point: &Point, history: &History, block_bytes: usize) -> Recording {
         let mut recording = Recording::new(point.chain, point.partitions(), point.stamp, block_bytes);
-        for (id, (track, position)) in (0..).map(PartitionId).zip(recording.tracks.iter_mut().zip(&point.positions)) {
-            let Some((base, lane)) = history.base_for(point, id).zip(history.lane(point.chain, id)) else { continue };
-            (track.heard, track.began, track.written) = (Some(position.reached), base.after, position.needed);
-            (track.usable_from, track.newest_base) = (Some(base.through), Some(base));
-            track.bytes_since_base = lane.bytes_after(&base);
+        for (index, position) in point.positions.iter().enumerate() {
+            let partition = PartitionId(index as u32);
+            let Some(base) = history.base_for(point, partition) else { continue };
+            let Some(blocks) = history.partition(point.chain, partition) else { continue };
+            recording.tracks[index] = Track {
+                received: Some(position.reached),
+                began: base.after,
+                written: position.needed,
+                unwritten: Vec::new(),
+                usable_from: Some(base.through),
+                newest_base: Some(base),
+                bytes_since_base: blocks.bytes_after(&base),
+            };
         }
         recording
     }
 
     /// Where the watch continues.
     pub(crate) fn cursor(&self) -> Cursor {
-        let heard = (0..).map(PartitionId).zip(&self.tracks).filter_map(|(id, track)| Some((id, Seq(track.heard?))));
-        Cursor { positions: heard.collect() }
+        let mut cursor = Cursor::default();
+        for (index, track) in self.tracks.iter().enumerate() {
+            if let Some(received) = track.received {
+                cursor.positions.insert(PartitionId(index as u32), Seq(received));
+            }
+        }
+        cursor
     }
 
     pub(crate) fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes as u64
     }
 
-    /// Changes of the partition are lost.
+    /// The nodes have forgotten some changes of the partition. It needs a new base before the next point.
     pub(crate) fn note_gap(&mut self, partition: PartitionId) {
-        self.cut(partition, false);
-        (self.tracks[partition.0 as usize], self.has_news) = (Track::default(), true);
+        self.cut_unless_empty(partition);
+        self.tracks[partition.0 as usize] = Track::default();
+        self.has_news = true;
     }
 
     /// The first call after a gap has no records, and tells where the changes begin.
     pub(crate) fn add_changes(&mut self, partition: PartitionId, records: impl Iterator<Item = Record>, through: u64) {
         let track = &mut self.tracks[partition.0 as usize];
-        if track.heard.replace(through).is_none() {
-            (track.began, track.written) = (through, through);
+        if track.received.is_none() {
+            track.began = through;
+            track.written = through;
         }
-        let before = track.unwritten.len();
+        track.received = Some(through);
+        let bytes_before = track.unwritten.len();
         for record in records {
             block::append(&record, &mut track.unwritten);
         }
-        let bytes = track.unwritten.len() - before;
-        (track.bytes_since_base, self.waiting_bytes) =
-            (track.bytes_since_base + bytes as u64, self.waiting_bytes + bytes);
-        self.has_news |= bytes > 0;
+        let added_bytes = track.unwritten.len() - bytes_before;
+        track.bytes_since_base += added_bytes as u64;
+        self.waiting_bytes += added_bytes;
+        self.has_news |= added_bytes > 0;
         if track.unwritten.len() >= self.block_bytes {
-            self.cut(partition, false);
+            self.cut_unless_empty(partition);
         }
     }
 
-    fn cut(&mut self, partition: PartitionId, even_if_empty: bool) {
+    fn cut_unless_empty(&mut self, partition: PartitionId) {
+        if !self.tracks[partition.0 as usize].unwritten.is_empty() {
+            self.cut(partition);
+        }
+    }
+
+    /// Makes a block of the partition's changes since its last block.
+    fn cut(&mut self, partition: PartitionId) {
         let track = &mut self.tracks[partition.0 as usize];
-        let Some(through) = track.heard.filter(|_| even_if_empty || !track.unwritten.is_empty()) else { return };
-        let fact = Fact::Changes { partition, after: std::mem::replace(&mut track.written, through), through };
-        self.blocks.push(Block { chain: self.chain, fact, bytes: std::mem::take(&mut track.unwritten) });
+        let Some(through) = track.received else { return };
+        let fact = Fact::Changes { partition, after: track.written, through };
+        let bytes = std::mem::take(&mut track.unwritten);
+        track.written = through;
+        self.blocks.push(Block { chain: self.chain, fact, bytes });
         self.waiting_bytes += BLOCK_OVERHEAD_BYTES;
     }
 
-    /// A new base keeps a restore short, and lets old changes go. A base is old after `stale_age_ms`.
+    /// The partitions that need a new base. A new base keeps a restore short, and lets the upkeep delete old changes.
     pub(crate) fn lacking_bases(&self, stale_age_ms: u64) -> Vec<PartitionId> {
-        let is_worn = |track: &Track, base: &Base| match base.since + stale_age_ms < self.last_stamp {
-            true => track.bytes_since_base > 0,
-            false => track.bytes_since_base > base.bytes.max(self.block_bytes as u64),
-        };
-        let lacks = |track: &Track| track.heard.is_some() && track.newest_base.is_none_or(|base| is_worn(track, &base));
-        (0..).map(PartitionId).zip(&self.tracks).filter(|(_, track)| lacks(track)).map(|(id, _)| id).collect()
+        let mut lacking = Vec::new();
+        for (index, track) in self.tracks.iter().enumerate() {
+            if self.needs_base(track, stale_age_ms) {
+                lacking.push(PartitionId(index as u32));
+            }
+        }
+        lacking
     }
 
+    /// A stale base is replaced after any change. A younger one is replaced when the changes since it are larger than it is.
+    fn needs_base(&self, track: &Track, stale_age_ms: u64) -> bool {
+        if track.received.is_none() {
+            return false;
+        }
+        let Some(base) = track.newest_base else { return true };
+        let is_stale = base.since + stale_age_ms < self.last_stamp;
+        let change_bytes_max = if is_stale { 0 } else { base.bytes.max(self.block_bytes as u64) };
+        track.bytes_since_base > change_bytes_max
+    }
+
+    /// Adds the next part of a base that is being read.
     pub(crate) fn add_values(&mut self, partition: PartitionId, base: &mut Base, bytes: Vec<u8>) {
         let fact = Fact::Values { partition, base: base.id, part: base.parts };
-        (base.parts, base.bytes) = (base.parts + 1, base.bytes + bytes.len() as u64);
+        base.parts += 1;
+        base.bytes += bytes.len() as u64;
         self.waiting_bytes += bytes.len() + BLOCK_OVERHEAD_BYTES;
         self.blocks.push(Block { chain: self.chain, fact, bytes });
     }
 
-    /// It is of no use if the changes have had a gap since it began.
-    pub(crate) fn add_base(&mut self, partition: PartitionId, base: Base) {
-        let (track, base) = (&mut self.tracks[partition.0 as usize], Base { since: self.last_stamp, ..base });
-        if track.heard.is_some() && track.began <= base.after {
-            track.usable_from.get_or_insert(base.through);
-            (track.newest_base, track.bytes_since_base, self.has_news) = (Some(base), 0, true);
-            self.blocks.push(Block { chain: self.chain, fact: Fact::Base { partition, base }, bytes: Vec::new() });
-            self.waiting_bytes += BLOCK_OVERHEAD_BYTES;
+    /// Completes a base. It is dropped if the partition's changes have had a gap since the base began.
+    pub(crate) fn add_base(&mut self, partition: PartitionId, mut base: Base) {
+        let track = &mut self.tracks[partition.0 as usize];
+        if track.received.is_none() || track.began > base.after {
+            return;
         }
+        base.since = self.last_stamp;
+        if track.usable_from.is_none() {
+            track.usable_from = Some(base.through);
+        }
+        track.newest_base = Some(base);
+        track.bytes_since_base = 0;
+        self.has_news = true;
+        self.blocks.push(Block { chain: self.chain, fact: Fact::Base { partition, base }, bytes: Vec::new() });
+        self.waiting_bytes += BLOCK_OVERHEAD_BYTES;
     }
 
     pub(crate) fn has_all_bases(&self) -> bool {
@@ -152,27 +200,36 @@ impl Recording {
 
     /// `positions` are by partition.
     pub(crate) fn reach(&self, positions: &[u64]) -> Reach {
-        let each = || self.tracks.iter().zip(positions);
-        if positions.len() != self.tracks.len()
-            || each().any(|(track, at)| track.usable_from.is_none_or(|from| from > *at))
-        {
-            Reach::Impossible
-        } else if each().any(|(track, at)| track.heard < Some(*at)) {
-            Reach::Behind
-        } else {
-            Reach::Reached
+        if positions.len() != self.tracks.len() {
+            return Reach::Impossible;
         }
+        let mut reach = Reach::Reached;
+        for (track, &position) in self.tracks.iter().zip(positions) {
+            if track.usable_from.is_none_or(|from| from > position) {
+                return Reach::Impossible;
+            }
+            if track.received.is_none_or(|received| received < position) {
+                reach = Reach::Behind;
+            }
+        }
+        reach
     }
 
     /// The positions must be [`Reach::Reached`]. The point's stamp must be later than that of the one before.
     pub(crate) fn add_point(&mut self, mut point: Point, positions: &[u64]) {
         self.has_news = false;
-        for (partition, reached) in (0..).map(PartitionId).zip(positions.iter().copied()) {
-            let track = &self.tracks[partition.0 as usize];
-            // A base counts only together with the changes that were made while it was read.
-            let lacks_block = track.newest_base.is_some_and(|base| track.written < base.through.min(reached));
-            self.cut(partition, lacks_block);
-            let written = self.tracks[partition.0 as usize].written;
+        for (index, &reached) in positions.iter().enumerate() {
+            let partition = PartitionId(index as u32);
+            let track = &self.tracks[index];
+            // A base counts only together with the changes that were made while it was read. If there were none, an empty block
+            // must say so.
+            let base_lacks_changes = track.newest_base.is_some_and(|base| track.written < base.through.min(reached));
+            if base_lacks_changes {
+                self.cut(partition);
+            } else {
+                self.cut_unless_empty(partition);
+            }
+            let written = self.tracks[index].written;
             self.has_news |= written > reached;
             point.positions.push(Position { needed: reached.min(written), reached });
         }
@@ -185,11 +242,15 @@ impl Recording {
         !self.points.is_empty()
     }
 
-    /// Everything that waits. A point comes no earlier than the blocks that it needs.
+    /// Takes all waiting blocks, for the next pack. So a point is never written before the blocks that it needs.
     pub(crate) fn take(&mut self) -> Vec<Block> {
-        (0..self.tracks.len() as u32).for_each(|partition| self.cut(PartitionId(partition), false));
+        for index in 0..self.tracks.len() {
+            self.cut_unless_empty(PartitionId(index as u32));
+        }
         let points = std::mem::take(&mut self.points);
-        self.blocks.extend((!points.is_empty()).then(|| Block::of_points(self.chain, &points)));
+        if !points.is_empty() {
+            self.blocks.push(Block::of_points(self.chain, &points));
+        }
         self.waiting_bytes = 0;
         std::mem::take(&mut self.blocks)
     }

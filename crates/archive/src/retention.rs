@@ -9,7 +9,7 @@ const DAY_MS: u64 = 86_400_000;
 /// `--keep`, as each pack remembers it. Of two, the greater is the newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Retention {
-    /// The [stamp](Moment::stamp) at which a follower with that flag began. 0 if no follower had one.
+    /// The [stamp](Moment::stamp) at which an archiver with this `--keep` began. 0 if no archiver has had the flag.
     pub(crate) chosen_at: u64,
     pub(crate) keep_ms: u64,
 }
@@ -19,15 +19,18 @@ impl Retention {
         Retention { chosen_at, keep_ms: keep.as_millis() as u64 }
     }
 
-    /// For an archive that remembers none, as those of version 0.4. It is long enough for the points that are there.
+    /// The retention of an archive that stores none, as those of version 0.4. It is long enough to keep the existing points.
     pub(crate) fn assumed(moments: &[Moment], default: Duration) -> Retention {
-        // The oldest point is older than `--keep`.
-        let age_ms = moments.get(1).zip(moments.last()).map_or(0, |(second, last)| age_ms(*second, *last));
+        // Measured from the second point, because the first is kept although it is older than `--keep`.
+        let kept_ms = match (moments.get(1), moments.last()) {
+            (Some(second), Some(last)) => age_ms(*second, *last),
+            _ => 0,
+        };
         let default = Retention::new(default, 0);
-        if age_ms <= default.keep_ms {
+        if kept_ms <= default.keep_ms {
             default
         } else {
-            Retention { keep_ms: age_ms.next_multiple_of(DAY_MS), ..default }
+            Retention { keep_ms: kept_ms.next_multiple_of(DAY_MS), ..default }
         }
     }
 
@@ -35,7 +38,7 @@ impl Retention {
         Duration::from_millis(self.keep_ms)
     }
 
-    /// The points that may be deleted. `moments` are in their order.
+    /// The points that may be deleted. `moments` must be sorted.
     ///
     /// The newest point that is older than `--keep` stays, because it shows the keys as they were that long ago.
     pub(crate) fn expired(self, moments: &[Moment]) -> &[Moment] {
@@ -44,7 +47,7 @@ impl Retention {
         &moments[..old_count.saturating_sub(1)]
     }
 
-    /// The stamp from which on points are kept.
+    /// The stamp of the oldest point that is kept, or 0 if no point has expired.
     pub(crate) fn horizon(self, moments: &[Moment]) -> u64 {
         match self.expired(moments).len() {
             0 => 0,
@@ -53,7 +56,7 @@ impl Retention {
     }
 }
 
-/// Only time that a follower has measured counts. No calendar can make a point look older.
+/// Only time that an archiver has measured counts. No calendar can make a point look older.
 fn age_ms(moment: Moment, last: Moment) -> u64 {
     last.uptime_ms.saturating_sub(moment.uptime_ms)
 }

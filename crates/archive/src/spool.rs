@@ -1,4 +1,4 @@
-//! Keeps what a restore has read until it is written: in memory, and beyond that in a temporary file.
+//! Holds the blocks that a restore has read, until it writes their keys. Blocks that don't fit into memory go to a temporary file.
 //!
 //! The file has no name, so nothing is left of it after a crash. It is encrypted with a key that only this process knows.
 
@@ -39,7 +39,10 @@ impl Spool {
         }
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(tempfile::tempfile().map_err(|error| failure(&error))?),
+            None => {
+                let file = tempfile::tempfile().map_err(|error| failure(&error))?;
+                self.file.insert(file)
+            }
         };
         let offset = self.file_bytes;
         self.cipher.seal_in_place_append_tag(nonce(offset), Aad::empty(), &mut bytes).expect("a block is short enough");
@@ -49,14 +52,17 @@ impl Spool {
     }
 
     pub(crate) fn get(&self, spooled: &Spooled) -> Result<Vec<u8>, Error> {
-        let (offset, mut bytes) = match spooled {
+        let (offset, stored_length) = match spooled {
             Spooled::InMemory(bytes) => return Ok(bytes.clone()),
-            Spooled::InFile { offset, bytes } => (*offset, vec![0; *bytes]),
+            Spooled::InFile { offset, bytes } => (*offset, *bytes),
         };
+        let mut bytes = vec![0; stored_length];
         let file = self.file.as_ref().expect("a block was written to it");
         file.read_exact_at(&mut bytes, offset).map_err(|error| failure(&error))?;
-        let opened = self.cipher.open_in_place(nonce(offset), Aad::empty(), &mut bytes);
-        let length = opened.map_err(|_| failure(&io::Error::other("the file has changed")))?.len();
+        let Ok(plain) = self.cipher.open_in_place(nonce(offset), Aad::empty(), &mut bytes) else {
+            return Err(failure(&io::Error::other("the file has changed")));
+        };
+        let length = plain.len();
         bytes.truncate(length);
         Ok(bytes)
     }

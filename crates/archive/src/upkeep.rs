@@ -1,6 +1,6 @@
 //! Keeps an archive small: merges packs that are no longer new, and drops the blocks that no kept point needs.
 //!
-//! A pack is deleted only after the one that replaces it is written. That one names it, so a merge is never done twice.
+//! The parts of a merge are deleted only after the merged pack is written. The merged pack names its parts, so no merge is done twice.
 
 use crate::block::{self, Block, Chain, Fact, Point};
 use crate::catalog::Catalog;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Store;
 
-/// Packs are merged into those of five minutes, and later into those of an hour.
+/// Packs are first merged into packs that span five minutes, and later into packs that span an hour.
 const SHORT_SPAN_MS: u64 = 300_000;
 const LONG_SPAN_FACTOR: u64 = 12;
 /// What a block takes in the index.
@@ -25,6 +25,13 @@ const POSITION_BYTES: usize = 16;
 enum Period {
     Expired,
     Span { number: u64, length_ms: u64 },
+}
+
+/// Neighbouring packs of one period that would fit into one pack.
+struct Group {
+    packs: Vec<Arc<Pack>>,
+    /// The size of the merged pack.
+    needed_bytes: u64,
 }
 
 /// One pass over an archive.
@@ -44,18 +51,19 @@ fn bytes_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> u64 {
 }
 
 impl<'a> Upkeep<'a> {
-    /// Call it after [`Reader::refresh`]. It relies only on the horizon that the archive states.
+    /// Plans with the horizon that the archive states. Call it after [`Reader::refresh`].
     pub(crate) async fn plan(reader: &'a Reader, store: &'a Store) -> Result<Upkeep<'a>, Error> {
         Upkeep::plan_for(reader, store, reader.catalog().horizon()).await
     }
 
-    /// With a later `horizon` than the archive states, readers take the packs that it deletes for missing.
+    /// If `horizon` is later than the one that the archive states, readers report the deleted packs as missing.
     pub(crate) async fn plan_for(reader: &'a Reader, store: &'a Store, horizon: u64) -> Result<Upkeep<'a>, Error> {
         let catalog = reader.catalog();
         let history = reader.history();
         let mut oldest = BTreeMap::new();
         for (chain, moment) in history.oldest_moments(horizon) {
-            oldest.insert(chain, reader.point(moment.time_ms).await?);
+            let point = reader.point(moment.time_ms).await?;
+            oldest.insert(chain, point);
         }
         let damaged = reader.findings().damaged;
         Ok(Upkeep { reader, store, horizon, catalog, history, oldest, damaged })
@@ -73,7 +81,7 @@ impl<'a> Upkeep<'a> {
         bytes_of(pack.entries.iter().filter(|entry| self.needs(pack, entry.chain, &entry.fact)))
     }
 
-    /// The packs to delete, and the others, each in their order.
+    /// The packs to delete, and the packs to keep. Both lists go from the oldest to the newest.
     fn sort_out(&self) -> (Vec<Arc<Pack>>, Vec<Arc<Pack>>) {
         let sound = self.catalog.packs.values().filter(|pack| !self.damaged.contains(pack.name()));
         let replaced: BTreeSet<&str> = sound.flat_map(|pack| &pack.label.replaces).map(String::as_str).collect();
@@ -83,7 +91,9 @@ impl<'a> Upkeep<'a> {
         self.catalog.in_order().into_iter().partition(is_waste)
     }
 
-    /// P46 (trouble is seen): if a delete fails, nothing is merged. Each merge would only add a copy.
+    /// Returns the packs that are left.
+    ///
+    /// P46 (trouble is seen): if a delete fails, the caller merges nothing, because each merge would only add a copy.
     pub(crate) async fn delete_waste(&self) -> Result<Vec<Arc<Pack>>, Error> {
         let (waste, others) = self.sort_out();
         for pack in waste {
@@ -95,23 +105,22 @@ impl<'a> Upkeep<'a> {
     pub(crate) async fn tidy(&self, keep_ms: u64) -> Result<(), Error> {
         let pack_bytes = self.reader.target().pack_bytes();
         let packs = self.delete_waste().await?;
-        for (needed_bytes, group) in self.groups(packs, keep_ms) {
+        for Group { packs, needed_bytes } in self.groups(packs, keep_ms) {
             // Adding little to a large pack again and again would cost more than it saves.
-            let has_large_one =
-                group.iter().any(|pack| pack.bytes > needed_bytes / 8 * 7 && pack.bytes > pack_bytes / 8);
-            let is_mostly_waste = 2 * needed_bytes < bytes_of(group[0].entries.iter());
-            if (group.len() > 1 && !has_large_one) || is_mostly_waste {
-                self.replace(&group).await?;
+            let is_large = |pack: &Arc<Pack>| pack.bytes > needed_bytes / 8 * 7 && pack.bytes > pack_bytes / 8;
+            let is_worth_merging = packs.len() > 1 && !packs.iter().any(is_large);
+            let is_mostly_waste = 2 * needed_bytes < bytes_of(packs[0].entries.iter());
+            if is_worth_merging || is_mostly_waste {
+                self.replace(&packs).await?;
             }
         }
         Ok(())
     }
 
-    /// The expired packs that would become smaller. Those that need the least room for that come first.
+    /// The expired packs that a rewrite would shrink by more than a quarter. Those whose rewrite needs the least room come first.
     fn shrinkable(&self, mut packs: Vec<Arc<Pack>>) -> Vec<Arc<Pack>> {
-        packs.retain(|pack| {
-            !self.damaged.contains(pack.name()) && self.needed_bytes(pack) < bytes_of(pack.entries.iter()) / 4 * 3
-        });
+        packs.retain(|pack| !self.damaged.contains(pack.name()));
+        packs.retain(|pack| self.needed_bytes(pack) < bytes_of(pack.entries.iter()) / 4 * 3);
         packs.sort_by_cached_key(|pack| self.needed_bytes(pack));
         packs
     }
@@ -123,45 +132,56 @@ impl<'a> Upkeep<'a> {
 
     /// As [`Upkeep::tidy`], for a target that is full.
     pub(crate) async fn make_room(&self) -> Result<(), Error> {
-        for pack in self.shrinkable(self.delete_waste().await?) {
+        let packs = self.delete_waste().await?;
+        for pack in self.shrinkable(packs) {
             self.replace(&[pack]).await?;
         }
         Ok(())
     }
 
-    /// `None` while a pack is new.
+    /// `None` while a pack is too new to be merged.
     fn period_of(&self, pack: &Pack, now: u64, keep_ms: u64) -> Option<Period> {
         if self.is_expired(pack) {
             return Some(Period::Expired);
         }
         let short_ms = SHORT_SPAN_MS.min(keep_ms / 8).max(1);
-        [LONG_SPAN_FACTOR * short_ms, short_ms].into_iter().find_map(|length_ms| {
+        for length_ms in [LONG_SPAN_FACTOR * short_ms, short_ms] {
             let number = pack.label.span.1 / length_ms;
-            ((number + 2).saturating_mul(length_ms) <= now).then_some(Period::Span { number, length_ms })
-        })
+            // A span is merged once the span after it has ended, too.
+            let next_span_end = (number + 2).saturating_mul(length_ms);
+            if next_span_end <= now {
+                return Some(Period::Span { number, length_ms });
+            }
+        }
+        None
     }
 
-    /// Neighbours that would fit into one pack, with the size of that.
-    fn groups(&self, packs: Vec<Arc<Pack>>, keep_ms: u64) -> Vec<(u64, Vec<Arc<Pack>>)> {
+    /// A pack that is damaged or too new belongs to no group, and separates its neighbours.
+    fn groups(&self, packs: Vec<Arc<Pack>>, keep_ms: u64) -> Vec<Group> {
         let now = self.history.moments().last().map_or(0, |last| last.stamp);
-        let mut groups: Vec<(u64, Vec<Arc<Pack>>)> = Vec::new();
+        let pack_bytes = self.reader.target().pack_bytes();
+        let mut groups: Vec<Group> = Vec::new();
         let mut last_period = None;
         for pack in packs {
-            let period = self.period_of(&pack, now, keep_ms).filter(|_| !self.damaged.contains(pack.name()));
-            let bytes = self.needed_bytes(&pack);
+            let period = self.period_of(&pack, now, keep_ms);
+            if period.is_none() || self.damaged.contains(pack.name()) {
+                last_period = None;
+                continue;
+            }
+            let needed_bytes = self.needed_bytes(&pack);
             match groups.last_mut() {
-                _ if period.is_none() => {}
-                Some((sum, group)) if period == last_period && *sum + bytes <= self.reader.target().pack_bytes() => {
-                    *sum += bytes;
-                    group.push(pack);
+                Some(group) if period == last_period && group.needed_bytes + needed_bytes <= pack_bytes => {
+                    group.needed_bytes += needed_bytes;
+                    group.packs.push(pack);
                 }
-                _ => groups.push((bytes, vec![pack])),
+                _ => groups.push(Group { packs: vec![pack], needed_bytes }),
             }
             last_period = period;
         }
         groups
     }
 
+    /// Writes the needed blocks of `packs` as one pack, and deletes `packs`. Does nothing if one of them is damaged or gone.
     async fn replace(&self, packs: &[Arc<Pack>]) -> Result<(), Error> {
         let mut blocks = Vec::new();
         for pack in packs {
@@ -170,7 +190,8 @@ impl<'a> Upkeep<'a> {
         }
         let target = self.reader.target();
         let name = pack::name_after(packs[packs.len() - 1].name(), self.store.random());
-        let merged = target.encode(&self.label_of(packs), joined(blocks, target.block_bytes()));
+        let label = self.label_of(packs);
+        let merged = target.encode(&label, joined(blocks, target.block_bytes()));
         self.reader.write(&name, &merged).await?;
         for pack in packs {
             self.reader.delete(pack.name()).await?;
@@ -183,11 +204,13 @@ impl<'a> Upkeep<'a> {
         let mut merged = Label { follows: Vec::new(), replaces, ..packs[0].label.clone() };
         for Label { origin, span, horizon, follows, retention, .. } in packs.iter().map(|pack| &pack.label) {
             merged.origin.archive = merged.origin.archive.min(origin.archive);
-            merged.span = (merged.span.0.min(span.0), merged.span.1.max(span.1));
+            merged.span.0 = merged.span.0.min(span.0);
+            merged.span.1 = merged.span.1.max(span.1);
             merged.horizon = merged.horizon.max(*horizon);
             merged.retention = merged.retention.max(*retention);
             merged.follows.extend(follows.iter().cloned());
         }
+        // The label goes on naming the packs outside of this merge, except expired ones within its span.
         let first = merged.span.0;
         let is_merged = |stamp: u64| packs.iter().any(|pack| pack.label.covers(stamp));
         merged.follows.retain(|(stamp, _)| !is_merged(*stamp) && (*stamp < first || *stamp >= self.horizon));
@@ -195,29 +218,40 @@ impl<'a> Upkeep<'a> {
     }
 }
 
-/// Makes one block of small ones that follow each other, and states each fact only once.
+/// Joins small blocks that follow each other, and drops the blocks that repeat a fact.
 fn joined(blocks: Vec<Block>, block_bytes: usize) -> Vec<Block> {
     let mut all: Vec<Block> = Vec::new();
-    let mut stated = BTreeSet::new();
-    // The blocks of changes in `all`, by their chain, their partition and their last position.
+    let mut seen_facts = BTreeSet::new();
+    // The index in `all` of each block of changes, by its chain, its partition and its last position.
     let mut ends: BTreeMap<_, usize> = BTreeMap::new();
     let mut points: BTreeMap<Chain, BTreeMap<_, Point>> = BTreeMap::new();
-    for block in blocks.into_iter().filter(|block| stated.insert((block.chain, block.fact.clone()))) {
+    for block in blocks {
+        let is_new = seen_facts.insert((block.chain, block.fact.clone()));
+        if !is_new {
+            continue;
+        }
         match block.fact {
             Fact::Times { .. } | Fact::Points { .. } => {
-                let decoded = block::decode_points(&block.fact, &block.bytes).unwrap_or_default();
-                points.entry(block.chain).or_default().extend(decoded.into_iter().map(|point| (point.moment(), point)));
+                let points_of_chain = points.entry(block.chain).or_default();
+                for point in block::decode_points(&block.fact, &block.bytes).unwrap_or_default() {
+                    points_of_chain.insert(point.moment(), point);
+                }
             }
             Fact::Changes { partition, after, through } => {
-                let before =
-                    ends.remove(&(block.chain, partition, after)).filter(|at| all[*at].bytes.len() < block_bytes);
-                ends.insert((block.chain, partition, through), before.unwrap_or(all.len()));
-                match before.map(|at| &mut all[at]) {
-                    Some(Block { fact: Fact::Changes { through: end, .. }, bytes, .. }) => {
-                        *end = through;
-                        bytes.extend(block.bytes);
+                let new_end = (block.chain, partition, through);
+                match ends.remove(&(block.chain, partition, after)) {
+                    Some(index) if all[index].bytes.len() < block_bytes => {
+                        let previous = &mut all[index];
+                        if let Fact::Changes { through: previous_through, .. } = &mut previous.fact {
+                            *previous_through = through;
+                        }
+                        previous.bytes.extend(block.bytes);
+                        ends.insert(new_end, index);
                     }
-                    _ => all.push(block),
+                    _ => {
+                        ends.insert(new_end, all.len());
+                        all.push(block);
+                    }
                 }
             }
             Fact::Values { .. } | Fact::Base { .. } => all.push(block),
@@ -225,8 +259,11 @@ fn joined(blocks: Vec<Block>, block_bytes: usize) -> Vec<Block> {
     }
     for (chain, points) in points {
         let points: Vec<Point> = points.into_values().collect();
-        let point_bytes = POSITION_BYTES * points.first().map_or(1, Point::partitions).max(1);
-        all.extend(points.chunks((block_bytes / point_bytes).max(1)).map(|points| Block::of_points(chain, points)));
+        let partitions = points.first().map_or(1, Point::partitions).max(1);
+        let points_per_block = (block_bytes / (POSITION_BYTES * partitions)).max(1);
+        for chunk in points.chunks(points_per_block) {
+            all.push(Block::of_points(chain, chunk));
+        }
     }
     all
 }

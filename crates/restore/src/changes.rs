@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 const EXAMPLES_MAX: usize = 5;
 
-/// The keys to which the same happens.
+/// Keys that a restore treats in the same way.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     pub count: usize,
-    /// The first ones.
+    /// The first few keys, in sorted order.
     pub examples: BTreeSet<Bytes>,
 }
 
@@ -27,12 +27,12 @@ impl Group {
 pub struct Changes {
     pub created: Group,
     pub replaced: Group,
-    /// They have their old value, and get the TTL that they had left.
+    /// Keys that still have their old value, and only get the TTL that they had left.
     pub retimed: Group,
     pub deleted: Group,
-    /// They were created later, and stay.
+    /// Keys that were created after the point, and stay.
     pub kept: Group,
-    /// They depended on leases, and are left out.
+    /// Keys that depended on leases, and are left out.
     pub of_leases: Group,
     pub unchanged: usize,
 }

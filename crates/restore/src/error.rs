@@ -11,7 +11,7 @@ pub enum Error {
     Namespace(#[from] etcd_front::Error),
     #[error("{target}: {error}")]
     Archive { target: String, error: archive::Error },
-    /// It has its own exit code.
+    /// A failure that brings its own exit code.
     #[error(transparent)]
     Other(#[from] Failure),
     /// Keys may have been changed. The caller tells the operator how to repeat the restore with this point.

@@ -9,19 +9,23 @@ use futures::stream::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
+use std::ops::ControlFlow;
 use std::path::Path;
 use tokio::sync::mpsc;
 use types::Seq;
 
 /// Partitions that are checked or restored at the same time.
 pub(crate) const PARTITIONS_AT_ONCE: usize = 8;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// # Errors
 /// If a file is damaged or missing.
 pub async fn check_files(directory: &Path, manifest: &Manifest, operator: &dyn Operator) -> Result<(), Failure> {
     let progress = operator.begin(Stage::Reading { bytes: manifest.bytes() });
     let checks = manifest.partitions.iter().map(|partition| {
-        let (partition, path, progress) = (partition.clone(), partition.path(directory), progress.clone());
+        let partition = partition.clone();
+        let path = partition.path(directory);
+        let progress = progress.clone();
         async move {
             let check = tokio::task::spawn_blocking(move || check_file(&partition, &path, &progress));
             check.await.map_err(|error| Failure::bug(error.to_string()))?
@@ -31,7 +35,9 @@ pub async fn check_files(directory: &Path, manifest: &Manifest, operator: &dyn O
 }
 
 fn check_file(partition: &Partition, path: &Path, progress: &Meter) -> Result<(), Failure> {
-    let (mut bytes, mut checksum, mut buffer) = (0, 0, vec![0; 256 << 10]);
+    let mut bytes = 0;
+    let mut checksum = 0;
+    let mut buffer = vec![0; BUFFER_BYTES];
     let mut file = File::open(path).map_err(|error| damaged(path, &error.to_string()))?;
     loop {
         let length = file.read(&mut buffer).map_err(|error| damaged(path, &error.to_string()))?;
@@ -42,42 +48,57 @@ fn check_file(partition: &Partition, path: &Path, progress: &Meter) -> Result<()
         checksum = crc32c::crc32c_append(checksum, &buffer[..length]);
         progress(length as u64);
     }
-    match (bytes, checksum) == (partition.bytes, partition.crc32c) {
-        // A line that this version can't read would end the restore halfway.
-        true => for_each_line(path, Seq(partition.through), |_, _| true),
-        false => Err(damaged(path, "its checksum is wrong")),
+    if bytes != partition.bytes || checksum != partition.crc32c {
+        return Err(damaged(path, "its checksum is wrong"));
     }
+    // Parse each line now. A line that this version can't read would otherwise end the restore halfway.
+    for_each_line(path, Seq(partition.through), |_, _| ControlFlow::Continue(()))
 }
 
 fn damaged(path: &Path, why: &str) -> Failure {
     Failure::unavailable(format!("{} is damaged: {why}; use another backup", path.display()))
 }
 
-/// Sends the last line of each key that counts, unless the key was deleted.
+/// Sends each key's last line up to the position `through`, unless that line deletes the key.
 pub(crate) fn read_final_lines(path: &Path, through: Seq, lines: &mpsc::Sender<KeyLine>) -> Result<(), Failure> {
-    let mut last: HashMap<Bytes, u64> = HashMap::new();
+    let mut last_numbers: HashMap<Bytes, u64> = HashMap::new();
     for_each_line(path, through, |number, line| {
-        last.insert(line.key, number);
-        true
+        last_numbers.insert(line.key, number);
+        ControlFlow::Continue(())
     })?;
     for_each_line(path, through, |number, line| {
-        // Fails if the restore has failed elsewhere.
-        line.value.is_none() || last.get(&line.key) != Some(&number) || lines.blocking_send(line).is_ok()
+        let is_last = last_numbers.get(&line.key) == Some(&number);
+        if !is_last || line.value.is_none() {
+            return ControlFlow::Continue(());
+        }
+        match lines.blocking_send(line) {
+            Ok(()) => ControlFlow::Continue(()),
+            // The restore has failed elsewhere, and has dropped the receiver.
+            Err(_) => ControlFlow::Break(()),
+        }
     })
 }
 
-/// Calls `with` for each line up to a position, until it returns false.
-fn for_each_line(path: &Path, through: Seq, mut with: impl FnMut(u64, KeyLine) -> bool) -> Result<(), Failure> {
-    let mut file =
-        BufReader::with_capacity(256 << 10, File::open(path).map_err(|error| damaged(path, &error.to_string()))?);
+/// Calls `visit` with each line and its number. Lines with a version after `through` are skipped.
+fn for_each_line(
+    path: &Path,
+    through: Seq,
+    mut visit: impl FnMut(u64, KeyLine) -> ControlFlow<()>,
+) -> Result<(), Failure> {
+    let file = File::open(path).map_err(|error| damaged(path, &error.to_string()))?;
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
     let mut text = Vec::new();
     for number in 1.. {
         text.clear();
-        if file.read_until(b'\n', &mut text).map_err(|error| damaged(path, &error.to_string()))? == 0 {
+        let length = file.read_until(b'\n', &mut text).map_err(|error| damaged(path, &error.to_string()))?;
+        if length == 0 {
             break;
         }
         let line = KeyLine::parse(&text).map_err(|why| damaged(path, &format!("line {number}: {why}")))?;
-        if line.version.is_none_or(|version| version <= through) && !with(number, line) {
+        if line.version.is_some_and(|version| version > through) {
+            continue;
+        }
+        if visit(number, line).is_break() {
             break;
         }
     }

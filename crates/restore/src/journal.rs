@@ -27,7 +27,8 @@ impl<'a> Journal<'a> {
         let source = restore.source;
         let tasks = restore.store.tasks().await?;
         let earlier = tasks.iter().find(|task| task.kind == Task::RESTORE);
-        let done_count = match earlier.map(|task| task.note.split_once(' ').unwrap_or_default()) {
+        let id_and_count = earlier.map(|task| task.note.split_once(' ').unwrap_or_default());
+        let done_count = match id_and_count {
             None => 0,
             Some((id, count)) if id == source.id() => count.parse().unwrap_or(0),
             Some((id, _)) => {
@@ -42,7 +43,7 @@ impl<'a> Journal<'a> {
         Ok(Journal { restore, done, is_continued: earlier.is_some() })
     }
 
-    /// The note is the backup, and how many of its first partitions are written.
+    /// The task's note has the ID of the source, and the number of partitions that are written, up to the first that is not.
     fn task(&self) -> Task {
         let done_count = self.done.iter().take_while(|is_done| is_done.get()).count();
         Task { note: format!("{} {done_count}", self.restore.source.id()), ..Task::new(Task::RESTORE, "") }
@@ -76,18 +77,20 @@ impl<'a> Journal<'a> {
     async fn keep_reporting(&self) -> Infallible {
         loop {
             tokio::time::sleep(REPORT_EVERY).await;
-            let _until_the_next_report = self.restore.store.report(self.task()).await;
+            // The next report makes up for one that fails.
+            let _ = self.restore.store.report(self.task()).await;
         }
     }
 
-    /// Says that the restore is complete, or that it has ended before.
+    /// Tells the viewleaders that this run has ended, and whether the restore is complete.
     pub(crate) async fn close(self, is_complete: bool) {
         let task = Task { is_done: is_complete, ..self.task() };
         match self.restore.store.leave(task).await {
-            // The restored users have locked this command out. The viewleaders have ended the task when they added them.
-            Ok(())
-            | Err(client::Error::NotDone { code: types::ErrorCode::Refused, .. } | client::Error::NotAServer { .. }) => {
-            }
+            Ok(()) => {}
+            // The restored users have locked this command out. The viewleaders ended the task when they added those users.
+            Err(client::Error::NotDone { code: types::ErrorCode::Refused, .. }) => {}
+            // Viewleaders of an earlier version have no tasks.
+            Err(client::Error::NotAServer { .. }) => {}
             Err(error) if is_complete => {
                 let advice = "if dhtctl status calls it unfinished, run: dhtctl restore --give-up";
                 self.restore.operator.note(&format!("the restore is complete, but can't say so: {error}; {advice}"));

@@ -69,7 +69,8 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Reads a `ttl_ms`. Programs for data frames write `60000.0` if some cells are empty. But `60.000` may have a thousands separator.
+/// Parses a `ttl_ms`. It accepts `60000.0`, which data frame libraries write if some cells of the column are empty. It refuses `60.000`,
+/// because that dot may be a thousands separator.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     let digits = text.strip_suffix(".0").or_else(|| text.strip_suffix(".00")).unwrap_or(text);
     digits.parse().map_err(|_| format!("write the ttl_ms `{text:.40}` with digits only"))
@@ -86,9 +87,10 @@ impl<'a> Text<'a> {
 
 impl KeyLine {
     /// # Errors
-    /// One line if the store can't take it.
+    /// A message of one line, if the store can't take the key, the value or the lifetime.
     pub fn new(key: Bytes, value: Option<Bytes>, ttl_ms: Option<u64>, lease: u64) -> Result<KeyLine, String> {
-        check_key(&key).and_then(|()| check_value(value.as_deref().unwrap_or_default())).map_err(|e| e.to_string())?;
+        check_key(&key).map_err(|error| error.to_string())?;
+        check_value(value.as_deref().unwrap_or_default()).map_err(|error| error.to_string())?;
         match (ttl_ms, lease) {
             (Some(0), _) => Err("the TTL must be at least one millisecond; leave it out to keep the key".to_owned()),
             (Some(_), 1..) => Err("a value can have ttl_ms or a lease, not both".to_owned()),
@@ -96,7 +98,7 @@ impl KeyLine {
         }
     }
 
-    /// The line, with its end.
+    /// The line, with its line break.
     pub fn to_line(&self) -> String {
         let (ttl_ms, lease) = lifetime_to_wire(self.lifetime);
         let version = self.version.map_or(0, |version| version.0);
@@ -106,12 +108,12 @@ impl KeyLine {
         format!("{}\n", escape_json(&line))
     }
 
-    /// Reads a line, with or without its end.
+    /// Parses a line, with or without its line break.
     ///
     /// # Errors
     /// One line that says what is wrong.
     pub fn parse(line: &[u8]) -> Result<KeyLine, String> {
-        // serde_json would take a list for the fields in their order.
+        // serde_json would also accept an array, as the fields in their order.
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err("it is not a JSON object like {\"key\":\"k\",\"value\":\"v\"}".to_owned());
         }
@@ -122,7 +124,10 @@ impl KeyLine {
                 if why.starts_with("unknown field") { "; if a newer dhtctl has written it, use that one" } else { "" };
             format!("{why:.300}{advice}")
         })?;
-        let ttl_ms = ttl_ms.map(|number| milliseconds(&number.to_string())).transpose()?;
+        let ttl_ms = match ttl_ms {
+            Some(number) => Some(milliseconds(&number.to_string())?),
+            None => None,
+        };
         let line = KeyLine::new(key.0, value.map(|value| value.0), ttl_ms, lease.unwrap_or(0))?;
         Ok(KeyLine { version: version.filter(|version| *version != 0).map(Seq), ..line })
     }

@@ -38,12 +38,12 @@ impl Existing {
     }
 }
 
-/// Writes keys in any order, but the lines of one key in theirs.
+/// Writes different keys in any order. The lines of one key are written in the order in which they come.
 pub struct KeyWriter {
     store: Store,
     existing: Existing,
     filling: Round,
-    /// At most one.
+    /// The round that is under way. There is at most one.
     running: JoinSet<Result<Done, Error>>,
     done: Done,
 }
@@ -79,7 +79,7 @@ impl KeyWriter {
         self.done.replaced
     }
 
-    /// The number of the last line that is written together with all before it.
+    /// All lines up to this number are written.
     pub fn through(&self) -> u64 {
         self.done.last
     }
@@ -90,9 +90,13 @@ impl KeyWriter {
     /// Why a line was not written. The writer can't be used any more then.
     pub async fn write(&mut self, number: u64, line: KeyLine) -> Result<(), Error> {
         let round = &mut self.filling;
-        (round.lines, round.bytes, round.last) = (round.lines + 1, round.bytes + bytes_of(&line), number);
-        round.partitions.entry(self.store.partitions().partition_of(&line.key)).or_default().push(line);
-        if self.running.is_empty() || round.lines >= ROUND_LINES_MAX || round.bytes >= ROUND_BYTES_MAX {
+        round.lines += 1;
+        round.bytes += bytes_of(&line);
+        round.last = number;
+        let partition = self.store.partitions().partition_of(&line.key);
+        round.partitions.entry(partition).or_default().push(line);
+        let is_full = round.lines >= ROUND_LINES_MAX || round.bytes >= ROUND_BYTES_MAX;
+        if self.running.is_empty() || is_full {
             self.next_round().await?;
         }
         Ok(())
@@ -127,11 +131,15 @@ impl KeyWriter {
     /// Waits for the running round, and begins the next one. Safe to cancel.
     async fn next_round(&mut self) -> Result<(), Error> {
         if let Some(ended) = self.running.join_next().await {
-            let Done { lines, replaced, last } = ended.map_err(|error| Failure::bug(error.to_string()))??;
-            self.done = Done { lines: self.done.lines + lines, replaced: self.done.replaced + replaced, last };
+            let outcome = ended.map_err(|error| Failure::bug(error.to_string()))?;
+            let round = outcome?;
+            self.done.lines += round.lines;
+            self.done.replaced += round.replaced;
+            self.done.last = round.last;
         }
         if self.filling.lines > 0 {
-            self.running.spawn(std::mem::take(&mut self.filling).write(self.store.clone(), self.existing));
+            let round = std::mem::take(&mut self.filling);
+            self.running.spawn(round.write(self.store.clone(), self.existing));
         }
         Ok(())
     }
@@ -151,11 +159,13 @@ fn bytes_of(line: &KeyLine) -> usize {
 
 /// The lines belong to one partition. Returns how many have replaced a value.
 async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) -> Result<u64, Error> {
-    let (mut rest, mut replaced) = (&lines[..], 0);
+    let mut rest = &lines[..];
+    let mut replaced = 0;
     while !rest.is_empty() {
         let steps = next_batch(rest);
-        let batch;
-        (batch, rest) = rest.split_at(steps.len().max(1));
+        // A line that fits into no transaction is written alone.
+        let (batch, later) = rest.split_at(steps.len().max(1));
+        rest = later;
         if !steps.is_empty()
             && let Some(count) = write_batch(store, steps, existing).await?
         {
@@ -163,7 +173,8 @@ async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) 
             continue;
         }
         for line in batch {
-            replaced += u64::from(write(store, line.clone(), existing).await?);
+            let has_replaced = write(store, line.clone(), existing).await?;
+            replaced += u64::from(has_replaced);
         }
     }
     Ok(replaced)
@@ -171,38 +182,52 @@ async fn write_in_order(store: &Store, lines: Vec<KeyLine>, existing: Existing) 
 
 /// The first lines, as far as they fit into a transaction. Each key occurs once, so that watchers see every line.
 fn next_batch(lines: &[KeyLine]) -> Vec<TransactionOperation> {
-    let (mut keys, mut bytes) = (HashSet::new(), 0);
-    let steps = lines.iter().take(SMALL_TRANSACTION_KEYS_MAX).map_while(|line| {
+    let mut steps = Vec::new();
+    let mut keys = HashSet::new();
+    let mut bytes = 0;
+    for line in lines.iter().take(SMALL_TRANSACTION_KEYS_MAX) {
+        let Some(value) = line.value.clone() else { break };
         bytes += bytes_of(line);
-        let (key, value) = (line.key.clone(), line.value.clone()?);
-        match line.lifetime {
-            _ if bytes > BATCH_BYTES_MAX || !keys.insert(&line.key) => None,
-            Some(Lifetime::Milliseconds(ttl_ms)) if Duration::from_millis(ttl_ms) > TTL_MAX => None,
+        let is_new_key = keys.insert(&line.key);
+        if bytes > BATCH_BYTES_MAX || !is_new_key {
+            break;
+        }
+        let key = line.key.clone();
+        let step = match line.lifetime {
+            Some(Lifetime::Milliseconds(ttl_ms)) if Duration::from_millis(ttl_ms) > TTL_MAX => break,
             Some(lifetime @ Lifetime::Milliseconds(_)) => {
                 let edit = Edit::Set { value, lifetime: NewLifetime::Begins(lifetime) };
-                Some(TransactionOperation::Edit { key, condition: Condition::None, edit })
+                TransactionOperation::Edit { key, condition: Condition::None, edit }
             }
-            _ => Some(TransactionOperation::Put { key, value }),
-        }
-    });
-    steps.collect()
+            _ => TransactionOperation::Put { key, value },
+        };
+        steps.push(step);
+    }
+    steps
 }
 
-/// Returns how many values it has replaced, or `None` if the batch is refused. Single writes then succeed, or tell which key is to
-/// blame.
+fn transaction_of(writes: Vec<TransactionOperation>, existing: Existing) -> Transaction {
+    let mut transaction = Transaction::default();
+    for step in &writes {
+        if existing != Existing::Overwrite {
+            transaction.conditions.push((step.key().clone(), existing.condition()));
+        } else if matches!(step, TransactionOperation::Edit { .. }) {
+            // Unlike a put, an edit doesn't tell whether its key existed.
+            transaction.then.push(TransactionOperation::Inspect { key: step.key().clone(), value: Excerpt::Nothing });
+        }
+    }
+    transaction.then.extend(writes);
+    transaction
+}
+
+/// Returns how many values it has replaced, or `None` if the batch is refused. The caller then writes the keys one by one, which
+/// either succeeds or shows which key is to blame.
 async fn write_batch(
     store: &Store,
     writes: Vec<TransactionOperation>,
     existing: Existing,
 ) -> Result<Option<u64>, Error> {
-    let guarded = writes.iter().filter(|_| existing != Existing::Overwrite);
-    let conditions = guarded.map(|step| (step.key().clone(), existing.condition())).collect();
-    // Unlike a put, an edit doesn't tell whether its key existed.
-    let edits = writes
-        .iter()
-        .filter(|step| existing == Existing::Overwrite && matches!(step, TransactionOperation::Edit { .. }));
-    let looks = edits.map(|step| TransactionOperation::Inspect { key: step.key().clone(), value: Excerpt::Nothing });
-    let transaction = Transaction { conditions, then: [looks.collect(), writes].concat(), ..Transaction::default() };
+    let transaction = transaction_of(writes, existing);
     let existed = |result: &&OperationResult| {
         matches!(result, OperationResult::Put { replaced: true, .. } | OperationResult::Inspected { .. })
     };
@@ -211,12 +236,13 @@ async fn write_batch(
         match store.transact(transaction.clone()).await {
             Ok(outcome) if outcome.succeeded => return Ok(Some(outcome.results.iter().filter(existed).count() as u64)),
             Ok(_) if !may_be_written => return Ok(None),
-            // Either the earlier attempt has written all keys, or somebody else has written some.
+            // Either the earlier attempt has written all keys, or another client has written some.
             Ok(_) => {
                 let read = |step: &TransactionOperation| TransactionOperation::Get { key: step.key().clone() };
-                let then = transaction.then.iter().map(read).collect();
-                let found = store.transact(Transaction { then, ..Transaction::default() }).await?.results;
-                return Ok(found.iter().all(|result| matches!(result, OperationResult::Found(_))).then_some(0));
+                let reads = Transaction { then: transaction.then.iter().map(read).collect(), ..Transaction::default() };
+                let results = store.transact(reads).await?.results;
+                let all_exist = results.iter().all(|result| matches!(result, OperationResult::Found(_)));
+                return Ok(if all_exist { Some(0) } else { None });
             }
             Err(client::Error::Unknown { .. }) => may_be_written = true,
             Err(
@@ -238,25 +264,31 @@ async fn write(store: &Store, line: KeyLine, existing: Existing) -> Result<bool,
         Some(Lifetime::Milliseconds(ttl_ms)) => Some(Duration::from_millis(ttl_ms)),
         _ => None,
     };
-    let Some((version, replaced)) = put(store, &key, value, ttl.map(|ttl| ttl.min(TTL_MAX)), existing).await? else {
+    let capped_ttl = ttl.map(|ttl| ttl.min(TTL_MAX));
+    let Some((version, replaced)) = put(store, &key, value, capped_ttl, existing).await? else {
         return Ok(false);
     };
-    if let Some(ttl) = ttl.filter(|ttl| *ttl > TTL_MAX) {
+    if let Some(ttl) = ttl
+        && ttl > TTL_MAX
+    {
         prolong(store, key, version, ttl).await?;
     }
     Ok(replaced)
 }
 
-/// Redis clients can set a longer TTL than a put can carry. A transaction can carry it, but not the largest values.
+/// Redis clients can set a longer TTL than a put allows. A transaction allows that TTL, but not the largest values. So the value is
+/// put first, and this transaction then sets its TTL.
 async fn prolong(store: &Store, key: Bytes, version: Seq, ttl: Duration) -> Result<(), Error> {
     let end = Duration::from_millis(store.calendar_ms()) + ttl;
-    let lifetime = Lifetime::until(i64::try_from(end.as_millis()).unwrap_or(i64::MAX).unsigned_abs());
+    let end_ms = end.as_millis().min(i64::MAX as u128) as u64;
+    let lifetime = Lifetime::until(end_ms);
     let edit = Edit::Expire { lifetime, only: OnlyIf::Always };
     let step = TransactionOperation::Edit { key, condition: Condition::Version(version), edit };
     loop {
         match store.transact(Transaction { then: vec![step.clone()], ..Transaction::default() }).await {
+            Ok(_) => return Ok(()),
             Err(client::Error::Unknown { .. }) => {}
-            outcome => return outcome.map(drop).map_err(Error::from),
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -272,7 +304,8 @@ async fn put(
     // To write the same value once more is harmless, so an unknown outcome is no reason to stop.
     let mut may_be_written = false;
     loop {
-        let (key, condition) = (key.clone(), existing.condition());
+        let key = key.clone();
+        let condition = existing.condition();
         let outcome = match ttl {
             Some(ttl) => store.put_with_ttl(key, value.clone(), ttl, condition).await,
             None => store.put(key, value.clone(), condition).await,

@@ -22,7 +22,7 @@ pub struct Manifest {
     /// The newest fencing token.
     pub tokens_issued: u64,
     pub partitions: Vec<Partition>,
-    /// Of all fields before this one.
+    /// The checksum of all fields before this one.
     crc32c: u32,
     /// Backups of version 0.2 have none.
     #[serde(default)]
@@ -57,15 +57,22 @@ impl Partition {
 
 impl Manifest {
     pub fn new(cluster: ClusterId, tokens_issued: FencingToken, partitions: Vec<Partition>, setup: Setup) -> Manifest {
-        let (cluster, setup) = (cluster.to_string(), Some(setup));
-        let manifest =
-            Manifest { format: FORMAT, cluster, tokens_issued: tokens_issued.0, partitions, crc32c: 0, setup };
-        Manifest { crc32c: manifest.checksum(), ..manifest }
+        let mut manifest = Manifest {
+            format: FORMAT,
+            cluster: cluster.to_string(),
+            tokens_issued: tokens_issued.0,
+            partitions,
+            crc32c: 0,
+            setup: Some(setup),
+        };
+        manifest.crc32c = manifest.checksum();
+        manifest
     }
 
     fn checksum(&self) -> u32 {
         let content = (self.format, &self.cluster, self.tokens_issued, &self.partitions);
-        crc32c::crc32c(serde_json::to_string(&content).unwrap_or_default().as_bytes())
+        let text = serde_json::to_string(&content).unwrap_or_default();
+        crc32c::crc32c(text.as_bytes())
     }
 
     /// Tells this backup from all others.
@@ -73,7 +80,7 @@ impl Manifest {
         format!("{}-{:08x}", self.cluster, self.crc32c)
     }
 
-    /// Backups of early versions don't tell.
+    /// `None` for backups of early versions, which don't store their time.
     pub fn time_ms(&self) -> Option<u64> {
         self.setup.as_ref()?.time_ms
     }
@@ -84,7 +91,8 @@ impl Manifest {
     }
 
     pub fn write(&self, directory: &Path) -> Result<(), Failure> {
-        let (path, new) = (directory.join(FILE), directory.join("backup.json.new"));
+        let path = directory.join(FILE);
+        let new = directory.join("backup.json.new");
         let write = || {
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
             file.write_all(&serde_json::to_vec_pretty(self)?)?;
@@ -105,14 +113,19 @@ impl Manifest {
         })?;
         let damaged =
             |why: String| Failure::unavailable(format!("{} is damaged: {why}; use another backup", path.display()));
-        if serde_json::from_slice(&text).is_ok_and(|Format { format }| format > FORMAT) {
+        // The format is read first, because the other fields of a newer backup may not parse.
+        if let Ok(Format { format }) = serde_json::from_slice(&text)
+            && format > FORMAT
+        {
             return Err(Failure::usage(format!("{} was written by a newer dhtctl; use that one", path.display())));
         }
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         if manifest.checksum() != manifest.crc32c {
             return Err(damaged("its checksum is wrong".to_owned()));
         }
-        manifest.setup.as_ref().map(Setup::users).transpose().map_err(damaged)?;
+        if let Some(setup) = &manifest.setup {
+            setup.users().map_err(damaged)?;
+        }
         Ok(manifest)
     }
 }

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 pub struct RestoredNamespace {
     pub changes: Changes,
     pub keys: usize,
-    /// Where it continues.
+    /// The revision at which the namespace continues.
     pub revision: i64,
 }
 
 impl Restore<'_> {
-    /// Gives `target` the contents that `name` had. If they are the same, the namespace is rewound in place.
+    /// Gives `target` the contents that `name` had. If both names are the same, the namespace is rewound in place.
     ///
     /// # Errors
     /// [`Error::Unfinished`] if the namespace may have been changed.
@@ -37,7 +37,10 @@ impl Restore<'_> {
         namespaces.check_recipient(target, &contents, recipient).await?;
         let is_rewound = target == name && namespaces.exists(name).await?;
         let present = if is_rewound { namespaces.contents(name).await? } else { Some(Contents::default()) };
-        let changes = differences(present.as_ref().unwrap_or(&Contents::default()), &contents);
+        let changes = match &present {
+            Some(present) => differences(present, &contents),
+            None => differences(&Contents::default(), &contents),
+        };
         let remark = match &present {
             None => Some("replace what it has now, which can't be read"),
             Some(present) if !present.has_accounts_of(&contents) => {
@@ -45,8 +48,8 @@ impl Restore<'_> {
             }
             Some(_) => None,
         };
-        let heading =
-            format!("this would {} the namespace {target}, and", if is_rewound { "rewind" } else { "create" });
+        let verb = if is_rewound { "rewind" } else { "create" };
+        let heading = format!("this would {verb} the namespace {target}, and");
         self.operator.confirm(&Plan { heading, changes: &changes, remark })?;
 
         let keys = contents.keys().count();
@@ -70,7 +73,8 @@ impl Restore<'_> {
 
     async fn old_contents(&self, namespaces: &Namespaces, name: &Name) -> Result<(Contents, Settings), Error> {
         let keys = self.source.fetch(name.prefix().into(), self.operator).await?;
-        let stored = keys.all_lines().map_ok(|line| (line.key, line.value.unwrap_or_default())).try_collect().await?;
+        let pairs = keys.all_lines().map_ok(|line| (line.key, line.value.unwrap_or_default()));
+        let stored = pairs.try_collect().await?;
         namespaces.decode(name, stored)?.ok_or_else(|| {
             let why = format!("the backup has no namespace {name} at that time; check the name and --at");
             Failure::new(Exit::NotFound, why).into()
@@ -79,16 +83,17 @@ impl Restore<'_> {
 }
 
 fn differences(now: &Contents, then: &Contents) -> Changes {
-    let mut later: BTreeMap<_, _> = now.keys().collect();
+    // The loop takes out each key that existed then. The keys that remain were created later.
+    let mut remaining: BTreeMap<_, _> = now.keys().collect();
     let mut changes = Changes::default();
     for (key, value) in then.keys() {
-        match later.remove(key) {
+        match remaining.remove(key) {
             Some(present) if present == value => changes.unchanged += 1,
             Some(_) => changes.replaced.add(key),
             None => changes.created.add(key),
         }
     }
-    for key in later.into_keys() {
+    for key in remaining.into_keys() {
         changes.deleted.add(key);
     }
     changes

@@ -23,9 +23,9 @@ pub type Meter = Arc<dyn Fn(u64) + Send + Sync>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// It counts bytes.
+    /// The meter counts bytes, up to this total.
     Reading { bytes: u64 },
-    /// It counts keys.
+    /// The meter counts keys.
     Writing,
 }
 

@@ -35,9 +35,10 @@ impl Restore<'_> {
         let keys = self.source.fetch(prefix.to_owned().into(), self.operator).await?;
         let changes = self.compare(&keys, prefix, deletes, None).await?;
         let what = format!("the prefix {prefix:?}");
-        if changes.restored() + changes.unchanged + changes.of_leases.count == 0 {
-            self.operator
-                .note(&format!("warning: at that time, no key began with {prefix:?}; check --prefix and --at"));
+        let keys_at_point = changes.restored() + changes.unchanged + changes.of_leases.count;
+        if keys_at_point == 0 {
+            let warning = format!("warning: at that time, no key began with {prefix:?}; check --prefix and --at");
+            self.operator.note(&warning);
         }
         if changes.is_empty() {
             return Ok(changes);
@@ -61,7 +62,9 @@ impl Restore<'_> {
         Ok(keys)
     }
 
-    /// With a `writer`, it also makes the changes. A key that has its old value and no TTL is not written, so it keeps its version.
+    /// Compares the keys of the point with those of the cluster. With a `writer`, it also makes the changes.
+    ///
+    /// A key that has its old value and no TTL is not written, so it keeps its version.
     async fn compare(
         &self,
         keys: &Keys<'_>,
@@ -69,7 +72,8 @@ impl Restore<'_> {
         deletes: bool,
         mut writer: Option<KeyWriter>,
     ) -> Result<Changes, Error> {
-        let mut later = self.present_keys(prefix).await?;
+        // The loop takes out each key that the point has. The keys that remain were created later.
+        let mut remaining = self.present_keys(prefix).await?;
         let mut changes = Changes::default();
         let mut lines = keys.all_lines();
         while let Some(line) = lines.try_next().await? {
@@ -77,7 +81,7 @@ impl Restore<'_> {
             if namespaces::contains(key) {
                 continue;
             }
-            let present = later.remove(key);
+            let present = remaining.remove(key);
             if line.lease().is_some() {
                 changes.of_leases.add(key);
                 continue;
@@ -97,13 +101,13 @@ impl Restore<'_> {
             }
         }
         let group = if deletes { &mut changes.deleted } else { &mut changes.kept };
-        for key in later.keys() {
+        for key in remaining.keys() {
             group.add(key);
         }
         if let Some(mut writer) = writer {
             writer.finish().await?;
             if deletes {
-                let deletions = stream::iter(later.into_keys()).map(|key| self.store.delete(key, Condition::None));
+                let deletions = stream::iter(remaining.into_keys()).map(|key| self.store.delete(key, Condition::None));
                 deletions.buffer_unordered(DELETES_AT_ONCE).map_ok(drop).try_collect::<()>().await?;
             }
         }

@@ -9,7 +9,6 @@ use client::Configure;
 use daemon::Failure;
 use etcd_front::Namespaces;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use store::Store;
 use types::ErrorCode;
 use types::access::{self, ANYONE, Permissions, Users};
@@ -23,13 +22,14 @@ pub struct Setup {
     rebalance_bytes_per_second: u64,
     moves_per_node: u32,
     users: Vec<User>,
-    /// Of all fields before this one. Version 0.2 checks the rest of the file without knowing this part.
+    /// The checksum of all fields before this one. The manifest's checksum can't cover them, because version 0.2 doesn't know them.
     crc32c: u32,
-    /// The fingerprint of the cluster's authority, or nothing in a cluster without encryption. Version 0.3 doesn't know it, so the
-    /// checksum leaves it out.
+    /// The fingerprint of the cluster's certificate authority. It is empty if the cluster is not encrypted. Version 0.3 doesn't know
+    /// this field, so the checksum leaves it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     authority: Option<String>,
-    /// The certificate and the key of the tenants' authority. The checksum leaves it out for the same reason, so it has its own.
+    /// The certificate and the key of the tenants' certificate authority, in PEM. The checksum leaves this field out, too. So the PEM
+    /// text comes with its own checksum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tenants: Option<(String, u32)>,
     /// When a single backup in files was made, in milliseconds since 1970.
@@ -46,6 +46,33 @@ struct User {
     token_hashes: Vec<String>,
 }
 
+/// The users that a restore has added.
+#[derive(Default)]
+pub(crate) struct AddedUsers {
+    pub(crate) count: usize,
+    /// How their tokens work now, as the end of a sentence.
+    pub(crate) about_tokens: String,
+}
+
+impl User {
+    fn from_wire(user: v1::User) -> User {
+        let v1::User { name, grants, token_hashes } = user;
+        let grants = grants.into_iter().map(|grant| (grant.permission, grant.prefix)).collect();
+        let token_hashes = token_hashes.iter().map(|hash| BASE64_STANDARD.encode(hash)).collect();
+        User { name, grants, token_hashes }
+    }
+
+    fn to_wire(&self) -> Result<v1::User, String> {
+        let grants = self.grants.iter().cloned().map(|(permission, prefix)| v1::Grant { permission, prefix }).collect();
+        let mut token_hashes = Vec::new();
+        for text in &self.token_hashes {
+            let hash = BASE64_STANDARD.decode(text).map_err(|error| error.to_string())?;
+            token_hashes.push(Bytes::from(hash));
+        }
+        Ok(v1::User { name: self.name.clone(), grants, token_hashes })
+    }
+}
+
 impl Setup {
     /// # Errors
     /// If the cluster doesn't answer, or refuses.
@@ -56,26 +83,22 @@ impl Setup {
             operator.note("the backup has no users, because the viewleaders are of an earlier version");
             Users::default()
         });
-        let user = |v1::User { name, grants, token_hashes }| User {
-            name,
-            grants: grants.into_iter().map(|grant| (grant.permission, grant.prefix)).collect(),
-            token_hashes: token_hashes.iter().map(|hash| BASE64_STANDARD.encode(hash)).collect(),
-        };
-        let setup = Setup {
+        let mut setup = Setup {
             replication: settings.replication,
             replace_after_ms: settings.replace_after_ms,
             rebalance_bytes_per_second: settings.fill_bytes_per_second,
             moves_per_node: settings.moves_per_node,
-            users: v1::Users::from(&users).users.into_iter().map(user).collect(),
+            users: v1::Users::from(&users).users.into_iter().map(User::from_wire).collect(),
             crc32c: 0,
             time_ms: None,
-            authority: Some(authority_of(store)),
+            authority: Some(fingerprint_of(store)),
             tenants: tenants.map(|pem| (String::from_utf8_lossy(&pem).into_owned(), crc32c::crc32c(&pem))),
         };
-        Ok(Setup { crc32c: setup.checksum(), ..setup })
+        setup.crc32c = setup.checksum();
+        Ok(setup)
     }
 
-    /// As a point of an archive stores it.
+    /// The form in which a point of an archive stores it.
     pub fn text(&self) -> String {
         serde_json::to_string(self).expect("it has only numbers and text")
     }
@@ -84,39 +107,34 @@ impl Setup {
     /// Why the text is damaged.
     pub(crate) fn parse(text: &str) -> Result<Setup, String> {
         let setup: Setup = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        setup.users().map(|_| setup)
+        setup.users()?;
+        Ok(setup)
     }
 
     fn checksum(&self) -> u32 {
-        crc32c::crc32c(
-            &serde_json::to_vec(&Setup { crc32c: 0, authority: None, tenants: None, time_ms: None, ..self.clone() })
-                .unwrap_or_default(),
-        )
+        let covered = Setup { crc32c: 0, authority: None, tenants: None, time_ms: None, ..self.clone() };
+        let text = serde_json::to_vec(&covered).unwrap_or_default();
+        crc32c::crc32c(&text)
     }
 
+    /// Verifies the checksums, and decodes the users.
+    ///
     /// # Errors
     /// Why this part is damaged.
     pub(crate) fn users(&self) -> Result<Users, String> {
-        if self.checksum() != self.crc32c
-            || self.tenants.iter().any(|(pem, sum)| crc32c::crc32c(pem.as_bytes()) != *sum)
-        {
+        let are_tenants_intact = self.tenants.as_ref().is_none_or(|(pem, sum)| crc32c::crc32c(pem.as_bytes()) == *sum);
+        if self.checksum() != self.crc32c || !are_tenants_intact {
             return Err("the checksum of its users and settings is wrong".to_owned());
         }
-        let bytes = |text: &String| BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| error.to_string());
-        let user = |user: &User| {
-            let grants =
-                user.grants.iter().cloned().map(|(permission, prefix)| v1::Grant { permission, prefix }).collect();
-            let token_hashes = user.token_hashes.iter().map(bytes).collect::<Result<_, _>>()?;
-            Ok(v1::User { name: user.name.clone(), grants, token_hashes })
-        };
-        let users = self.users.iter().map(user).collect::<Result<_, String>>()?;
+        let users = self.users.iter().map(User::to_wire).collect::<Result<_, String>>()?;
         Users::try_from(v1::Users { changed_at: 0, users }).map_err(|error| error.to_string())
     }
 
-    /// The credentials of the backup's namespaces need it.
+    /// Restores the tenants' certificate authority. Without it, the credentials of the backup's namespaces don't work.
     pub(crate) async fn restore_tenants(&self, store: &Store, operator: &dyn Operator) -> Result<(), Error> {
         let Some((pem, _)) = self.tenants.clone() else { return Ok(()) };
-        if !Namespaces::new(store.clone()).restore_authority(pem.into(), |_| false).await? {
+        let is_restored = Namespaces::new(store.clone()).restore_authority(pem.into(), |_| false).await?;
+        if !is_restored {
             operator.note("warning: this cluster has other tenants, so those of the backup need new credentials");
         }
         Ok(())
@@ -127,18 +145,19 @@ impl Setup {
         self.tenants.is_some() || self.users.iter().any(|user| !user.token_hashes.is_empty())
     }
 
-    /// Users come last, because they may lock the caller out. Returns how many were added, and a sentence about their tokens.
-    pub(crate) async fn restore(&self, store: &Store, operator: &dyn Operator) -> Result<(usize, String), Error> {
+    pub(crate) async fn restore_settings(&self, store: &Store, operator: &dyn Operator) -> Result<(), Error> {
         let now = store.settings().await?;
+        // An equal value may come from the viewleaders' flag. Storing it would override that flag from then on.
+        let replace_after_ms =
+            if self.replace_after_ms == now.replace_after_ms { None } else { Some(self.replace_after_ms) };
         let settings = Configure {
             replication: None,
-            // An equal value may be that of the viewleaders' flag, which should go on to count.
-            replace_after_ms: Some(self.replace_after_ms).filter(|after_ms| *after_ms != now.replace_after_ms),
+            replace_after_ms,
             fill_bytes_per_second: Some(self.rebalance_bytes_per_second),
             moves_per_node: Some(self.moves_per_node),
         };
         store.configure(settings).await?;
-        // The new cluster is never made less safe than it was founded.
+        // A restore may raise the new cluster's replication, but never lowers it.
         if self.replication > now.replication {
             let more = Configure { replication: self.replication.try_into().ok(), ..Configure::default() };
             match store.configure(more).await {
@@ -148,39 +167,54 @@ impl Setup {
                 outcome => outcome?,
             }
         }
-        let (users, present) = (self.users().map_err(Failure::bug)?, store.users().await?);
+        Ok(())
+    }
+
+    /// Adds the users that the cluster lacks. They may lock the caller out.
+    pub(crate) async fn restore_users(&self, store: &Store, operator: &dyn Operator) -> Result<AddedUsers, Error> {
+        let mut users = self.users().map_err(Failure::bug)?;
+        let present = store.users().await?;
         let kept: Vec<&str> = users.iter().map(|user| &*user.name).filter(|name| present.get(name).is_some()).collect();
         if !kept.is_empty() {
             operator.note(&format!("these users of this cluster stay as they are: {}", kept.join(", ")));
         }
-        let added = users.iter().len() - kept.len();
-        if added == 0 {
-            return Ok((0, String::new()));
+        let count = users.iter().len() - kept.len();
+        if count == 0 {
+            return Ok(AddedUsers::default());
         }
-        // Version 0.3 didn't note the authority. But only certificates give a user who has no token.
-        let has_certificate = |user: &Arc<access::User>| user.tokens.is_empty() && user.name != ANYONE;
-        let was_encrypted = self.authority.as_ref().map_or(users.iter().any(has_certificate), |it| !it.is_empty());
-        let (users, tokens) = match authority_of(store) {
-            new if !new.is_empty() && self.authority.as_ref() != Some(&new) => {
-                (users, format!("; each token must now end with a dot and this cluster's fingerprint, {new}"))
+        let fingerprint = fingerprint_of(store);
+        let is_encrypted = !fingerprint.is_empty();
+        let about_tokens = if is_encrypted && self.authority.as_ref() != Some(&fingerprint) {
+            format!("; each token must now end with a dot and this cluster's fingerprint, {fingerprint}")
+        } else if !is_encrypted && self.was_encrypted(&users) {
+            if present.is_open() {
+                users = left_open(&users, operator)?;
             }
-            new if new.is_empty() && was_encrypted => {
-                let tokens =
-                    "; this cluster is not encrypted, so their tokens work only without the dot and what follows it";
-                (if present.is_open() { left_open(&users, operator)? } else { users }, tokens.to_owned())
-            }
-            _ => (users, ", with their old tokens".to_owned()),
+            "; this cluster is not encrypted, so their tokens work only without the dot and what follows it".to_owned()
+        } else {
+            ", with their old tokens".to_owned()
         };
         store.restore_users(&users).await?;
-        Ok((added, tokens))
+        Ok(AddedUsers { count, about_tokens })
+    }
+
+    fn was_encrypted(&self, users: &Users) -> bool {
+        match &self.authority {
+            Some(fingerprint) => !fingerprint.is_empty(),
+            // Version 0.3 didn't store the fingerprint. But a user without a token must have used a certificate.
+            None => users.iter().any(|user| user.tokens.is_empty() && user.name != ANYONE),
+        }
     }
 }
 
-fn authority_of(store: &Store) -> String {
-    store.fingerprint().iter().flatten().map(|byte| format!("{byte:02x}")).collect()
+/// The fingerprint of the cluster's certificate authority, in hex. It is empty if the cluster is not encrypted.
+fn fingerprint_of(store: &Store) -> String {
+    let Some(fingerprint) = store.fingerprint() else { return String::new() };
+    fingerprint.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// No certificate and no token of an encrypted cluster works in a plain one as it is, so its users would lock the operator out.
+/// The users, with all permissions for `anyone`. The certificates and tokens of an encrypted cluster don't work unchanged in a plain
+/// cluster, so its users alone would lock the operator out.
 fn left_open(users: &Users, operator: &dyn Operator) -> Result<Users, Failure> {
     operator.note("warning: this cluster stays open to everyone; to close it, run: dhtctl user remove anyone");
     let anyone = access::User { name: ANYONE.to_owned(), permissions: Permissions::all(), tokens: Vec::new() };

@@ -25,11 +25,13 @@ pub enum Backup {
 
 impl Backup {
     /// # Errors
-    /// If the target has no backup, or that can't be read.
+    /// If the target has no backup, or the backup can't be read.
     pub async fn open(target: Target) -> Result<Backup, Error> {
         let name = target.name().to_owned();
         let directory = target.directory().map(Path::to_owned);
-        if let Some(directory) = directory.as_ref().filter(|directory| directory.join(manifest::FILE).exists()) {
+        if let Some(directory) = &directory
+            && directory.join(manifest::FILE).exists()
+        {
             if target.is_encrypted() {
                 return Err(Error::Archive { target: name, error: archive::Error::NotEncrypted });
             }
@@ -42,26 +44,30 @@ impl Backup {
         match (reader.findings().text(), directory) {
             (Some(findings), _) => Err(Failure::unavailable(format!("{name}: {findings}; use another backup")).into()),
             (None, None) => Err(Failure::usage(format!("there is no backup at {name}; check the prefix")).into()),
-            // Its error says what the directory lacks.
+            // This fails, with an error that says what the directory lacks.
             (None, Some(directory)) => Backup::of_files(&directory),
         }
     }
 
     fn of_files(directory: &Path) -> Result<Backup, Error> {
-        Ok(Backup::Files(directory.to_owned(), Manifest::read(directory)?.into()))
+        let manifest = Manifest::read(directory)?;
+        Ok(Backup::Files(directory.to_owned(), Box::new(manifest)))
     }
 
     /// The last point up to a time, or the last of all.
     ///
     /// # Errors
-    /// If there is none, or it can't be read.
+    /// If there is no such point, or it can't be read.
     pub async fn at(self, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
         match self {
             Backup::Files(directory, manifest) => {
                 let time_ms = manifest.time_ms();
                 if let Some(wanted_ms) = wanted_ms {
-                    let timeless = || Failure::usage("this backup doesn't tell its time; leave out --at");
-                    choose(&[Moment::of_time(time_ms.ok_or_else(timeless)?)], wanted_ms, operator)?;
+                    let Some(time_ms) = time_ms else {
+                        return Err(Failure::usage("this backup doesn't tell its time; leave out --at").into());
+                    };
+                    // There is only one point. This checks that it fits the wanted time.
+                    choose(&[Moment::of_time(time_ms)], wanted_ms, operator)?;
                 }
                 let cluster = manifest.cluster.clone();
                 Ok(Source { cluster, setup: manifest.setup.clone(), time_ms, kind: Kind::Files(directory, manifest) })
@@ -96,8 +102,8 @@ async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Op
 fn choose(moments: &[Moment], wanted_ms: u64, operator: &dyn Operator) -> Result<u64, Failure> {
     let choice = archive::choose(moments, wanted_ms).map_err(Failure::usage)?;
     for rival in choice.rivals_ms.into_iter().map(time_text) {
-        operator
-            .note(&format!("warning: the point {rival} is not taken, because it seems to be dated by a wrong clock"));
+        let warning = format!("warning: the point {rival} is not taken, because it seems to be dated by a wrong clock");
+        operator.note(&warning);
     }
     Ok(choice.time_ms)
 }
@@ -116,17 +122,20 @@ enum Kind {
 }
 
 impl Source {
-    /// `None` if the backup doesn't tell.
+    /// `None` if the backup doesn't store its time.
     pub fn time_ms(&self) -> Option<u64> {
         self.time_ms
     }
 
-    /// The time that chooses this point again. `None` if the backup has no others.
+    /// The time by which `--at` chooses this point again. `None` for a backup in files, which has only one point.
     pub fn point_ms(&self) -> Option<u64> {
-        self.time_ms.filter(|_| matches!(self.kind, Kind::Archive(..)))
+        match self.kind {
+            Kind::Files(..) => None,
+            Kind::Archive(..) => self.time_ms,
+        }
     }
 
-    /// Tells it from all others. It has no spaces.
+    /// Identifies the backup and the point. It has no spaces, because the journal stores it in front of one.
     pub(crate) fn id(&self) -> String {
         match &self.kind {
             Kind::Files(_, manifest) => manifest.id(),
@@ -137,8 +146,10 @@ impl Source {
     /// The time of the point with this ID, if the same archive has it.
     pub(crate) async fn point_with_id(&self, id: &str) -> Option<u64> {
         let Kind::Archive(reader, _) = &self.kind else { return None };
-        let time_ms = id.strip_prefix(&self.cluster)?.strip_prefix('-')?.parse().ok()?;
-        reader.point(time_ms).await.ok().map(|point| point.time_ms)
+        let digits = id.strip_prefix(&self.cluster)?.strip_prefix('-')?;
+        let time_ms = digits.parse().ok()?;
+        let point = reader.point(time_ms).await.ok()?;
+        Some(point.time_ms)
     }
 
     pub(crate) fn partitions(&self) -> usize {
@@ -159,7 +170,7 @@ impl Source {
     /// No key has a later version.
     pub(crate) fn version_max(&self) -> u64 {
         match &self.kind {
-            Kind::Files(_, manifest) => manifest.partitions.iter().map(|it| it.through).max().unwrap_or_default(),
+            Kind::Files(_, manifest) => manifest.partitions.iter().map(|file| file.through).max().unwrap_or_default(),
             Kind::Archive(_, point) => point.version_max(),
         }
     }
@@ -177,7 +188,7 @@ impl Source {
                     move |bytes| meter(bytes)
                 };
                 let fetched = reader.fetch(point, &prefix, begin).await.map_err(Error::of_archive(reader.name()))?;
-                Stored::Archive(reader.name(), point.time_ms, Box::new(fetched))
+                Stored::Archive { name: reader.name(), point_ms: point.time_ms, fetched: Box::new(fetched) }
             }
         };
         Ok(Keys { source: self, stored, prefix })
@@ -193,18 +204,17 @@ pub(crate) struct Keys<'a> {
 
 enum Stored<'a> {
     Files(&'a Path, &'a Manifest),
-    /// With its name, and the time of the point.
-    Archive(&'a str, u64, Box<Fetched>),
+    Archive { name: &'a str, point_ms: u64, fetched: Box<Fetched> },
 }
 
 type Lines<'a> = LocalBoxStream<'a, Result<KeyLine, Error>>;
 
 impl Keys<'_> {
-    /// Those of one partition, each once.
+    /// The keys of one partition, each once.
     pub(crate) fn lines(&self, index: usize) -> Lines<'_> {
         let lines = match &self.stored {
             Stored::Files(directory, manifest) => lines_of_file(directory, &manifest.partitions[index]),
-            Stored::Archive(name, point_ms, fetched) => {
+            Stored::Archive { name, point_ms, fetched } => {
                 let blocks = stream::iter(fetched.records(PartitionId(index as u32))).map_err(Error::of_archive(name));
                 let records = blocks.map_ok(|records| stream::iter(records).map(Ok)).try_flatten();
                 records.map_ok(|record| line_of(record, *point_ms)).boxed_local()
@@ -220,15 +230,18 @@ impl Keys<'_> {
 }
 
 fn lines_of_file(directory: &Path, partition: &manifest::Partition) -> Lines<'static> {
-    let (sender, mut lines) = mpsc::channel(LINES_WAITING_MAX);
+    let (sender, mut receiver) = mpsc::channel(LINES_WAITING_MAX);
     let path = partition.path(directory);
     let through = Seq(partition.through);
     let reading = tokio::task::spawn_blocking(move || read_final_lines(&path, through, &sender));
-    let failure = stream::once(reading).filter_map(async |ended| {
-        let outcome = ended.unwrap_or_else(|error| Err(Failure::bug(error.to_string())));
-        outcome.err().map(|failure| Err(failure.into()))
+    let lines = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
+    // After the last line, the stream has one more item if the reading has failed.
+    let failure = stream::once(reading).filter_map(async |ended| match ended {
+        Ok(Ok(())) => None,
+        Ok(Err(failure)) => Some(Err(Error::from(failure))),
+        Err(error) => Some(Err(Failure::bug(error.to_string()).into())),
     });
-    stream::poll_fn(move |context| lines.poll_recv(context)).map(Ok).chain(failure).boxed_local()
+    lines.chain(failure).boxed_local()
 }
 
 /// A key with a TTL gets the time that it had left at the point.
@@ -256,13 +269,15 @@ impl Restore<'_> {
     }
 
     pub(crate) async fn audit(&self, what: &str, failure: Option<&Error>) {
-        let command = format!("restore {what} to {}", self.source.time_ms.map_or("a backup".to_owned(), time_text));
-        if let Err(error) = self.store.audit_command(&command, failure.map(Error::to_string).as_deref()).await {
+        let point = self.source.time_ms.map_or("a backup".to_owned(), time_text);
+        let command = format!("restore {what} to {point}");
+        let failure = failure.map(Error::to_string);
+        if let Err(error) = self.store.audit_command(&command, failure.as_deref()).await {
             self.operator.note(&format!("warning: this is missing in the audit log: {error}"));
         }
     }
 
-    /// P45 (a restore can be finished): the error names the point, because `10m ago` means another one later.
+    /// P45 (a restore can be finished): the error names the point, because `10m ago` would mean another point in a second run.
     pub(crate) fn unfinished(&self, cause: Error, what: String) -> Error {
         Error::Unfinished { cause: cause.into(), what, point_ms: self.source.point_ms() }
     }

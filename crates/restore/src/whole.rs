@@ -1,14 +1,13 @@
 //! Brings a whole backup back, into a cluster without keys.
 //!
-//! Nothing is written before all that it needs was checked. A restore that was interrupted is continued by the next
-//! one: see [`Journal`].
+//! The restore checks all that it needs before it writes anything. If it is interrupted, the next run continues it: see [`Journal`].
 //!
 //! # Fencing tokens
 //!
 //! Programs outside of the cluster may remember the newest fencing token that they have seen, and refuse older ones. So the new
-//! cluster must not issue a token that the old one has issued, and the old one may have issued more of them since the backup.
-//! Their number is unknown. Therefore the new cluster continues far behind the backup's newest token, and also behind a number
-//! that grows with time. That keeps tokens growing if the same backup is restored a second time.
+//! cluster must not issue a token that the old cluster has issued, and the old cluster may have issued any number of tokens since the
+//! backup. Therefore the new cluster continues far above the backup's newest token, and also above a number that grows with time.
+//! That keeps tokens growing if the same backup is restored a second time.
 //!
 //! Versions and lease IDs need not grow, but must not repeat. They begin after that number, too: P34 (versions after a restore).
 
@@ -24,7 +23,6 @@ use daemon::{Exit, Failure};
 use etcd_front::{Name, Namespaces, Part};
 use futures::stream::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::limits::numbers_unused_at;
@@ -32,20 +30,19 @@ use types::{ErrorCode, FencingToken};
 
 /// More tokens or versions than a cluster issues between two backups.
 const NUMBERS_BETWEEN_BACKUPS: u64 = 1 << 32;
-/// The pause before the storage nodes are asked again whether their versions have begun anew.
+/// The pause before the restore asks the storage nodes again whether they use the new versions.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-
-/// How long all storage nodes may take for that.
+/// How long the restore waits for all storage nodes to use the new versions.
 const VERSIONS_WAIT_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default)]
 pub struct RestoredCluster {
     pub keys: u64,
-    /// They depended on leases, and are left out.
+    /// The number of keys that depended on leases, and are left out.
     pub of_leases: u64,
-    /// How many were added.
+    /// The number of users that were added.
     pub users: usize,
-    /// The end of a sentence about those users.
+    /// How the tokens of those users work now, as the end of a sentence.
     pub about_tokens: String,
 }
 
@@ -53,7 +50,7 @@ pub struct RestoredCluster {
 struct RestoredPartition {
     keys: u64,
     of_leases: u64,
-    /// Of etcd namespaces. They are not written yet.
+    /// The heads of etcd namespaces. They are written after all partitions.
     heads: Vec<(Name, Bytes)>,
 }
 
@@ -63,7 +60,7 @@ impl Restore<'_> {
     /// # Errors
     /// [`Error::Unfinished`] if a key may have been written.
     pub async fn whole(&self, keys_only: bool) -> Result<RestoredCluster, Error> {
-        // Reading may take long. So a used cluster is refused before, and again in case that it has been used meanwhile.
+        // Reading the backup may take long. So the restore checks that the cluster is unused both before and after it.
         self.open_journal().await?;
         let keys = self.source.fetch(Bytes::new(), self.operator).await?;
         let journal = self.open_journal().await?;
@@ -71,8 +68,10 @@ impl Restore<'_> {
             self.operator.note("continuing an unfinished restore; keys that exist stay as they are");
         } else {
             let now_ms = self.store.calendar_ms();
-            self.store.retire_tokens(retired_tokens(self.source.tokens_issued(), now_ms)).await?;
-            self.begin_versions_after(version_offset(self.source.version_max(), now_ms)).await?;
+            let last_retired = retired_tokens(self.source.tokens_issued(), now_ms);
+            self.store.retire_tokens(last_retired).await?;
+            let offset = version_offset(self.source.version_max(), now_ms);
+            self.begin_versions_after(offset).await?;
         }
         let outcome = self.write_everything(&keys, &journal, keys_only).await;
         journal.close(outcome.is_ok()).await;
@@ -88,7 +87,7 @@ impl Restore<'_> {
     /// Makes the checks of [`Restore::whole`] and counts its keys, but changes nothing.
     ///
     /// # Errors
-    /// Those that would stop it before it writes.
+    /// The errors that would stop the restore before it writes.
     pub async fn rehearse_whole(&self) -> Result<RestoredCluster, Error> {
         self.open_journal().await?;
         let keys = self.source.fetch(Bytes::new(), self.operator).await?;
@@ -133,12 +132,12 @@ impl Restore<'_> {
         Err(Failure::new(Exit::Denied, why).into())
     }
 
-    /// Returns when all primaries use the offset. Later ones get it before the view that names them.
+    /// Returns when all primaries use the offset. A node that becomes a primary later gets the offset before the view that names it.
     async fn begin_versions_after(&self, offset: u64) -> Result<(), Error> {
         match self.store.begin_numbers_after(offset).await {
             Err(client::Error::NotDone { code: ErrorCode::Invalid, .. }) => {
-                self.operator
-                    .note("the viewleaders are of an earlier version: old versions of keys may match new values");
+                let warning = "the viewleaders are of an earlier version: old versions of keys may match new values";
+                self.operator.note(warning);
                 return Ok(());
             }
             begun => begun?,
@@ -148,8 +147,8 @@ impl Restore<'_> {
             let obstacle: Error = match self.store.one_instant_now().await {
                 Ok((instant, _)) if instant.positions.values().all(|position| position.0 >= offset) => return Ok(()),
                 Ok(_) => {
-                    Failure::unavailable("some storage nodes keep their old versions; upgrade them, and try again")
-                        .into()
+                    let why = "some storage nodes keep their old versions; upgrade them, and try again";
+                    Failure::unavailable(why).into()
                 }
                 Err(error @ client::Error::NotDone { code: ErrorCode::Refused, .. }) => return Err(error.into()),
                 Err(error) => error.into(),
@@ -172,8 +171,14 @@ impl Restore<'_> {
             setup.restore_tenants(&self.store, self.operator).await?;
         }
         let mut restored = journal.during(self.write_keys(keys, journal)).await?;
-        if let Some(setup) = setup.filter(|_| !keys_only) {
-            (restored.users, restored.about_tokens) = setup.restore(&self.store, self.operator).await?;
+        if let Some(setup) = setup
+            && !keys_only
+        {
+            setup.restore_settings(&self.store, self.operator).await?;
+            // Users come last, because they may lock this command out.
+            let added = setup.restore_users(&self.store, self.operator).await?;
+            restored.users = added.count;
+            restored.about_tokens = added.about_tokens;
         }
         Ok(restored)
     }
@@ -190,10 +195,11 @@ impl Restore<'_> {
             restored.of_leases += partition.of_leases;
             heads.extend(partition.heads);
         }
-        // A front that finds a head expects all other keys of its namespace.
+        // Heads come last, because a front that finds a head expects all other keys of its namespace.
         let namespaces = Namespaces::new(self.store.clone());
         for (name, head) in heads {
             match namespaces.restore(&name, head.clone()).await {
+                // An earlier run has restored this namespace.
                 Err(etcd_front::Error::Exists(_)) if namespaces.stems_from(&name, head).await? => {}
                 Err(etcd_front::Error::Exists(_)) => {
                     let why = format!("the namespace {name} was created meanwhile; stop its fronts, and remove it");
@@ -217,28 +223,31 @@ impl Restore<'_> {
         let existing = if journal.is_continued { Existing::Keep } else { Existing::Refuse };
         let mut writer = KeyWriter::new(self.store.clone(), existing);
         let mut restored = RestoredPartition::default();
-        let mut is_in_use = BTreeMap::new();
+        // Whether each namespace has a head in the cluster.
+        let mut has_head: BTreeMap<Name, bool> = BTreeMap::new();
         let mut lines = keys.lines(index);
         while let Some(line) = lines.try_next().await? {
             meter(1);
+            if line.lease().is_some() {
+                restored.of_leases += 1;
+                continue;
+            }
             let is_wanted = match Name::of_key(&line.key) {
-                _ if line.lease().is_some() => {
-                    restored.of_leases += 1;
-                    continue;
-                }
                 Some((_, Part::Hint)) => continue,
                 Some((name, Part::Head)) => {
-                    restored.heads.extend(line.value.clone().map(|head| (name, head)));
+                    if let Some(head) = &line.value {
+                        restored.heads.push((name, head.clone()));
+                    }
                     false
                 }
-                // A namespace's keys belong together: it gets all that it lacks, or none if it has a head.
-                Some((name, Part::Body)) => match is_in_use.entry(name) {
-                    Entry::Occupied(known) => !known.get(),
-                    Entry::Vacant(new) => {
-                        let exists = Namespaces::new(self.store.clone()).exists(new.key()).await?;
-                        !*new.insert(exists)
+                // A namespace's keys belong together. Without a head, it gets all keys that it lacks. With a head, it gets none.
+                Some((name, Part::Body)) => {
+                    if !has_head.contains_key(&name) {
+                        let exists = Namespaces::new(self.store.clone()).exists(&name).await?;
+                        has_head.insert(name.clone(), exists);
                     }
-                },
+                    !has_head[&name]
+                }
                 None => !is_done,
             };
             restored.keys += 1;

@@ -303,7 +303,7 @@ fn shared_trouble(task: &str, reports: &[Report<'_>]) -> Option<Trouble> {
     })
 }
 
-/// Short troubles are normal for a backup. Its follower reports them as warnings, which count only if it is behind, and lasting ones
+/// Short troubles are normal for a backup. Its archiver reports them as warnings, which count only if it is behind, and lasting ones
 /// as failures.
 fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'_>>>) -> Option<Trouble> {
     let troubles = || reports.into_iter().flatten().filter_map(|(_, task)| task.trouble.as_ref());

@@ -18,12 +18,13 @@ impl HistoryKeeper {
     /// Follows the views that `group` applies. `wall_clock_ms` is the time at which the clock starts.
     pub(crate) fn begin(group: &Group, wall_clock_ms: u64) -> HistoryKeeper {
         let keeper = HistoryKeeper { history: Arc::default(), began: Instant::now(), began_ms: wall_clock_ms };
-        let (follower, mut state) = (keeper.clone(), group.state());
+        let observer = keeper.clone();
+        let mut state = group.state();
         tokio::spawn(async move {
             loop {
                 let view = state.borrow_and_update().view().cloned();
                 if let Some(view) = view {
-                    follower.lock().observe(follower.now_ms(), &view);
+                    observer.lock().observe(observer.now_ms(), &view);
                 }
                 // An error means that this member is stopping.
                 if state.changed().await.is_err() {

@@ -54,11 +54,15 @@ impl Session<'_> {
             let has_all_bases = self.state().recording.has_all_bases();
             let stale_age_ms = self.state().retention.keep_ms / 2;
             let lacking = self.state().recording.lacking_bases(stale_age_ms);
-            let copy =
-                |partition| async move { self.note(Activity::Reading, self.copy_base(partition).await).map(drop) };
+            let copy = |partition| async move {
+                let outcome = self.copy_base(partition).await;
+                self.note_outcome(Activity::Reading, outcome).map(drop)
+            };
+            // While a partition has no base, no point can be made. So the archiver hurries then.
             let at_once = if has_all_bases { 1 } else { BASES_AT_ONCE };
             stream::iter(lacking).map(copy).buffer_unordered(at_once).try_collect::<()>().await?;
-            sleep(if has_all_bases { RETRY_PAUSE } else { RETRY_PAUSE / 10 }).await;
+            let pause = if has_all_bases { RETRY_PAUSE } else { RETRY_PAUSE / 10 };
+            sleep(pause).await;
         }
     }
 
@@ -78,9 +82,10 @@ impl Session<'_> {
                 block::append(&record, &mut bytes);
             }
             if bytes.len() >= block_bytes || (next_key.is_none() && !bytes.is_empty()) {
-                self.change(|state| state.recording.add_values(partition, &mut base, std::mem::take(&mut bytes)));
+                let part = std::mem::take(&mut bytes);
+                self.change(|state| state.recording.add_values(partition, &mut base, part));
             }
-            // Unless points have to wait for it, a base leaves most of the time to the cluster's clients.
+            // Unless points have to wait for this base, the archiver pauses, and leaves most of the time to the cluster's clients.
             if self.state().recording.has_all_bases() {
                 sleep((3 * began.elapsed()).min(RETRY_PAUSE)).await;
             }

@@ -1,4 +1,4 @@
-//! The work of a follower while it has the lock. Its parts run side by side, and meet in one [`Recording`].
+//! The work of an archiver while it has the lock. The parts of a session run concurrently, and share one [`Recording`].
 //!
 //! | Part | Job |
 //! | --- | --- |
@@ -7,7 +7,7 @@
 //! | [`writing`] | confirms the cluster's history and calendar, and writes packs |
 //! | [`tidying`] | expires points, and runs the [upkeep](crate::upkeep) |
 //!
-//! While the target is slow, the recording fills up, and the follower stops reading. The cluster never waits for it. If the nodes
+//! While the target is slow, the recording fills up, and the archiver stops reading. The cluster never waits for it. If the nodes
 //! forget changes meanwhile, their partitions get new bases, and the points in between are missing.
 
 mod copying;
@@ -21,7 +21,7 @@ pub(crate) use state::{Context, Session, Stop, check_origin};
 use crate::error::Error;
 
 impl Session<'_> {
-    /// Returns why the follower has to begin again.
+    /// Returns why the archiver has to begin again.
     pub(crate) async fn run(&self) -> Error {
         let all = tokio::try_join!(
             biased;

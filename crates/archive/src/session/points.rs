@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use types::FencingToken;
 
-/// An idle cluster gets a point this often, so that the archive tells how far it reaches.
+/// An idle cluster gets a point this often, so that a reader can tell up to when the archive is complete.
 const IDLE_POINT_EVERY: Duration = Duration::from_secs(60);
 
 impl State {
@@ -35,17 +35,19 @@ impl Session<'_> {
                     _ = ticks.tick() => {}
                 }
             }
-            if !self.note(Activity::Reading, self.make_point().await)? {
+            let outcome = self.make_point().await;
+            let has_succeeded = self.note_outcome(Activity::Reading, outcome)?;
+            if !has_succeeded {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 ticks.reset_immediately();
             }
         }
     }
 
-    /// P47 (a last point).
+    /// P47 (a last point): whether the archiver was told to stop, and has made no point since.
     fn owes_last_point(&self) -> bool {
-        let newest_at = self.state().newest_point.as_ref().map(|point| point.at);
-        self.context.stop.requested_at().is_some_and(|stopped_at| newest_at < Some(stopped_at))
+        let Some(stopped_at) = self.context.stop.requested_at() else { return false };
+        self.state().newest_point.as_ref().is_none_or(|point| point.at < stopped_at)
     }
 
     async fn make_point(&self) -> Result<(), Error> {
@@ -59,7 +61,7 @@ impl Session<'_> {
         let (instant, at) = store.one_instant_now().await?;
         let positions: Vec<u64> = instant.positions.values().map(|position| position.0).collect();
         let tokens_issued = store.retire_tokens(FencingToken(0)).await?.0;
-        if !self.reach(&positions).await {
+        if !self.wait_for_changes(&positions).await {
             return Ok(());
         }
         let moment = self.unused_moment(at);
@@ -79,32 +81,33 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Takes no instant if nothing has changed, so that an idle cluster isn't disturbed. Returns whether that is so.
+    /// Returns whether nothing has changed since the last point. It finds that out without an instant, which would hold up writes.
     async fn confirm_idle(&self, setup: &str) -> Result<bool, Error> {
         let began = Instant::now();
         if !self.state().is_idle(setup) {
             return Ok(false);
         }
         let positions = read_positions(self.context.store).await?;
-        if !self.reach(&positions).await || !self.state().is_idle(setup) {
+        if !self.wait_for_changes(&positions).await || !self.state().is_idle(setup) {
             return Ok(false);
         }
         self.confirm_history().await?;
         let state = self.state();
-        if state.newest_point.as_ref().map(|point| point.moment) == state.written_point {
+        let newest_moment = state.newest_point.as_ref().map(|point| point.moment);
+        if newest_moment == state.written_point {
             self.context.progress.send_modify(|progress| progress.current_at = Some(began));
         }
         Ok(true)
     }
 
-    /// Waits until the changes up to these positions have come. Returns `false` if they can't any more.
-    async fn reach(&self, positions: &[u64]) -> bool {
+    /// Waits until the recording has the changes up to these positions. Returns `false` if it never will, as after a gap.
+    async fn wait_for_changes(&self, positions: &[u64]) -> bool {
         self.until(|recording| recording.reach(positions) != Reach::Behind).await;
         self.state().recording.reach(positions) == Reach::Reached
     }
 
-    /// P43 (true times): the date is the calendar's, even if an earlier point has a later one. It only moves by milliseconds, so that
-    /// it names one point.
+    /// P43 (true times): a point gets the calendar's date, even if an earlier point has a later date. The date is moved only by
+    /// milliseconds, so that no two points share one.
     fn unused_moment(&self, at: Instant) -> Moment {
         let mut moment = self.moment_at(at);
         let state = self.state();

@@ -22,18 +22,18 @@ use tokio::time::Instant;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const POSITIONS_AT_ONCE: usize = 256;
 
-/// Whether the follower was told to stop, and when.
+/// Whether the archiver was told to stop, and when.
 #[derive(Default)]
 pub(crate) struct Stop {
     at: Cell<Option<Instant>>,
-    rings: Notify,
+    wake: Notify,
 }
 
 impl Stop {
     pub(crate) fn request(&self) -> Instant {
         let now = Instant::now();
         self.at.set(Some(now));
-        self.rings.notify_waiters();
+        self.wake.notify_waiters();
         now
     }
 
@@ -43,15 +43,15 @@ impl Stop {
 
     pub(crate) async fn requested(&self) {
         if self.at.get().is_none() {
-            self.rings.notified().await;
+            self.wake.notified().await;
         }
     }
 }
 
-/// What a session gets from its [follower](crate::Follower).
+/// What a session gets from its [archiver](crate::Archiver).
 pub(crate) struct Context<'a> {
     pub(crate) store: &'a Store,
-    /// Just refreshed.
+    /// The archiver refreshes it just before the session begins.
     pub(crate) reader: &'a Reader,
     pub(crate) setup: fn(Store) -> LocalBoxFuture<'static, Result<String, Error>>,
     pub(crate) progress: &'a watch::Sender<Progress>,
@@ -65,11 +65,13 @@ pub(crate) struct Context<'a> {
 
 pub(crate) struct Session<'a> {
     pub(super) context: Context<'a>,
-    /// When the session began, by the steady clock and in the archive.
-    began: (Instant, Moment),
+    began_at: Instant,
+    /// `began_at` as a moment of the archive.
+    first_moment: Moment,
+    /// [`Lineage::recovered_at`] when the session began.
     pub(super) recovered_at: u64,
     state: RefCell<State>,
-    /// Rings after each change of the state.
+    /// Notified after each change of the state.
     changed: Notify,
     /// Held during each write of a new pack, and while the upkeep makes room. So the upkeep gets the room that it frees.
     pub(super) writing: Mutex<()>,
@@ -78,13 +80,13 @@ pub(crate) struct Session<'a> {
 pub(super) struct State {
     pub(super) recording: Recording,
     pub(super) calendar: Calendar,
-    /// The latest one.
+    /// As the cluster last reported it.
     pub(super) lineage: Lineage,
     pub(super) witnesses: Witnesses,
     pub(super) newest_point: Option<NewPoint>,
     /// The newest point that is in the target.
     pub(super) written_point: Option<Moment>,
-    /// For the next pack.
+    /// The horizon and the retention that the next pack will state.
     pub(super) horizon: u64,
     pub(super) retention: Retention,
 }
@@ -113,12 +115,14 @@ pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Linea
     if origin.cluster != lineage.cluster {
         return Err(Error::Foreign(format!("another cluster, {}", origin.cluster)));
     }
-    match last {
-        Some(last) if last.viewleaders.iter().all(|address| !lineage.viewleaders.contains(address)) => Err(
-            Error::Foreign(format!("the cluster at {}, of which this one may be a copy", last.viewleaders.join(","))),
-        ),
-        _ => Ok(()),
+    // A copy has the same ID, but usually other addresses.
+    if let Some(last) = last
+        && !last.viewleaders.iter().any(|address| lineage.viewleaders.contains(address))
+    {
+        let addresses = last.viewleaders.join(",");
+        return Err(Error::Foreign(format!("the cluster at {addresses}, of which this one may be a copy")));
     }
+    Ok(())
 }
 
 /// P42 (one history): whether the cluster still has all that led to this point.
@@ -133,8 +137,8 @@ fn first_moment(reader: &Reader, time_ms: u64) -> Moment {
     let last = reader.moments().last().copied().unwrap_or(Moment::of_time(time_ms));
     // The calendar keeps the order right even if a late listing hides the newest packs.
     let by_calendar = last.stamp + time_ms.saturating_sub(last.time_ms);
-    let newest_pack = reader.catalog().packs.values().map(|pack| pack.label.span.1).max().unwrap_or_default();
-    Moment { stamp: by_calendar.max(newest_pack + 1), time_ms, uptime_ms: last.uptime_ms }
+    let newest_stamp = reader.catalog().packs.values().map(|pack| pack.label.span.1).max().unwrap_or_default();
+    Moment { stamp: by_calendar.max(newest_stamp + 1), time_ms, uptime_ms: last.uptime_ms }
 }
 
 impl<'a> Session<'a> {
@@ -150,16 +154,24 @@ impl<'a> Session<'a> {
         let first = first_moment(reader, calendar.time_ms(now));
 
         let block_bytes = reader.target().block_bytes();
-        let (recording, mut witnesses) = match last.filter(|last| continues(last, &lineage, &running, &positions)) {
-            Some(last) => (Recording::after(&last, &reader.history(), block_bytes), last.witnesses),
-            None => {
+        let (recording, mut witnesses) = match last {
+            Some(last) if continues(&last, &lineage, &running, &positions) => {
+                let recording = Recording::after(&last, &reader.history(), block_bytes);
+                (recording, last.witnesses)
+            }
+            _ => {
                 tracing::info!("copying all keys");
-                let recording = Recording::new(store.random() as Chain, positions.len(), first.stamp - 1, block_bytes);
+                let chain = store.random() as Chain;
+                let recording = Recording::new(chain, positions.len(), first.stamp - 1, block_bytes);
                 (recording, Witnesses::default())
             }
         };
         witnesses.add(running);
         let catalog = reader.catalog();
+        let retention = match catalog.retention() {
+            Some(stored) => stored,
+            None => Retention::assumed(&reader.moments(), context.keep_by_default),
+        };
         let state = State {
             recording,
             calendar,
@@ -167,14 +179,13 @@ impl<'a> Session<'a> {
             newest_point: None,
             written_point: None,
             horizon: catalog.horizon(),
-            retention: catalog
-                .retention()
-                .unwrap_or_else(|| Retention::assumed(&reader.moments(), context.keep_by_default)),
+            retention,
             lineage: lineage.clone(),
         };
         let session = Session {
             context,
-            began: (now, first),
+            began_at: now,
+            first_moment: first,
             recovered_at: lineage.recovered_at.0,
             state: RefCell::new(state),
             changed: Notify::new(),
@@ -185,8 +196,8 @@ impl<'a> Session<'a> {
 
     /// The moment of an instant during this session.
     pub(super) fn moment_at(&self, at: Instant) -> Moment {
-        let (began, first) = self.began;
-        let elapsed_ms = (at - began).as_millis() as u64;
+        let first = self.first_moment;
+        let elapsed_ms = (at - self.began_at).as_millis() as u64;
         Moment {
             stamp: first.stamp + elapsed_ms,
             time_ms: self.state().calendar.time_ms(at),
@@ -194,7 +205,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// For a new pack with this stamp.
+    /// The label of a new pack with this stamp.
     pub(super) fn label(&self, stamp: u64) -> Label {
         let state = self.state();
         Label::new(self.context.origin, stamp, state.horizon, state.retention)
@@ -225,11 +236,11 @@ impl<'a> Session<'a> {
         self.until(|recording| recording.waiting_bytes() < pack_bytes).await;
     }
 
-    /// Tells the progress how an attempt has gone. Returns whether it has succeeded.
+    /// Records the outcome of an attempt in the [`Progress`]. Returns whether the attempt has succeeded.
     ///
     /// # Errors
-    /// Its error, if that ends the session.
-    pub(super) fn note(&self, activity: Activity, outcome: Result<(), Error>) -> Result<bool, Error> {
+    /// The attempt's error, if it ends the session.
+    pub(super) fn note_outcome(&self, activity: Activity, outcome: Result<(), Error>) -> Result<bool, Error> {
         match outcome {
             Ok(()) => {
                 if self.context.progress.borrow().is_failing(activity) {

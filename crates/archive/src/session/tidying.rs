@@ -1,9 +1,9 @@
 //! Decides which points expire, and runs the upkeep: P44 (history is kept).
 //!
 //! An archive first states that points have expired, and only then loses their blocks. On a full target, both steps need a little
-//! room. So the archive has a *reserve*: an object without meaning, which is deleted for that time.
+//! room. So the archive has a *reserve*: an object of filler bytes, which the archiver deletes while it needs the room.
 
-use super::state::Session;
+use super::state::{Context, Session};
 use crate::error::Error;
 use crate::moment::time_text;
 use crate::pack::{self, RESERVE};
@@ -29,18 +29,22 @@ impl Session<'_> {
         let mut pause = self.period();
         loop {
             sleep(pause).await;
-            let has_succeeded = self.note(Activity::Upkeep, self.tidy().await)?;
+            let outcome = self.tidy().await;
+            let has_succeeded = self.note_outcome(Activity::Upkeep, outcome)?;
             pause = if has_succeeded { self.period() } else { self.period().min(RETRY_PAUSE) };
         }
     }
 
     fn period(&self) -> Duration {
-        UPKEEP_EVERY.min(self.state().retention.keep() / 4).max(self.context.every)
+        let keep = self.state().retention.keep();
+        let period = UPKEEP_EVERY.min(keep / 4);
+        period.max(self.context.every)
     }
 
     fn choose_retention(&self, keep: Duration) {
         let chosen = Retention::new(keep, self.moment_at(Instant::now()).stamp);
-        let before = self.change(|state| std::mem::replace(&mut state.retention, chosen));
+        let before = self.state().retention;
+        self.change(|state| state.retention = chosen);
         if chosen.keep_ms >= before.keep_ms {
             return;
         }
@@ -62,14 +66,16 @@ impl Session<'_> {
         let reader = self.context.reader;
         let written = self.state().written_point;
         reader.refresh().await?;
-        self.check_foundation(written.map(|moment| moment.time_ms)).await?;
+        self.check_written_point(written.map(|moment| moment.time_ms)).await?;
         self.context.progress.send_modify(|progress| progress.findings = reader.findings().text());
 
-        let retention = match self.context.keep {
-            Some(_) => self.state().retention,
-            // A late listing may have hidden the choice of the follower before this one.
-            None => self.state().retention.max(reader.catalog().retention().unwrap_or(self.state().retention)),
-        };
+        let mut retention = self.state().retention;
+        // When the session began, a late listing may have hidden the `--keep` of the previous archiver.
+        if self.context.keep.is_none()
+            && let Some(stored) = reader.catalog().retention()
+        {
+            retention = retention.max(stored);
+        }
         let horizon = retention.horizon(&reader.moments()).max(reader.catalog().horizon());
         self.change(|state| {
             state.retention = retention;
@@ -87,14 +93,16 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The next points would rest on the last one that was written. Its blocks may have been deleted or damaged.
-    async fn check_foundation(&self, written_ms: Option<u64>) -> Result<(), Error> {
+    /// The next points build on the last point that this session has written. So the session ends if that point has lost a block, or
+    /// if another archiver has gone beyond it.
+    async fn check_written_point(&self, written_ms: Option<u64>) -> Result<(), Error> {
         let reader = self.context.reader;
         let is_whole = match written_ms {
             None => reader.cluster().is_some(),
             Some(time_ms) => match reader.point(time_ms).await {
+                Ok(point) => reader.history().can_restore(&point),
                 Err(Error::Incomplete(_)) => false,
-                point => reader.history().can_restore(&point?),
+                Err(error) => return Err(error),
             },
         };
         if !is_whole {
@@ -103,15 +111,16 @@ impl Session<'_> {
             ));
         }
         let now = self.moment_at(Instant::now());
-        if reader.moments().last().is_some_and(|last| last.stamp > now.stamp + self.context.every.as_millis() as u64) {
-            return Err(Error::Interrupted("another follower has written later points".to_owned()));
+        let stamp_max = now.stamp + self.context.every.as_millis() as u64;
+        if reader.moments().last().is_some_and(|last| last.stamp > stamp_max) {
+            return Err(Error::Interrupted("another archiver has written later points".to_owned()));
         }
         Ok(())
     }
 
-    /// The target takes no new pack, perhaps because it is full.
+    /// Runs instead of the normal upkeep while writes fail, because the target may be full.
     async fn make_room(&self) -> Result<(), Error> {
-        let (reader, store) = (self.context.reader, self.context.store);
+        let Context { reader, store, .. } = self.context;
         let has_new_horizon = self.state().horizon > reader.catalog().horizon();
         if !has_new_horizon && !Upkeep::plan(reader, store).await?.can_make_room() {
             return Ok(());
@@ -120,7 +129,7 @@ impl Session<'_> {
         reader.target().delete(RESERVE).await?;
         let expire = async {
             if has_new_horizon {
-                self.state_horizon().await?;
+                self.write_horizon().await?;
             }
             Upkeep::plan(reader, store).await?.make_room().await
         };
@@ -129,15 +138,19 @@ impl Session<'_> {
         outcome
     }
 
-    async fn state_horizon(&self) -> Result<(), Error> {
-        let (reader, store) = (self.context.reader, self.context.store);
+    /// Writes an empty pack, whose label states the new horizon.
+    async fn write_horizon(&self) -> Result<(), Error> {
+        let Context { reader, store, .. } = self.context;
         let now = self.moment_at(Instant::now());
         let name = pack::new_name(now.time_ms, store.random());
         let label = self.label(now.stamp);
         let pack = reader.target().encode(&label, Vec::new());
         if let Err(error) = reader.write(&name, &pack).await {
-            // Others have taken the room of the reserve. If the operator has asked for room, the deletes come first.
-            if reader.catalog().retention().is_some_and(|stored| stored.keep_ms <= self.state().retention.keep_ms) {
+            // Other programs have taken the room of the reserve. The archiver deletes packs before it states the horizon only if the
+            // operator has asked for room, with a shorter `--keep`.
+            let keep_ms = self.state().retention.keep_ms;
+            let is_keep_shortened = reader.catalog().retention().is_none_or(|stored| keep_ms < stored.keep_ms);
+            if !is_keep_shortened {
                 return Err(error);
             }
             Upkeep::plan_for(reader, store, label.horizon).await?.delete_waste().await?;
@@ -148,9 +161,9 @@ impl Session<'_> {
 
     async fn write_reserve(&self) {
         let target = self.context.reader.target();
-        // Random, so that no file system compresses it.
+        // Random bytes, so that no file system compresses them. If there are none to be had, zeros will do.
         let mut bytes = vec![0; target.block_bytes()];
-        let _zeros_will_do = getrandom::fill(&mut bytes);
+        let _ = getrandom::fill(&mut bytes);
         if let Err(error) = target.write(RESERVE, &bytes.into()).await {
             tracing::debug!(%error, "the archive has no reserve");
         }

@@ -6,6 +6,7 @@
 use super::state::{RETRY_PAUSE, Session, check_origin, read_lineage};
 use crate::continuity::Witnesses;
 use crate::error::Error;
+use crate::moment::Moment;
 use crate::pack::{self, Label};
 use crate::progress::Activity;
 use bytes::Bytes;
@@ -21,12 +22,13 @@ fn interrupted(why: &str) -> Result<(), Error> {
 }
 
 impl Session<'_> {
-    /// After a loss of writes, a watch waits for a position that is gone. Only this ends such a session.
+    /// After the cluster has lost writes, the watch waits for a position that is gone, and no pack is written. So only this periodic
+    /// check can end such a session.
     pub(super) async fn watch_cluster(&self) -> Result<Infallible, Error> {
         loop {
             sleep(LOOK_EVERY).await;
             if let Err(error) = self.confirm_history().await {
-                self.note(Activity::Reading, Err(error))?;
+                self.note_outcome(Activity::Reading, Err(error))?;
             }
         }
     }
@@ -57,32 +59,41 @@ impl Session<'_> {
     pub(super) async fn write_packs(&self) -> Result<Infallible, Error> {
         let reader = self.context.reader;
         let half_pack_bytes = reader.target().pack_bytes() / 2;
+        // The stamp and the name of the newest pack.
         let mut previous = reader.catalog().in_order().last().map(|pack| (pack.label.span.1, pack.name().to_owned()));
         loop {
             self.until(|recording| recording.has_points() || recording.waiting_bytes() >= half_pack_bytes).await;
-            let (point, blocks) = self.change(|state| {
-                let point = state.newest_point.as_ref().filter(|_| state.recording.has_points());
-                (point.map(|point| (point.moment, point.at)), state.recording.take())
-            });
+            let newest_point = self.newest_waiting_point();
+            let blocks = self.change(|state| state.recording.take());
             while let Err(error) = self.confirm_history().await {
-                self.note(Activity::Reading, Err(error))?;
+                self.note_outcome(Activity::Reading, Err(error))?;
                 sleep(RETRY_PAUSE).await;
             }
 
             let now = self.moment_at(Instant::now());
-            let stamp = now
-                .stamp
-                .max(self.state().recording.last_stamp)
-                .max(previous.as_ref().map_or(0, |(stamp, _)| stamp + 1));
+            let mut stamp = now.stamp.max(self.state().recording.last_stamp);
+            let mut follows = Vec::new();
+            if let Some((previous_stamp, previous_name)) = previous {
+                stamp = stamp.max(previous_stamp + 1);
+                follows.push((previous_stamp, previous_name));
+            }
             let name = pack::new_name(now.time_ms, self.context.store.random());
-            let follows = Vec::from_iter(previous.replace((stamp, name.clone())));
-            let pack = reader.target().encode(&Label { follows, ..self.label(stamp) }, blocks);
-            while !self.note(Activity::Writing, self.write_pack(&name, &pack).await)? {
+            previous = Some((stamp, name.clone()));
+            let label = Label { follows, ..self.label(stamp) };
+            let pack = reader.target().encode(&label, blocks);
+            loop {
+                let outcome = self.write_pack(&name, &pack).await;
+                let is_written = self.note_outcome(Activity::Writing, outcome)?;
+                if is_written {
+                    break;
+                }
                 sleep(RETRY_PAUSE).await;
             }
 
-            if let Some((moment, at)) = point {
-                if self.change(|state| state.written_point.replace(moment)).is_none() {
+            if let Some((moment, at)) = newest_point {
+                let is_first_point = self.state().written_point.is_none();
+                self.change(|state| state.written_point = Some(moment));
+                if is_first_point {
                     tracing::info!("the backup is current");
                 }
                 self.context.progress.send_modify(|progress| {
@@ -91,6 +102,15 @@ impl Session<'_> {
                 });
             }
         }
+    }
+
+    /// The moment and the instant of the newest point that waits for a pack.
+    fn newest_waiting_point(&self) -> Option<(Moment, Instant)> {
+        let state = self.state();
+        if !state.recording.has_points() {
+            return None;
+        }
+        state.newest_point.as_ref().map(|point| (point.moment, point.at))
     }
 
     async fn write_pack(&self, name: &str, pack: &Bytes) -> Result<(), Error> {

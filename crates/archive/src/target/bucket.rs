@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-/// One of these gives credentials. Otherwise the library asks the cloud's metadata service.
+/// Without one of these variables, the library asks the cloud's metadata service for credentials.
 const CREDENTIALS: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
 const RETRIES_MAX: usize = 5;
@@ -28,22 +28,26 @@ type Variables = BTreeMap<String, String>;
 
 impl Bucket {
     pub(super) fn from_environment(bucket: &str, prefix: &str) -> Result<Bucket, String> {
-        let text = |it: std::ffi::OsString| it.to_string_lossy().into_owned();
-        Bucket::new(bucket, prefix, std::env::vars_os().map(|(name, value)| (text(name), text(value))))
+        let text = |raw: std::ffi::OsString| raw.to_string_lossy().into_owned();
+        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        Bucket::new(bucket, prefix, environment)
     }
 
     fn new(bucket: &str, prefix: &str, environment: impl Iterator<Item = (String, String)>) -> Result<Bucket, String> {
         tls::share_provider();
-        let variables = clean(environment)?;
+        let variables = aws_variables(environment)?;
         let endpoint = ENDPOINTS.iter().find_map(|name| variables.get(*name));
-        let is_look_alike = endpoint.is_some_and(|url| !url.contains(".amazonaws.com"));
-        if is_look_alike && !CREDENTIALS.iter().any(|name| variables.contains_key(*name)) {
+        let is_outside_aws = endpoint.is_some_and(|url| !url.contains(".amazonaws.com"));
+        let has_credentials = CREDENTIALS.iter().any(|name| variables.contains_key(*name));
+        if is_outside_aws && !has_credentials {
             return Err("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for this endpoint".to_owned());
         }
-        // The caller limits each request by its size. The library's limits would end a large upload on a slow line.
-        let options = ClientOptions::new().with_timeout_disabled();
-        let options = options.with_allow_http(endpoint.is_some_and(|url| url.starts_with("http://")));
-        let options = trusted_roots(&variables)?.into_iter().fold(options, ClientOptions::with_root_certificate);
+        let is_plain_http = endpoint.is_some_and(|url| url.starts_with("http://"));
+        // The caller sets a timeout for each request, by its size. The library's timeout would end a large upload on a slow line.
+        let mut options = ClientOptions::new().with_timeout_disabled().with_allow_http(is_plain_http);
+        for root in trusted_roots(&variables)? {
+            options = options.with_root_certificate(root);
+        }
         let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
         let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
         // A bucket with Object Lock refuses an upload without a checksum.
@@ -51,7 +55,7 @@ impl Bucket {
         if !calculation.is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        // After the options, which would replace those that the variables set.
+        // The variables come last, because `with_client_options` would overwrite what they set.
         for (name, value) in &variables {
             if let Ok(key) = name.to_lowercase().parse::<AmazonS3ConfigKey>() {
                 builder = builder.with_config(key, value);
@@ -69,7 +73,7 @@ impl Bucket {
 }
 
 /// The variables of AWS, without the line ends that files and secrets add. An empty one counts as unset.
-fn clean(environment: impl Iterator<Item = (String, String)>) -> Result<Variables, String> {
+fn aws_variables(environment: impl Iterator<Item = (String, String)>) -> Result<Variables, String> {
     let mut variables = Variables::new();
     for (name, value) in environment.filter(|(name, _)| name.starts_with("AWS_")) {
         let value = value.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
@@ -89,7 +93,7 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
             let host = value.strip_prefix("https://").or(value.strip_prefix("http://"));
             let host = host.ok_or("must begin with https:// or http://")?;
             let is_valid = !host.starts_with('/') && has_only(":/.-_~[]") && reqwest::Url::parse(value).is_ok();
-            is_valid.then_some(()).ok_or("must be a URL such as https://host:9000")
+            if is_valid { Ok(()) } else { Err("must be a URL such as https://host:9000") }
         }
         "AWS_REGION" | "AWS_DEFAULT_REGION" if !has_only("-_.") => Err("must be a name such as eu-west-1"),
         "AWS_ACCESS_KEY_ID" | "AWS_SESSION_TOKEN" | "AWS_TOKEN" if !value.chars().all(|c| c.is_ascii_graphic()) => {
@@ -102,19 +106,20 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The public authorities, because the container image has no list of its own, and those of `AWS_CA_BUNDLE`.
+/// The public certificate authorities, and those of `AWS_CA_BUNDLE`. The public ones are built in, because the container image has none.
 fn trusted_roots(variables: &Variables) -> Result<Vec<Certificate>, String> {
     let public = webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().filter_map(|root| Certificate::from_der(root).ok());
     let Some(path) = variables.get("AWS_CA_BUNDLE") else { return Ok(public.collect()) };
     let unusable = |why: String| format!("AWS_CA_BUNDLE names {path}, {why}; name a PEM file with certificates");
     let pem = std::fs::read(path).map_err(|error| unusable(format!("which can't be read: {error}")))?;
-    match Certificate::from_pem_bundle(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem)) {
+    let without_bom = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+    match Certificate::from_pem_bundle(without_bom) {
         Ok(private) if !private.is_empty() => Ok(public.chain(private).collect()),
         _ => Err(unusable("which has no certificate".to_owned())),
     }
 }
 
-/// The library's messages repeat their causes, and may have a page of XML.
+/// One line about an error. The library's own messages repeat their causes, and may have a page of XML.
 fn cause(error: &object_store::Error) -> String {
     let text = error.to_string();
     let element = |name: &str| {
@@ -126,8 +131,11 @@ fn cause(error: &object_store::Error) -> String {
         (Some(code), Some(message)) => format!("the bucket answers {code}: {}", message.trim_end_matches('.')),
         (Some(code), None) => format!("the bucket answers {code}"),
         (None, _) => {
-            let causes = std::iter::successors(Some::<&dyn Error>(error), |&error| error.source());
-            causes.last().map(ToString::to_string).unwrap_or_default()
+            let mut innermost: &dyn Error = error;
+            while let Some(source) = innermost.source() {
+                innermost = source;
+            }
+            innermost.to_string()
         }
     };
     let line = cause.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -139,7 +147,13 @@ fn cause(error: &object_store::Error) -> String {
 impl Objects for Bucket {
     async fn list(&self) -> Result<BTreeMap<String, u64>, String> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await.map_err(|error| cause(&error))?;
-        Ok(listed.objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size))).collect())
+        let mut sizes = BTreeMap::new();
+        for object in &listed.objects {
+            if let Some(name) = object.location.filename() {
+                sizes.insert(name.to_owned(), object.size);
+            }
+        }
+        Ok(sizes)
     }
 
     async fn read(&self, name: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, String> {
@@ -151,7 +165,8 @@ impl Objects for Bucket {
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        self.store.put(&self.path(name), bytes.into()).await.map(drop).map_err(|error| cause(&error))
+        self.store.put(&self.path(name), bytes.into()).await.map_err(|error| cause(&error))?;
+        Ok(())
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {
@@ -182,7 +197,8 @@ mod tests {
     /// Answers one upload of `END` with a refusal. Returns the request, and the error of the upload.
     async fn refused_upload(listener: TcpListener, bucket: &Bucket) -> (String, String) {
         let serve = async {
-            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
             while !request.ends_with(b"END") {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
@@ -208,7 +224,8 @@ mod tests {
     /// Guards against options of ours that replace those of the environment.
     #[tokio::test]
     async fn requests_go_through_the_proxy() {
-        let ((proxy, proxy_url), (_unused, url)) = (server().await, server().await);
+        let (proxy, proxy_url) = server().await;
+        let (_unused, url) = server().await;
         let more = [("AWS_PROXY_URL", &proxy_url[..]), ("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED")];
         let (request, _) = refused_upload(proxy, &bucket(&url, &more).unwrap()).await;
         assert!(request.starts_with(&format!("PUT {url}/b/p/a.pack ")) && !request.contains("checksum"), "{request}");

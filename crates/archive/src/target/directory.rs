@@ -1,7 +1,7 @@
 //! Objects as the files of one directory.
 //!
-//! The caller's thread allocates and frees all large buffers. If another thread frees one, the allocator keeps it until its own thread
-//! has allocated a hundred more. With a pool of threads, that adds up to gigabytes.
+//! The caller's thread allocates and frees all large buffers. If one thread allocates a buffer and another frees it, the allocator
+//! keeps the memory until the first thread has allocated a hundred more. With a pool of threads, that adds up to gigabytes.
 
 use super::Objects;
 use async_trait::async_trait;
@@ -23,32 +23,43 @@ const UNFINISHED_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct Directory(pub(super) PathBuf);
 
 impl Directory {
-    /// Only its owner can read it.
+    /// Creates the directory, so that only its owner can read it.
     pub(super) fn create(&self) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         if let Err(error) = fs::set_permissions(&self.0, Permissions::from_mode(0o700)) {
             tracing::warn!(%error, "others may be able to read the backup's directory");
         }
-        // The new directories must outlast a power cut. Some of their parents may not be ours to open.
-        for parent in self.0.ancestors().skip(1).filter_map(|parent| File::open(parent).ok()) {
-            let _not_on_every_file_system = parent.sync_all();
+        // The new directories must outlast a power cut. Errors are ignored: this process may not be allowed to open every parent,
+        // and some file systems can't sync a directory.
+        for parent in self.0.ancestors().skip(1) {
+            if let Ok(parent) = File::open(parent) {
+                let _ = parent.sync_all();
+            }
         }
         Ok(())
     }
 
+    /// Errors are ignored, because the next upkeep tries again.
     pub(super) fn delete_unfinished(&self) {
-        for file in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            let age = file.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
-            if is_unfinished(&file.file_name().to_string_lossy()) && age.is_some_and(|age| age > UNFINISHED_MAX) {
-                let _next_time = fs::remove_file(file.path());
+        let Ok(files) = fs::read_dir(&self.0) else { return };
+        for file in files.flatten() {
+            let is_old = age_of(&file).is_some_and(|age| age > UNFINISHED_MAX);
+            if is_old && is_unfinished(&file.file_name().to_string_lossy()) {
+                let _ = fs::remove_file(file.path());
             }
         }
     }
 }
 
+fn age_of(file: &fs::DirEntry) -> Option<Duration> {
+    let metadata = file.metadata().ok()?;
+    let modified_at = metadata.modified().ok()?;
+    modified_at.elapsed().ok()
+}
+
 fn is_unfinished(name: &str) -> bool {
-    let is_ours = |name: &str| name.ends_with(crate::pack::SUFFIX) || name == crate::pack::RESERVE;
-    name.rsplit_once(UNFINISHED).is_some_and(|(name, _)| is_ours(name))
+    let Some((final_name, _)) = name.rsplit_once(UNFINISHED) else { return false };
+    final_name.ends_with(crate::pack::SUFFIX) || final_name == crate::pack::RESERVE
 }
 
 async fn on_another_thread<T: Send + 'static>(
@@ -67,25 +78,30 @@ fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 
 fn list(directory: &Path) -> io::Result<BTreeMap<String, u64>> {
     let mut sizes = BTreeMap::new();
-    for entry in unless_missing(fs::read_dir(directory))?.into_iter().flatten() {
+    let Some(entries) = unless_missing(fs::read_dir(directory))? else { return Ok(sizes) };
+    for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if let Some(file) =
-            unless_missing(fs::metadata(entry.path()))?.filter(|it| it.is_file() && !is_unfinished(&name))
-        {
-            sizes.insert(name, file.len());
+        let Some(metadata) = unless_missing(fs::metadata(entry.path()))? else { continue };
+        if metadata.is_file() && !is_unfinished(&name) {
+            sizes.insert(name, metadata.len());
         }
     }
     Ok(sizes)
 }
 
 fn write(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let unfinished = directory.join(format!("{name}{UNFINISHED}{:x}", u32::from_le_bytes(crate::error::random())));
+    let random = u32::from_le_bytes(crate::error::random());
+    let unfinished = directory.join(format!("{name}{UNFINISHED}{random:x}"));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| fs::rename(&unfinished, directory.join(name))) {
-        // On a full disk, it would take the last room.
-        let _until_it_is_old = fs::remove_file(&unfinished);
+    let mut write_and_rename = || {
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&unfinished, directory.join(name))
+    };
+    if let Err(error) = write_and_rename() {
+        // On a full disk, the partial file would take the last room. If this fails too, `delete_unfinished` removes it later.
+        let _ = fs::remove_file(&unfinished);
         return Err(error);
     }
     File::open(directory)?.sync_all()
@@ -112,7 +128,8 @@ impl Objects for Directory {
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        let (directory, name) = (self.0.clone(), name.to_owned());
+        let directory = self.0.clone();
+        let name = name.to_owned();
         on_another_thread(move || write(&directory, &name, &bytes)).await
     }
 

@@ -1,4 +1,4 @@
-//! Where an archive is: a [`directory`], or a prefix in a [`bucket`] of S3 or one of its look-alikes.
+//! Where an archive is: a [`directory`], or a prefix in a [`bucket`] of S3 or a compatible service.
 
 mod bucket;
 mod directory;
@@ -19,15 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const BLOCK_BYTES: usize = 1 << 20;
-/// A follower holds a few packs in its memory.
+/// Packs are small, because an archiver holds a few of them in memory.
 const BLOCKS_PER_PACK: u64 = 16;
 /// The end of a pack that is read first. It has the whole index, unless the cluster has many partitions.
 const TAIL_BYTES: u64 = 8 << 10;
 /// A request may take this long, plus the time for its bytes on the slowest line.
 const ANSWER_MAX: Duration = Duration::from_secs(45);
-/// Several requests share a line of 2 Mbit/s.
+/// What one request gets if several share a line of 2 Mbit/s.
 const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
-/// A listing has many pages.
+/// A listing gets more time than other requests, because it may have many pages.
 const LISTING_MAX: Duration = Duration::from_secs(300);
 
 /// A flat set of named objects. Each error is the cause in one line.
@@ -80,11 +80,17 @@ impl Target {
         Target { name, objects, directory: None, key, block_bytes }
     }
 
-    /// The same for all ways to write it, and before a directory exists.
+    /// The canonical name of a target. It is the same for all spellings, and doesn't change when the directory is created.
     pub fn name_of(text: &Path) -> String {
+        /// Resolves the links in the part of the path that exists.
         fn resolved(path: &Path) -> PathBuf {
-            let below_parent = || Some(resolved(path.parent()?).join(path.file_name()?));
-            path.canonicalize().ok().or_else(below_parent).unwrap_or_else(|| path.to_owned())
+            if let Ok(canonical) = path.canonicalize() {
+                return canonical;
+            }
+            match (path.parent(), path.file_name()) {
+                (Some(parent), Some(name)) => resolved(parent).join(name),
+                _ => path.to_owned(),
+            }
         }
         match (spelling::parse(text), std::path::absolute(text)) {
             (Ok(Place::Directory), Ok(path)) => resolved(&path).display().to_string(),
@@ -114,7 +120,7 @@ impl Target {
         BLOCKS_PER_PACK * self.block_bytes as u64
     }
 
-    /// Makes the place for a new archive. No other call creates a directory, because its volume may have been unmounted.
+    /// Creates the directory of a new archive. No other call does that: a missing directory may mean that its volume was unmounted.
     pub(crate) fn prepare(&self) -> Result<(), Error> {
         let Some(directory) = &self.directory else { return Ok(()) };
         directory.create().map_err(|error| Error::Target(format!("can't create the directory: {error}")))
@@ -128,7 +134,8 @@ impl Target {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let bytes = within(time_for(range.end - range.start), "read", name, self.objects.read(name, range)).await?;
+        let limit = time_for(range.end - range.start);
+        let bytes = within(limit, "read", name, self.objects.read(name, range)).await?;
         bytes.ok_or_else(|| Error::Missing(name.to_owned()))
     }
 
@@ -150,7 +157,8 @@ impl Target {
     }
 
     pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
-        within(time_for(bytes.len() as u64), "write", name, self.objects.write(name, bytes.clone())).await
+        let limit = time_for(bytes.len() as u64);
+        within(limit, "write", name, self.objects.write(name, bytes.clone())).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
@@ -175,7 +183,9 @@ async fn within<T>(
     name: &str,
     request: impl Future<Output = Result<T, String>>,
 ) -> Result<T, Error> {
-    let late = |_| Err(format!("no answer within {} s", limit.as_secs()));
-    let outcome = tokio::time::timeout(limit, request).await.unwrap_or_else(late);
+    let outcome = match tokio::time::timeout(limit, request).await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(format!("no answer within {} s", limit.as_secs())),
+    };
     outcome.map_err(|why| Error::Target(format!("can't {verb} {name}: {why}")))
 }

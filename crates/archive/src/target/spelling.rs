@@ -1,9 +1,9 @@
-//! Reads the name of a target. Nearly any text is the name of a directory, so a mistyped bucket would become one.
+//! Parses the name of a target. Nearly any text is a valid path, so without these checks a mistyped bucket would become a directory.
 
 use std::path::Path;
 
 const ADVICE: &str = "write it as s3://BUCKET/PREFIX, or name a directory";
-/// What other programs put before a colon.
+/// The URL schemes by which other programs name remote storage.
 const SCHEMES: &[&str] =
     &["s3", "s3a", "s3n", "gs", "gcs", "az", "azure", "b2", "r2", "file", "ftp", "sftp", "http", "https"];
 
@@ -14,7 +14,7 @@ pub(super) enum Place<'a> {
 }
 
 /// # Errors
-/// What is wrong, and what to do.
+/// A message that says what is wrong, and what to do.
 pub(super) fn parse(path: &Path) -> Result<Place<'_>, String> {
     let text = path.to_str().ok_or("its name is not UTF-8; choose another one")?;
     if let Some(rest) = text.strip_prefix("s3://") {
@@ -73,9 +73,10 @@ mod tests {
     #[test]
     fn a_mistyped_target_is_refused() {
         let buckets = ["s3:/b/p", "s3:b", "s3//b/p", "S3://b/p", "s3;//b", " s3://b", "s3://", "s3:///b", "s3://../p"];
+        let directories = ["", "~/backup", "$TARGET", "/backup\n", "\"/backup\""];
         let more =
             ["s3://my bucket/p", "s3://host:9000/b", "s3://b/p\r", "s3://b?x", "gs://b", "minio:/b", "ann@host:b"];
-        for text in buckets.into_iter().chain(more).chain(["", "~/backup", "$TARGET", "/backup\n", "\"/backup\""]) {
+        for text in buckets.into_iter().chain(more).chain(directories) {
             assert!(parse(Path::new(text)).is_err(), "{text:?}");
         }
         for text in ["backup", "s3/backup", "./s3:b", "/srv/s3:/b", "my backups/2026-03-01T14:02", "at-14:02"] {

@@ -79,7 +79,7 @@ fn the_latest_change_wins_whoever_has_heard_it() {
 #[test]
 fn a_backup_is_judged_by_its_age() {
     let (mut programs, mut roster) = (Programs::default(), Roster::default());
-    let follower = |id, age_ms| Program {
+    let archiver = |id, age_ms| Program {
         id,
         tasks: vec![Task { age_ms, ..Task::new(Task::BACKUP, "/b") }],
         ..Program::default()
@@ -88,17 +88,17 @@ fn a_backup_is_judged_by_its_age() {
         let task = programs.tasks(roster, (ms, ms), true).remove(0);
         (task.age_ms, task.trouble.map(|trouble| trouble.severity))
     };
-    programs.report(follower(1, None), &mut roster, 600_000, 600_000);
+    programs.report(archiver(1, None), &mut roster, 600_000, 600_000);
     assert_eq!(at(&programs, &roster, 600_000), (None, Some(Severity::Notice)));
-    assert!(programs.report(follower(1, Some(1_000)), &mut roster, 611_000, 611_000));
-    assert!(!programs.report(follower(2, None), &mut roster, 612_000, 612_000), "a standby changes the roster");
+    assert!(programs.report(archiver(1, Some(1_000)), &mut roster, 611_000, 611_000));
+    assert!(!programs.report(archiver(2, None), &mut roster, 612_000, 612_000), "a standby changes the roster");
     assert_eq!(at(&programs, &roster, 612_000), (Some(2_000), None));
-    programs.report(follower(1, Some(90_000)), &mut roster, 700_000, 700_000);
+    programs.report(archiver(1, Some(90_000)), &mut roster, 700_000, 700_000);
     assert_eq!(at(&programs, &roster, 700_000), (Some(90_000), Some(Severity::Warning)));
     assert_eq!(at(&Programs::default(), &roster, 700_000), (Some(100_000), Some(Severity::Warning)));
 }
 
-/// Guards against a dead follower that looks current until the date of a wrong calendar, and against a lasting trouble that the
+/// Guards against a dead archiver that looks current until the date of a wrong calendar, and against a lasting trouble that the
 /// backup's age hides.
 #[test]
 fn neither_a_wrong_calendar_nor_new_points_hide_the_trouble_of_a_backup() {

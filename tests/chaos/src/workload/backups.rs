@@ -1,4 +1,4 @@
-//! Two followers keep one continuous backup, and are killed and paused on top of all other faults. Clients create and delete pairs of
+//! Two archivers keep one continuous backup, and are killed and paused on top of all other faults. Clients create and delete pairs of
 //! keys in transactions. In the end, some points are restored. Each must have every write that was acknowledged before it, none that
 //! began after it, and no half of a pair.
 
@@ -6,7 +6,7 @@ use super::timed_request::timed;
 use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use crate::random::Random;
-use archive::{Follower, Reader, Target};
+use archive::{Archiver, Reader, Target};
 use check::Outcome;
 use check::report::{Verdict, WorkloadResult};
 use client::{Client, Leaders, Options};
@@ -22,7 +22,7 @@ use types::PartitionId;
 const KEEP: Duration = Duration::from_secs(20 * 60);
 const EVERY: Duration = Duration::from_secs(2);
 const LIFE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(40));
-/// The longer ones outlast the lock, so that both followers write.
+/// The longer ones outlast the lock, so that both archivers write.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 const CATCH_UP: Duration = Duration::from_secs(120);
 const POINTS_RESTORED: usize = 20;
@@ -177,7 +177,7 @@ impl BackupWorkload {
         records.deleted.extend(old.map(|old| (old, write)));
     }
 
-    /// A follower has no disk, so dropping its runtime kills it, and blocking its thread pauses it.
+    /// An archiver has no disk, so dropping its runtime kills it, and blocking its thread pauses it.
     fn follow_and_die(&self, mut worker: WorkloadClient) {
         while !self.records().is_stopped {
             let (runtime, mut random) = (runtime(), Random::new(worker.random.next()));
@@ -186,7 +186,7 @@ impl BackupWorkload {
                     () = self.disturb(&mut random) => {}
                     outcome = self.follow(&worker) => {
                         if let Err(error @ (archive::Error::Foreign(_) | archive::Error::Usage(_))) = outcome {
-                            self.records().violation.get_or_insert(format!("a follower gave up: {error}"));
+                            self.records().violation.get_or_insert(format!("an archiver gave up: {error}"));
                         }
                         tokio::time::sleep(EVERY / 10).await;
                     }
@@ -196,7 +196,7 @@ impl BackupWorkload {
         }
     }
 
-    /// Returns when the follower is to be killed.
+    /// Returns when the archiver is to be killed.
     async fn disturb(&self, random: &mut Random) {
         let mut due = Instant::now() + random.between(LIFE.0, LIFE.1);
         while !self.records().is_stopped {
@@ -214,7 +214,7 @@ impl BackupWorkload {
 
     async fn follow(&self, worker: &WorkloadClient) -> Result<(), archive::Error> {
         let leaders = Leaders::through(worker.connector.clone(), &worker.viewleaders)?;
-        let follower = Follower {
+        let archiver = Archiver {
             store: Client::connect_through(leaders, Options::default()).await?.into(),
             target: self.target(),
             setup: |_| async { Ok(String::new()) }.boxed_local(),
@@ -223,13 +223,13 @@ impl BackupWorkload {
             every: EVERY,
             progress: Default::default(),
         };
-        let mut progress = follower.progress.subscribe();
+        let mut progress = archiver.progress.subscribe();
         let note_points = async {
             while progress.changed().await.is_ok() {
                 self.records().points.extend(progress.borrow().point.map(|(time_ms, at)| (time_ms, at.into_std())));
             }
         };
-        Box::pin(follower.follow(note_points)).await
+        Box::pin(archiver.follow(note_points)).await
     }
 
     /// The last point, and others at random.
@@ -261,7 +261,7 @@ impl BackupWorkload {
             self.records().judge(*at, &halves).map_err(|why| format!("the point {time_ms} {why}"))?;
         }
         let (restored, all, faults) = (chosen.len(), points.len() + 1, self.records().faults);
-        Ok(format!("{restored} of {all} points restored, and right; {faults} followers killed or paused"))
+        Ok(format!("{restored} of {all} points restored, and right; {faults} archivers killed or paused"))
     }
 }
 

@@ -47,5 +47,5 @@ pub(crate) const WORKLOADS: &[(&str, &str, MakeWorkload)] = &[
     ),
     ("ttls", "write keys with TTLs and read them: none ends early, is served late, or returns", ttls::make),
     ("etcd", "use etcd's API through two fronts that die: keys, watches and leases are right", etcd::make),
-    ("backup", "keep a continuous backup with followers that die: each point is one instant", backups::make),
+    ("backup", "keep a continuous backup with archivers that die: each point is one instant", backups::make),
 ];

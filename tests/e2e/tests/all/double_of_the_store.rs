@@ -125,7 +125,7 @@ impl Script {
         })
     }
 
-    /// What a follower would get: all changes from `start` to the next instant, and all values.
+    /// What an archiver would get: all changes from `start` to the next instant, and all values.
     async fn back_up(&mut self, start: Cursor) -> Result<()> {
         let (end, _) = insist(|| self.store.one_instant_now()).await?;
         let mut heard = start.positions.clone();

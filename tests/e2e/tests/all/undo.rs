@@ -14,17 +14,17 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 /// `dhtctl backup --follow`. It is killed when this is dropped.
-pub(crate) struct Follower(Child);
+pub(crate) struct Archiver(Child);
 
-impl Follower {
-    pub(crate) fn start(leaders: &[String], target: &str) -> Result<Follower> {
-        Ok(Follower(
+impl Archiver {
+    pub(crate) fn start(leaders: &[String], target: &str) -> Result<Archiver> {
+        Ok(Archiver(
             command(leaders, &format!("backup --follow --every 200ms {target}")).stderr(Stdio::null()).spawn()?,
         ))
     }
 }
 
-impl Drop for Follower {
+impl Drop for Archiver {
     fn drop(&mut self) {
         let _ended = self.0.kill().and_then(|()| self.0.wait());
     }
@@ -77,7 +77,7 @@ fn objects(target: &str) -> Result<Vec<PathBuf>> {
 fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     change(&leaders, &["setr u/same 1", "setr u/changed 1", "setr u/deleted 1 --ttl 1h", "setr other 1"])?;
-    let _follower = Follower::start(&leaders, &target)?;
+    let _archiver = Archiver::start(&leaders, &target)?;
     let (then, single) = (point(&leaders, &target)?, playground.directory().join("single").display().to_string());
     change(
         &leaders,
@@ -111,20 +111,20 @@ fn a_prefix_comes_back_and_other_keys_stay_as_they_are() -> Result<()> {
 }
 
 #[test]
-fn a_new_cluster_gets_any_point_although_followers_were_killed() -> Result<()> {
+fn a_new_cluster_gets_any_point_although_archivers_were_killed() -> Result<()> {
     let (playground, leaders, directory) = cluster()?;
     let key = playground.directory().join("key");
     std::fs::write(&key, "0123456789abcdef".repeat(4) + "\n")?;
     let target = format!("{directory} --key-file {}", key.display());
-    let mut followers = vec![Follower::start(&leaders, &target)?, Follower::start(&leaders, &target)?];
+    let mut archivers = vec![Archiver::start(&leaders, &target)?, Archiver::start(&leaders, &target)?];
     change(&leaders, &["setr k/a top-secret", "setr k/b 1"])?;
     let first = point(&leaders, &target)?;
-    followers.clear();
+    archivers.clear();
     change(&leaders, &["delr k/a", "setr k/b 2"])?;
-    followers.push(Follower::start(&leaders, &target)?);
+    archivers.push(Archiver::start(&leaders, &target)?);
     point(&leaders, &target)?;
     let version = json(&leaders, "getr k/b")?["version"].as_u64();
-    followers.clear();
+    archivers.clear();
     ensure!(json(&[], &format!("restore --check {target}"))?["points"].as_u64() >= Some(2));
     for path in objects(&directory)? {
         ensure!(!String::from_utf8_lossy(&std::fs::read(path)?).contains("top-secret"));
@@ -144,10 +144,10 @@ fn a_new_cluster_gets_any_point_although_followers_were_killed() -> Result<()> {
 #[test]
 fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
     let ((playground, leaders, target), (_other, other_leaders, encrypted)) = (cluster()?, cluster()?);
-    let follower = Follower::start(&leaders, &target)?;
+    let archiver = Archiver::start(&leaders, &target)?;
     let early = run(&leaders, "setr k/a 1", 0).and_then(|_| point(&leaders, &target))?;
     let late = run(&leaders, "setr k/a 2", 0).and_then(|_| point(&leaders, &target))?;
-    drop(follower);
+    drop(archiver);
     let [key, wrong, short] = [("key", 32), ("wrong", 33), ("short", 8)].map(|(name, bytes)| {
         let path = playground.directory().join(name);
         std::fs::write(&path, "k".repeat(bytes)).map(|()| path.display().to_string()).unwrap_or_default()
@@ -193,7 +193,7 @@ fn bad_input_changes_nothing_and_damage_costs_only_its_points() -> Result<()> {
 #[ignore = "waits a minute, and needs a browser"]
 async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
-    let follower = Follower::start(&leaders, &target)?;
+    let archiver = Archiver::start(&leaders, &target)?;
     await_status(&leaders, "the backup is current", |it| {
         it["backups"][0]["age_ms"].as_u64().is_some_and(|ms| ms < 5_000)
     })?;
@@ -202,7 +202,7 @@ async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
     ensure!(objects(&target)?.len() <= idle + 1, "an idle cluster writes");
     ensure!(status(&leaders)?["backups"][0]["age_ms"].as_u64().is_some_and(|ms| ms < 7_000));
 
-    drop(follower);
+    drop(archiver);
     tokio::time::sleep(Duration::from_secs(55)).await;
     let complains = |it: &serde_json::Value| it["verdict"].to_string().contains("was last current 1 min ago");
     await_status(&leaders, "status complains", complains)?;
@@ -228,7 +228,7 @@ async fn all_can_see_a_backup_that_falls_behind() -> Result<()> {
 fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
     let resumed = format!("{target}-resumed");
-    let (_running, stopped) = (Follower::start(&leaders, &target)?, Follower::start(&leaders, &resumed)?);
+    let (_running, stopped) = (Archiver::start(&leaders, &target)?, Archiver::start(&leaders, &resumed)?);
     run(&leaders, "setr k/kept 1", 0).and_then(|_| point(&leaders, &target))?;
     let node = playground.kill_all(Role::Storaged)?.remove(0);
     let old = Process { data_dir: playground.directory().join("old"), ..node.clone() };
@@ -244,7 +244,7 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     let (directory, from) = (new.data_dir.display(), old.data_dir.display());
     // It starts while no viewleader runs.
     let other = format!("{target}-2");
-    let _early = Follower::start(&leaders, &format!("{other} --timeout 500ms"))?;
+    let _early = Archiver::start(&leaders, &format!("{other} --timeout 500ms"))?;
     std::thread::sleep(Duration::from_secs(1));
     change(&leaders, &[&format!("recover --new-viewleader {directory} --advertise {} --from {from} --yes", new.grpc)])?;
     let _servers = [Server::start(&new, &[], &[])?, Server::start(&old, &leaders, &[])?];
@@ -252,7 +252,7 @@ fn a_backup_goes_on_after_a_recovery_that_lost_writes() -> Result<()> {
     point(&leaders, &other)?;
     // By then, all partitions are past their old positions.
     run(&leaders, "range_insert 2000", 0)?;
-    let _resumed = Follower::start(&leaders, &resumed)?;
+    let _resumed = Archiver::start(&leaders, &resumed)?;
     let (old, new) = ("k/kept=1 k/lost=1", "k/kept=1 k/new=1");
     for (target, at, expected) in
         [(&resumed, point(&leaders, &resumed)?, new), (&target, before, old), (&target, after, new)]
@@ -277,28 +277,28 @@ fn a_backup_goes_on_after_a_cold_copy_was_put_back() -> Result<()> {
         await_condition("it is written", || Ok(command(&leaders, line).output()?.status.success()))?;
         Ok::<_, anyhow::Error>(running)
     };
-    let (running, follower) = (start(&servers, "setr k/undone 1")?, Follower::start(&leaders, &target)?);
+    let (running, archiver) = (start(&servers, "setr k/undone 1")?, Archiver::start(&leaders, &target)?);
     point(&leaders, &target)?;
-    drop((follower, running));
+    drop((archiver, running));
 
     // Its positions and its epoch pass those that the archive has.
     drop(start(&copies, "setr k/new 1")?);
     let _running = start(&copies, "range_insert 2000")?;
-    let _follower = Follower::start(&leaders, &target)?;
+    let _archiver = Archiver::start(&leaders, &target)?;
     change(&leaders, &[&format!("restore {target} --at {} --prefix k/ --delete --yes", point(&leaders, &target)?)])?;
     ensure!(contents(&leaders, "k/")? == "k/new=1");
     Ok(())
 }
 
 #[test]
-fn a_follower_writes_a_last_point_when_it_is_stopped() -> Result<()> {
+fn an_archiver_writes_a_last_point_when_it_is_stopped() -> Result<()> {
     let (_playground, leaders, target) = cluster()?;
     let line = format!("backup --follow --every 30s {target}");
-    let mut follower = Follower(command(&leaders, &line).stderr(Stdio::null()).spawn()?);
+    let mut archiver = Archiver(command(&leaders, &line).stderr(Stdio::null()).spawn()?);
     await_status(&leaders, "the backup is current", |it| it["backups"][0]["age_ms"].is_u64())?;
     change(&leaders, &["setr k/last 1"])?;
-    signal(follower.0.id().cast_signed(), "TERM")?;
-    ensure!(follower.0.wait()?.success());
+    signal(archiver.0.id().cast_signed(), "TERM")?;
+    ensure!(archiver.0.wait()?.success());
     change(&leaders, &["delr k/last", &format!("restore {target} --prefix k/ --yes")])?;
     ensure!(contents(&leaders, "k/")? == "k/last=1");
     let warning = String::from_utf8(run(&leaders, &format!("restore {target} --prefix typo/"), 0)?.stderr)?;
@@ -310,7 +310,7 @@ fn a_follower_writes_a_last_point_when_it_is_stopped() -> Result<()> {
 #[test]
 fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
     let (playground, leaders, target) = cluster()?;
-    let _follower = Follower::start(&leaders, &target)?;
+    let _archiver = Archiver::start(&leaders, &target)?;
     change(&leaders, &["setr k/a good", "setr k/b good"])?;
     point(&leaders, &target)?;
     let add_user = |flags: &str, name: &str, allowed: &str| {
@@ -321,7 +321,7 @@ fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
         )?;
         Ok::<_, anyhow::Error>(format!("--token-file {}", path.display()))
     };
-    // From now on, the follower is refused. So the archive stays as it is.
+    // From now on, the archiver is refused. So the archive stays as it is.
     let admin = add_user("", "admin", "read,write,watch,lock,operate")?;
     let reader = add_user(&admin, "reader", "read")?;
     change(&leaders, &[&format!("{admin} delr --prefix k/")])?;
@@ -340,14 +340,14 @@ fn the_error_of_a_restore_has_the_command_that_finishes_it() -> Result<()> {
 /// Guards against buffers that stay with the allocator, because another thread has freed them.
 #[test]
 #[ignore = "writes 400 MB"]
-fn a_followers_memory_does_not_grow_with_the_data() -> Result<()> {
+fn an_archivers_memory_does_not_grow_with_the_data() -> Result<()> {
     let (_playground, leaders, target) = cluster()?;
     let value = "x".repeat(500_000);
     let lines: Vec<_> = (0..800).map(|key| format!(r#"{{"key":"k{key}","value":"{value}"}}"#)).collect();
     feed(&leaders, "import", lines.join("\n"), 0)?;
-    let follower = Follower::start(&leaders, &target)?;
+    let archiver = Archiver::start(&leaders, &target)?;
     point(&leaders, &target)?;
-    let peak_mib = memory_mib(follower.0.id(), "VmHWM:")?;
+    let peak_mib = memory_mib(archiver.0.id(), "VmHWM:")?;
     ensure!(peak_mib < 250, "{peak_mib} MiB");
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(crate) struct Bucket {
     pub(crate) fresh_bytes: u64,
     /// An object that was written is lost or damaged.
     pub(crate) has_lost_something: bool,
-    /// The last write has failed. A follower can't tell whether that is for lack of room.
+    /// The last write has failed. An archiver can't tell whether that is for lack of room.
     is_blocked: bool,
     /// The operator has shortened `--keep`, and the archive doesn't say so yet.
     pub(crate) awaits_room: bool,
@@ -231,7 +231,7 @@ fn target_of(objects: impl Objects + 'static, plan: &Plan) -> Target {
     Target::of_objects(NAME.to_owned(), Arc::new(objects), key, plan.block_bytes)
 }
 
-/// For a program. A follower `may_change` it, and a restore may not.
+/// For a program. An archiver `may_change` it, and a restore may not.
 pub(crate) fn target(world: &World, bucket: &Shared<Bucket>, plan: &Plan, may_change: bool) -> Target {
     target_of(Access { world: world.clone(), bucket: bucket.clone(), program: world.number(), may_change }, plan)
 }

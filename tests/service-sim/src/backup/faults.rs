@@ -3,7 +3,7 @@
 use crate::backup::bucket::{CHECK_MAX_MS, LISTING_LAG_MAX, Verb};
 use crate::backup::clients;
 use crate::backup::judge::Scene;
-use crate::backup::operator::Followers;
+use crate::backup::operator::Archivers;
 use crate::backup::plan::Fault;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const LENGTH_MAX: Duration = Duration::from_secs(240);
 const OUTAGE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// P43 (true times) leaves out a calendar that returns before a follower's next look at it.
+/// P43 (true times) leaves out a calendar that returns before an archiver's next look at it.
 const WRONG_CALENDAR_MIN: Duration = Duration::from_secs(15);
 const YEAR_MS: u64 = 365 * 86_400_000;
 
 pub(crate) struct Faults<'a> {
     pub(crate) scene: &'a Scene,
-    pub(crate) followers: &'a Followers<'a>,
+    pub(crate) archivers: &'a Archivers<'a>,
 }
 
 impl Faults<'_> {
@@ -45,7 +45,7 @@ impl Faults<'_> {
         let Scene { world, cluster, bucket, .. } = self.scene;
         let mut length = world.time_up_to(LENGTH_MAX);
         let host = world.between(0, 1) as usize;
-        let machine = self.followers.machine(host);
+        let machine = self.archivers.machine(host);
         if fault == Fault::StoreDown && world.chance(20) {
             length = world.time_up_to(OUTAGE_MAX);
         }
@@ -61,19 +61,19 @@ impl Faults<'_> {
             }
             Fault::ColdCopy => self.put_back_a_cold_copy(length).await,
             Fault::ViewleaderRestart => cluster.lock().restart_viewleader(),
-            Fault::FollowerKilled => self.followers.kill(host),
-            Fault::FollowerPaused => lasting(length, |step| machine.lock().set_paused(step > 0)).await,
-            Fault::FollowerCutOff => lasting(length, |step| machine.lock().is_cut_off = step > 0).await,
-            Fault::FollowerStopped if machine.lock().is_healthy() => drop(self.followers.stop(host).await),
-            Fault::FollowerStopped => {}
-            Fault::SecondFollower => self.followers.set_enabled(1, true),
-            Fault::OtherKeep => drop(self.followers.change_keep(Duration::from_secs(world.between(60, 360))).await),
+            Fault::ArchiverKilled => self.archivers.kill(host),
+            Fault::ArchiverPaused => lasting(length, |step| machine.lock().set_paused(step > 0)).await,
+            Fault::ArchiverCutOff => lasting(length, |step| machine.lock().is_cut_off = step > 0).await,
+            Fault::ArchiverStopped if machine.lock().is_healthy() => drop(self.archivers.stop(host).await),
+            Fault::ArchiverStopped => {}
+            Fault::SecondArchiver => self.archivers.set_enabled(1, true),
+            Fault::OtherKeep => drop(self.archivers.change_keep(Duration::from_secs(world.between(60, 360))).await),
             Fault::ClusterCalendar => {
                 let (error_ms, is_everywhere) = (self.calendar_error_ms(), world.chance(500));
                 let set = |step: i32| {
                     cluster.lock().calendar_error_ms += i64::from(step) * error_ms;
                     for host in (0..2).filter(|_| is_everywhere) {
-                        self.followers.machine(host).lock().calendar_error_ms += i64::from(step) * error_ms;
+                        self.archivers.machine(host).lock().calendar_error_ms += i64::from(step) * error_ms;
                     }
                 };
                 lasting(length.max(WRONG_CALENDAR_MIN), set).await;
@@ -165,13 +165,13 @@ impl Faults<'_> {
         let bucket = &mut *bucket.lock();
         bucket.incomplete_until_ms = bucket.incomplete_until_ms.max(world.now_ms() + CHECK_MAX_MS);
         let strays = bucket.other_disk.take().unwrap_or_default().into_keys().filter(|name| name.ends_with(".pack"));
-        // A write may have been under way, at each follower and at its upkeep.
+        // A write may have been under way, at each archiver and at its upkeep.
         match strays.count() {
             0 => {}
             1..=3 => bucket.has_lost_something = true,
             count => {
                 bucket.has_lost_something = true;
-                world.violate("P46: no follower begins anew on the wrong disk", format_args!("it has {count} packs"));
+                world.violate("P46: no archiver begins anew on the wrong disk", format_args!("it has {count} packs"));
             }
         }
     }

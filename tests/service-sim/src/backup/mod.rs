@@ -1,4 +1,4 @@
-//! The real follower, upkeep, reader and restore.
+//! The real archiver, upkeep, reader and restore.
 //!
 //! ```text
 //! operator ──► archive, restore ──► store: a simulated cluster ◄── clients

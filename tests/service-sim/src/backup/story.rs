@@ -6,7 +6,7 @@ use crate::backup::bucket::{self, Verb};
 use crate::backup::clients;
 use crate::backup::faults::Faults;
 use crate::backup::judge::{self, Scene, audit};
-use crate::backup::operator::{self, Followers, until_point};
+use crate::backup::operator::{self, Archivers, until_point};
 use crate::backup::plan::Plan;
 use crate::logs;
 use crate::store::Cluster;
@@ -24,12 +24,12 @@ pub(crate) async fn run(mut random: Random) -> World {
     let plan = Plan::new(&mut random);
     let scene = &Scene::new(World::new(random), plan);
     scene.world.trace(format_args!("{:?}", scene.plan));
-    let followers = &Followers::new(scene);
-    let story = Story { scene, followers, faults: Faults { scene, followers } };
+    let archivers = &Archivers::new(scene);
+    let story = Story { scene, archivers, faults: Faults { scene, archivers } };
     tokio::select! {
         biased;
         () = Box::pin(story.tell()) => scene.world.clone(),
-        never = Box::pin(followers.keep_running()) => match never {},
+        never = Box::pin(archivers.keep_running()) => match never {},
         never = Box::pin(clients::keep_writing(scene)) => match never {},
         never = Box::pin(clients::keep_changing_namespaces(scene)) => match never {},
         never = Box::pin(judge::keep_judging(scene)) => match never {},
@@ -38,14 +38,14 @@ pub(crate) async fn run(mut random: Random) -> World {
 
 struct Story<'a> {
     scene: &'a Scene,
-    followers: &'a Followers<'a>,
+    archivers: &'a Archivers<'a>,
     faults: Faults<'a>,
 }
 
 impl Story<'_> {
     async fn tell(&self) {
         let world = &self.scene.world;
-        if !self.followers.until_keep_is_stored().await {
+        if !self.archivers.until_keep_is_stored().await {
             return world.violate("P41: points come", "there is no first one");
         }
         tokio::select! {
@@ -62,7 +62,7 @@ impl Story<'_> {
             1 => self.fill_the_target().await,
             2 => self.unmount_the_volume().await,
             3 => self.lose_the_archive().await,
-            4 => self.stop_the_follower().await,
+            4 => self.stop_the_archiver().await,
             _ => return self.replace_the_cluster().await,
         }
         self.recovers().await;
@@ -71,8 +71,8 @@ impl Story<'_> {
     /// Waits for a new point, and for a status without an alarm.
     async fn recovers(&self) -> bool {
         let world = &self.scene.world;
-        if let Some(error) = self.followers.refusal.take() {
-            world.violate("P41: a follower goes on after any failure", error);
+        if let Some(error) = self.archivers.refusal.take() {
+            world.violate("P41: an archiver goes on after any failure", error);
             return false;
         }
         // A loss that takes the whole archive leaves the choice to the operator.
@@ -123,7 +123,7 @@ impl Story<'_> {
     async fn fill_the_target(&self) {
         let Scene { world, bucket, points, .. } = self.scene;
         let keep = Duration::from_secs(400);
-        self.followers.change_keep(keep).await;
+        self.archivers.change_keep(keep).await;
         sleep(keep).await;
         world.trace("the target is full");
         // Another program takes all room that the upkeep frees, until no pack fits.
@@ -144,7 +144,7 @@ impl Story<'_> {
         let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something;
         let began_ms = world.now_ms();
         let old_points = || points.lock().present().filter(|point| point.snapshot.true_ms < began_ms).count();
-        let (count, goes_on) = (old_points(), self.followers.change_keep(short).await);
+        let (count, goes_on) = (old_points(), self.archivers.change_keep(short).await);
         // The target may be too small for the shorter time, too. It is then full again after a few points.
         if goes_on || (points.lock().has_point_since(began_ms) && old_points() <= count / 2) {
             world.count(Moment::FullTargetFreed);
@@ -163,7 +163,7 @@ impl Story<'_> {
     async fn unmount_the_volume(&self) {
         let meanwhile = async {
             self.expect_in_status("volume").await;
-            self.followers.kill(0);
+            self.archivers.kill(0);
             sleep(STATUS_WAIT_MAX).await;
             self.expect_in_status("volume").await;
         };
@@ -182,10 +182,10 @@ impl Story<'_> {
     }
 
     /// Old points have expired by then, and status soon complains.
-    async fn stop_the_follower(&self) {
+    async fn stop_the_archiver(&self) {
         let Scene { world, points, bucket, .. } = self.scene;
-        let keep = self.followers.keep();
-        self.followers.change_keep(keep).await;
+        let keep = self.archivers.keep();
+        self.archivers.change_keep(keep).await;
         sleep(keep + STATUS_WAIT_MAX).await;
         audit(self.scene).await;
         let oldest_ms = points.lock().present().map(|point| point.snapshot.true_ms).min().unwrap_or_default();
@@ -195,19 +195,19 @@ impl Story<'_> {
             world.violate("P44: old points expire", format_args!("the instant {} is still there", seconds(oldest_ms)));
         }
         for host in [world.between(0, 1) as usize, 0, 1] {
-            if self.followers.stop(host).await == Some(false) {
+            if self.archivers.stop(host).await == Some(false) {
                 world.violate(
-                    "P47: a follower that is stopped writes a last point",
+                    "P47: an archiver that is stopped writes a last point",
                     "it could not, although all is well",
                 );
             }
-            self.followers.set_enabled(host, false);
+            self.archivers.set_enabled(host, false);
         }
         self.expect_in_status("was last current").await;
-        self.followers.set_enabled(0, true);
+        self.archivers.set_enabled(0, true);
     }
 
-    /// A restored cluster has the addresses of the old one, and the followers are still running.
+    /// A restored cluster has the addresses of the old one, and the archivers are still running.
     async fn replace_the_cluster(&self) {
         let Scene { world, cluster, plan, .. } = self.scene;
         world.trace("another cluster takes the place");
@@ -216,10 +216,10 @@ impl Story<'_> {
         other.snapshots = std::mem::take(&mut cluster.lock().snapshots);
         *cluster.lock() = other;
         clients::write(self.scene, 2_000);
-        if until(|| self.followers.refusal.borrow().is_some()).await {
+        if until(|| self.archivers.refusal.borrow().is_some()).await {
             world.count(Moment::OtherClusterRefused);
         } else {
-            world.violate("P42: an archive belongs to one cluster", "the follower goes on");
+            world.violate("P42: an archive belongs to one cluster", "the archiver goes on");
         }
         audit(self.scene).await;
     }

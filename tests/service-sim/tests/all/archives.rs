@@ -1,6 +1,6 @@
 //! Archives of a healthy simulated cluster, in memory.
 
-use archive::{Error, Follower, Key, Objects, Reader, Target};
+use archive::{Archiver, Error, Key, Objects, Reader, Target};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -75,7 +75,7 @@ impl Memory {
 /// Follows a cluster that gets `keys` values of `bytes` each in every one of `rounds`.
 async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, bytes: usize) -> Result<(), Error> {
     let store = service_sim::healthy_store(partitions);
-    let follower = Follower {
+    let archiver = Archiver {
         store: store.clone(),
         target,
         setup: |_| async { Ok(String::new()) }.boxed_local(),
@@ -84,7 +84,7 @@ async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, byt
         every: Duration::from_secs(5),
         progress: Default::default(),
     };
-    let mut progress = follower.progress.subscribe();
+    let mut progress = archiver.progress.subscribe();
     let write = async {
         for round in 0..rounds {
             let put = |key| store.put(format!("{{{key}}}/{round}").into(), vec![7; bytes].into(), Condition::None);
@@ -94,7 +94,7 @@ async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, byt
             tokio::time::timeout(Duration::from_secs(300), has_point).await.expect("a point comes").expect("it runs");
         }
     };
-    Box::pin(follower.follow(write)).await
+    Box::pin(archiver.follow(write)).await
 }
 
 async fn count_keys(reader: &Reader, time_ms: u64, prefix: &str) -> Result<usize, Error> {

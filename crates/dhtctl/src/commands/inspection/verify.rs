@@ -54,8 +54,8 @@ impl NodeResult {
     }
 }
 
-/// Follows all nodes.
-struct Follower {
+/// Has each node verify its data, and tracks its progress.
+struct Verifier {
     leaders: Leaders,
     bytes_per_second: u64,
     timeout: Duration,
@@ -76,15 +76,15 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &VerifyFlags) -> Result<Ex
             "the cluster has no storage nodes; start one with dhtctl storaged",
         ));
     }
-    let follower = Follower {
+    let verifier = Verifier {
         leaders: globals.leaders(&flags.cluster)?,
         bytes_per_second: flags.rate,
         timeout: globals.timeout,
         progress: Progress::of_bytes(0),
         repairing_at: Cell::new(Instant::now()),
     };
-    let results = join_all(nodes.into_iter().map(|node| follower.verify(node))).await;
-    drop(follower);
+    let results = join_all(nodes.into_iter().map(|node| verifier.verify(node))).await;
+    drop(verifier);
     let not_intact = || results.iter().filter(|result| result.word() != "intact");
     output::print(
         globals.output,
@@ -95,7 +95,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &VerifyFlags) -> Result<Ex
     Ok(exit(&results))
 }
 
-impl Follower {
+impl Verifier {
     async fn verify(&self, node: &NodeInfo) -> NodeResult {
         let mut report = VerifyProgress::default();
         let mut heard_at = Instant::now();

@@ -2,7 +2,7 @@
 
 use super::support::*;
 use super::tenants::{create, issue, ports};
-use crate::undo::{Follower, point};
+use crate::undo::{Archiver, point};
 use anyhow::{Context, Result, ensure};
 use e2e::dhtctl_commands::exit_code::{NOT_FOUND, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
@@ -28,7 +28,7 @@ async fn a_namespace_is_opened_at_an_earlier_time_and_rewound_under_its_clients(
     let playground = small_playground(&[])?;
     let (leaders, ports) = (playground.leaders()?, ports(&playground)?);
     let target = playground.directory().join("archive").display().to_string();
-    let _follower = Follower::start(&leaders, &target)?;
+    let _archiver = Archiver::start(&leaders, &target)?;
     let (old_files, bank) = (create(&playground, "shop", "--quota 9MiB")?, create(&playground, "bank", "")?);
     let (shop, bank) = (Etcd::of_tenant(&ports[0], &old_files).await?, Etcd::of_tenant(&ports[0], &bank).await?);
     shop.put("changed", "1").await?;

@@ -25,7 +25,7 @@ impl KnownPoint {
 pub(crate) struct Points {
     /// By `time_ms`.
     pub(crate) known: BTreeMap<u64, KnownPoint>,
-    /// The shortest `--keep` that any follower may apply.
+    /// The shortest `--keep` that any archiver may apply.
     pub(crate) keep: Duration,
 }
 
@@ -34,7 +34,7 @@ impl Points {
         Points { known: BTreeMap::new(), keep }
     }
 
-    /// A longer time counts only for points that no follower can have given up yet.
+    /// A longer time counts only for points that no archiver can have given up yet.
     pub(crate) fn set_keep(&mut self, keep: Duration, now_ms: u64) {
         self.keep = keep;
         for point in self.known.values_mut().filter(|point| point.kept_until_ms > now_ms) {

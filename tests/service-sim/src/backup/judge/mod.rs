@@ -27,7 +27,7 @@ pub(crate) async fn keep_judging(scene: &Scene) -> Infallible {
             scene.hear(&trouble.what);
         }
         let bucket = scene.bucket.lock();
-        // Each follower may have a merge under way.
+        // Each archiver may have a merge under way.
         if bucket.bytes() > 2 * bucket.fresh_bytes + 40 * scene.plan.block_bytes as u64 {
             let what =
                 format!("it has {} bytes, of which {} came from the cluster", bucket.bytes(), bucket.fresh_bytes);

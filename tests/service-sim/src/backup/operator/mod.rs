@@ -1,9 +1,9 @@
-//! The operator. She runs followers and restores, and does what their errors say.
+//! The operator. She runs archivers and restores, and does what their errors say.
 
-mod followers;
+mod archivers;
 mod restores;
 mod silent;
 mod times;
 
-pub(crate) use followers::{Followers, until_point};
+pub(crate) use archivers::{Archivers, until_point};
 pub(crate) use restores::keep_restoring;

@@ -1,4 +1,4 @@
-//! Restores into another cluster, while the follower and the faults go on. The operator interrupts them, and does what their errors say.
+//! Restores into another cluster, while the archiver and the faults go on. The operator interrupts them, and does what their errors say.
 
 use super::silent::Silent;
 use super::times;

@@ -40,24 +40,25 @@ pub(super) async fn run(globals: &GlobalFlags, directory: PathBuf, cluster: Clus
     let coordination = globals.coordination(&cluster)?;
     let view = client.view();
     let watch = client.watch(WatchTarget::Prefix("".into()), WatchFrom::CurrentWithLifetimes).map_err(to_failure)?;
-    let mut copy = Copy {
+    let mut copier = Copier {
         files: PartitionFiles::create(&directory, view.partition_count)?,
         watch,
         restarts: BTreeMap::new(),
         restart_count: 0,
         progress: Progress::of_keys(),
     };
-    let (positions, time_ms) = copy.until_one_instant(&client).await?;
+    let (positions, time_ms) = copier.until_one_instant(&client).await?;
     let tokens_issued = coordination.retire_tokens(FencingToken(0)).await.map_err(to_failure)?;
     let mut setup =
         Setup::of_cluster(&client.clone().into(), &TerminalOperator::default()).await.map_err(to_failure)?;
     setup.time_ms = Some(time_ms);
-    copy.progress.say("checking");
-    let partitions = copy.files.finish(&positions)?;
-    drop(copy);
+    copier.progress.say("checking");
+    let partitions = copier.files.finish(&positions)?;
+    drop(copier);
     let manifest = Manifest::new(view.cluster, tokens_issued, partitions, setup);
     manifest.write(&directory)?;
-    let (bytes, name) = (manifest.bytes(), directory.display());
+    let bytes = manifest.bytes();
+    let name = directory.display();
     output::print(
         globals.output,
         || format!("backed up {} partitions to {name}, {}", manifest.partitions.len(), ByteSize(bytes)),
@@ -66,42 +67,52 @@ pub(super) async fn run(globals: &GlobalFlags, directory: PathBuf, cluster: Clus
     )
 }
 
-struct Copy {
+struct Copier {
     files: PartitionFiles,
     watch: Watch,
-    /// Partitions that were read again, and how far they had been before.
+    /// The partitions whose values were read again, each with its position before that.
     restarts: BTreeMap<PartitionId, Seq>,
     restart_count: u64,
     progress: Progress,
 }
 
-impl Copy {
+impl Copier {
     /// Copies until the files have everything up to one instant. Returns the positions of that instant, and its time.
     async fn until_one_instant(&mut self, client: &Client) -> Result<(Cursor, u64), Failure> {
         let partitions: Vec<PartitionId> = client.view().partition_count.ids().collect();
         loop {
             self.progress.say("copying");
-            // Any position after the one before the restart will do: before, the values are not complete.
-            while !partitions.iter().all(|id| self.position(*id) > self.restarts.get(id).copied()) {
+            while !partitions.iter().all(|id| self.has_all_values(*id)) {
                 self.copy_for(COPY_SLICE).await?;
             }
             let restarts = self.restart_count;
             self.progress.say("waiting for transactions");
             let instant = tokio::select! {
                 instant = client.one_instant() => instant.map_err(to_failure)?,
-                failure = self.copy() => return Err(failure.map(|never| match never {}).unwrap_or_else(|error| error)),
+                ended = self.copy() => {
+                    let Err(failure) = ended;
+                    return Err(failure);
+                }
             };
             let time_ms = moments::now_ms();
             self.progress.say("copying the last changes");
-            let is_reached =
-                |copy: &Copy| instant.positions.iter().all(|(id, wanted)| copy.position(*id) >= Some(*wanted));
-            while restarts == self.restart_count && !is_reached(self) {
+            while restarts == self.restart_count && !self.has_reached(&instant) {
                 self.copy_for(COPY_SLICE).await?;
             }
             if restarts == self.restart_count {
                 return Ok((instant, time_ms));
             }
         }
+    }
+
+    /// The watch reports a partition's position only after all its values. After a restart, the old position stays until then.
+    fn has_all_values(&self, partition: PartitionId) -> bool {
+        let Some(position) = self.position(partition) else { return false };
+        self.restarts.get(&partition).is_none_or(|before_restart| position > *before_restart)
+    }
+
+    fn has_reached(&self, instant: &Cursor) -> bool {
+        instant.positions.iter().all(|(id, wanted)| self.position(*id).is_some_and(|position| position >= *wanted))
     }
 
     fn position(&self, partition: PartitionId) -> Option<Seq> {
@@ -125,7 +136,8 @@ impl Copy {
                 WatchEvent::Changed { key, value, version, lifetime, .. } => (key, value, version, lifetime),
                 WatchEvent::Restarted { partition } => {
                     self.restart_count += 1;
-                    self.restarts.insert(partition, self.position(partition).unwrap_or_default());
+                    let position = self.position(partition).unwrap_or_default();
+                    self.restarts.insert(partition, position);
                     self.files.restart(partition)?;
                     continue;
                 }

@@ -1,6 +1,6 @@
 //! `backup`: copies all keys as they were at one instant, once or continuously.
 //!
-//! A single backup into a directory is made of [`files`] of JSON. All others are an [`archive`].
+//! A single, unencrypted backup into a directory consists of JSON [`files`]. Every other backup is an [`archive`].
 
 mod files;
 mod partition_files;
@@ -11,7 +11,7 @@ use crate::connection::admin::Admin;
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::{output, waiting};
-use archive::{Follower, Reader, Target};
+use archive::{Archiver, Reader, Target};
 use clap::Args;
 use client::{Client, Leaders, Options, Reporter};
 use daemon::{Exit, Failure};
@@ -55,8 +55,8 @@ pub(crate) struct BackupFlags {
     /// Encrypt it with the key in this file. Without the key, nothing can be restored.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Only tell the cluster that this target is no longer followed, so that dhtctl status doesn't complain. After
-    /// that, a follower may begin anew in a target that has lost its points.
+    /// Only tell the cluster that no archiver (--follow) writes to this target any more, so that dhtctl status doesn't complain.
+    /// After that, an archiver may begin anew in a target that has lost its points.
     #[arg(long, conflicts_with_all = ["follow", "key_file"])]
     forget: bool,
     #[command(flatten)]
@@ -77,22 +77,33 @@ fn every(text: &str) -> Result<Duration, String> {
     }
 }
 
-async fn follower(leaders: Leaders, timeout: Duration, target: Target) -> Result<Follower, Failure> {
-    let store = Store::from(Client::connect_through(leaders, Options { timeout }).await.map_err(to_failure)?);
-    let setup = |store: Store| {
-        async move { Ok(Setup::of_cluster(&store, &TerminalOperator::default()).await?.text()) }.boxed_local()
-    };
-    Ok(Follower { store, target, setup, keep: None, keep_by_default: KEEP, every: EVERY, progress: Default::default() })
+async fn connect_archiver(leaders: Leaders, timeout: Duration, target: Target) -> Result<Archiver, Failure> {
+    let client = Client::connect_through(leaders, Options { timeout }).await.map_err(to_failure)?;
+    Ok(Archiver {
+        store: Store::from(client),
+        target,
+        setup: |store| read_setup(store).boxed_local(),
+        keep: None,
+        keep_by_default: KEEP,
+        every: EVERY,
+        progress: Default::default(),
+    })
 }
 
-/// For the playground.
+async fn read_setup(store: Store) -> Result<String, archive::Error> {
+    let setup = Setup::of_cluster(&store, &TerminalOperator::default()).await?;
+    Ok(setup.text())
+}
+
+/// Runs an archiver for the playground, until `stop` resolves.
 pub(crate) async fn follow_into(
     leaders: Leaders,
     directory: &Path,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let follower = follower(leaders, TIMEOUT, targets::open(directory, None)?).await?;
-    follower.follow(stop).await.map_err(|error| targets::failure(follower.target.name(), error))
+    let target = targets::open(directory, None)?;
+    let archiver = connect_archiver(leaders, TIMEOUT, target).await?;
+    archiver.follow(stop).await.map_err(|error| targets::failure(archiver.target.name(), error))
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exit, Failure> {
@@ -103,9 +114,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     if !flags.follow && !target.is_encrypted() && target.directory().is_some() {
         return files::run(globals, flags.target, flags.cluster).await;
     }
-    let (name, leaders) = (target.name().to_owned(), globals.leaders(&flags.cluster)?);
-    let follower = loop {
-        match follower(leaders.clone(), globals.timeout, target.clone()).await {
+    let leaders = globals.leaders(&flags.cluster)?;
+    let mut archiver = loop {
+        match connect_archiver(leaders.clone(), globals.timeout, target.clone()).await {
             Err(Failure { exit: Exit::Unavailable, message }) if flags.follow => {
                 output::note(&format!("waiting for the cluster: {message}"));
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -113,54 +124,74 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
             connected => break connected?,
         }
     };
-    let failed = |error| targets::failure(&name, error);
     if !flags.follow {
-        let time = archive::time_text(follower.once().await.map_err(failed)?);
-        let (partitions, (_, bytes)) =
-            (follower.store.partitions().get(), Reader::open(target).await.map_err(failed)?.size());
-        return output::print(
-            globals.output,
-            || format!("backed up {partitions} partitions to {name}, {}, as of {time}", output::bytes(bytes)),
-            || json!({ "directory": name, "partitions": partitions, "bytes": bytes, "time": time }),
-            || vec![bytes.to_string()],
-        );
+        return write_one_point(globals, &archiver).await;
     }
+    archiver.keep = flags.keep;
+    archiver.every = flags.every.unwrap_or(EVERY);
+    follow_until_signal(&archiver).await
+}
+
+async fn write_one_point(globals: &GlobalFlags, archiver: &Archiver) -> Result<Exit, Failure> {
+    let name = archiver.target.name();
+    let failed = |error| targets::failure(name, error);
+    let time_ms = archiver.once().await.map_err(failed)?;
+    let time = archive::time_text(time_ms);
+    let partitions = archiver.store.partitions().get();
+    let reader = Reader::open(archiver.target.clone()).await.map_err(failed)?;
+    let (_, bytes) = reader.size();
+    output::print(
+        globals.output,
+        || format!("backed up {partitions} partitions to {name}, {}, as of {time}", output::bytes(bytes)),
+        || json!({ "directory": name, "partitions": partitions, "bytes": bytes, "time": time }),
+        || vec![bytes.to_string()],
+    )
+}
+
+/// The first signal makes the archiver write a last point. A second signal ends it at once.
+async fn follow_until_signal(archiver: &Archiver) -> Result<Exit, Failure> {
+    let name = archiver.target.name();
     waiting::end();
     if std::env::var_os("RUST_LOG").is_none() {
         daemon::logging::init(Some("warn,archive=info"), daemon::logging::LogFormat::Text)?;
     }
-    let follower = Follower { keep: flags.keep, every: flags.every.unwrap_or(EVERY), ..follower };
     let cannot_catch =
         |error| Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let signals = async {
         daemon::shutdown::requested(false).await.map_err(cannot_catch)?;
-        let _ended_already = stop.send(());
+        // This fails only if the archiver has ended already.
+        let _ = stop.send(());
         daemon::shutdown::requested(false).await.map_err(cannot_catch)?;
         Err(Failure::unavailable(format!(
-            "{name}: the follower was stopped again before its last point, so the backup may lack the latest writes"
+            "{name}: the archiver was stopped again before its last point, so the backup may lack the latest writes"
         )))
+    };
+    let first_signal = async {
+        let _ = stopped.await;
     };
     tokio::select! {
         outcome = signals => outcome,
-        outcome = follower.follow(async { drop(stopped.await) }) => outcome.map(|()| Exit::Done).map_err(failed),
+        outcome = archiver.follow(first_signal) => {
+            outcome.map_err(|error| targets::failure(name, error))?;
+            Ok(Exit::Done)
+        }
     }
 }
 
 async fn forget(globals: &GlobalFlags, flags: &BackupFlags) -> Result<Exit, Failure> {
     let (_, details) = Admin::new(globals, &flags.cluster)?.status_in_detail().await?;
-    // The directory may be on another machine, so its name counts as it is given, too.
-    let names = [flags.target.display().to_string(), Target::name_of(&flags.target)];
-    let is_meant = |task: &&Task| task.kind == Task::BACKUP && names.contains(&task.name);
+    // The directory may be on another machine, where its path resolves differently. So the name also counts as it was typed.
+    let typed_name = flags.target.display().to_string();
+    let name = Target::name_of(&flags.target);
+    let is_meant = |task: &&Task| task.kind == Task::BACKUP && (task.name == typed_name || task.name == name);
     let Some(task) = details.tasks.iter().find(is_meant) else {
-        return Err(Failure::new(
-            Exit::NotFound,
-            format!("the cluster knows no backup {}; dhtctl status lists them", names[1]),
-        ));
+        let why = format!("the cluster knows no backup {name}; dhtctl status lists them");
+        return Err(Failure::new(Exit::NotFound, why));
     };
     let reporter = Reporter::new(globals.leaders(&flags.cluster)?, Task::BACKUP, "");
     reporter.leave(vec![Task::new(Task::BACKUP, &task.name).done()]).await.map_err(to_failure)?;
     let text =
-        format!("the cluster has forgotten {}; its objects stay, and a running follower announces it again", task.name);
+        format!("the cluster has forgotten {}; its objects stay, and a running archiver announces it again", task.name);
     output::print(globals.output, || text, || json!({ "forgotten": task.name }), Vec::new)
 }

@@ -50,7 +50,7 @@ impl PartitionFiles {
         })
     }
 
-    /// Forgets what is known of this partition.
+    /// Empties the partition's file and buffer, because its values are read again.
     pub(super) fn restart(&mut self, partition: PartitionId) -> Result<(), Failure> {
         let path = self.directory.join(file_of(partition));
         File::create(&path).map_err(|error| cannot_write(&path, &error))?;
@@ -65,7 +65,10 @@ impl PartitionFiles {
         let partition = self.count.partition_of(&line.key);
         self.partitions[partition.0 as usize].buffer.extend_from_slice(text.as_bytes());
         self.buffered += text.len();
-        if self.buffered > BUFFERED_BYTES_MAX { self.write_all(false) } else { Ok(()) }
+        if self.buffered > BUFFERED_BYTES_MAX {
+            self.write_all(false)?;
+        }
+        Ok(())
     }
 
     fn write_all(&mut self, sync: bool) -> Result<(), Failure> {
@@ -80,13 +83,12 @@ impl PartitionFiles {
     /// Makes all files durable. Returns what the manifest says about them.
     pub(super) fn finish(&mut self, positions: &Cursor) -> Result<Vec<Partition>, Failure> {
         self.write_all(true)?;
-        let partition = |(id, file): (PartitionId, &PartitionFile)| Partition {
-            partition: id.0,
-            through: positions.positions.get(&id).copied().unwrap_or_default().0,
-            bytes: file.bytes,
-            crc32c: file.crc32c,
-        };
-        Ok(self.count.ids().zip(&self.partitions).map(partition).collect())
+        let mut partitions = Vec::new();
+        for (id, file) in self.count.ids().zip(&self.partitions) {
+            let through = positions.positions.get(&id).copied().unwrap_or_default();
+            partitions.push(Partition { partition: id.0, through: through.0, bytes: file.bytes, crc32c: file.crc32c });
+        }
+        Ok(partitions)
     }
 }
 
@@ -101,7 +103,10 @@ impl PartitionFile {
         self.crc32c = crc32c::crc32c_append(self.crc32c, &self.buffer);
         // Gives the memory back, because another partition may need it next.
         self.buffer = Vec::new();
-        if sync { file.sync_all() } else { Ok(()) }
+        if sync {
+            file.sync_all()?;
+        }
+        Ok(())
     }
 }
 

@@ -3,34 +3,53 @@
 use crate::commands::transfer::targets;
 use crate::commands::transfer::terminal_operator::TerminalOperator;
 use crate::terminal::output::{self, Format, counted};
-use archive::{GAP_MS, Moment, time_text};
+use archive::{GAP_MS, Moment, Reader, time_text};
 use daemon::{Exit, Failure};
 use restore::{Backup, check_files};
 use serde_json::{Value, json};
 
-/// Points that follow each other and can be restored: the first, the last, and their number.
-fn ranges(points: &[(Moment, bool)]) -> Vec<(u64, u64, usize)> {
+/// Points that follow each other without a gap, and can all be restored.
+struct PointRange {
+    first_ms: u64,
+    last_ms: u64,
+    count: usize,
+}
+
+/// `points` says for each point whether it can be restored.
+fn ranges(points: &[(Moment, bool)]) -> Vec<PointRange> {
     let runs = points.chunk_by(|(before, was_whole), (moment, is_whole)| {
         was_whole == is_whole && (before.time_ms..=before.time_ms + GAP_MS).contains(&moment.time_ms)
     });
-    runs.filter(|run| run[0].1).map(|run| (run[0].0.time_ms, run[run.len() - 1].0.time_ms, run.len())).collect()
+    let mut ranges = Vec::new();
+    for run in runs {
+        let (first, is_whole) = run[0];
+        let (last, _) = run[run.len() - 1];
+        if is_whole {
+            ranges.push(PointRange { first_ms: first.time_ms, last_ms: last.time_ms, count: run.len() });
+        }
+    }
+    ranges
 }
 
-fn table(points: &[(Moment, bool)]) -> String {
-    let row = |(first_ms, last_ms, count): (u64, u64, usize)| {
-        vec![time_text(first_ms), time_text(last_ms), count.to_string()]
-    };
-    match ranges(points) {
-        ranges if ranges.is_empty() => "no point can be restored".to_owned(),
-        ranges => output::table(&["from", "to", "points"], &ranges.into_iter().map(row).collect::<Vec<_>>()),
+fn table(ranges: &[PointRange]) -> String {
+    if ranges.is_empty() {
+        return "no point can be restored".to_owned();
     }
+    let row = |range: &PointRange| vec![time_text(range.first_ms), time_text(range.last_ms), range.count.to_string()];
+    let rows: Vec<Vec<String>> = ranges.iter().map(row).collect();
+    output::table(&["from", "to", "points"], &rows)
+}
+
+fn range_json(range: &PointRange) -> Value {
+    json!({ "from": time_text(range.first_ms), "to": time_text(range.last_ms), "points": range.count })
 }
 
 pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failure> {
     let points: Vec<(Moment, bool)> = match backup {
-        Backup::Files(_, manifest) => {
-            manifest.time_ms().into_iter().map(|time_ms| (Moment::of_time(time_ms), true)).collect()
-        }
+        Backup::Files(_, manifest) => match manifest.time_ms() {
+            Some(time_ms) => vec![(Moment::of_time(time_ms), true)],
+            None => Vec::new(),
+        },
         Backup::Archive(reader) => {
             let name = reader.name();
             let points = reader.restorable().await.map_err(|error| targets::failure(name, error))?;
@@ -41,51 +60,66 @@ pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failur
         }
     };
     let is_timeless = points.is_empty() && matches!(backup, Backup::Files(..));
-    let times = || {
-        points.iter().filter(|(_, is_whole)| *is_whole).map(|(moment, _)| time_text(moment.time_ms)).collect::<Vec<_>>()
+    let ranges = ranges(&points);
+    let times = || -> Vec<String> {
+        let whole_points = points.iter().filter(|(_, is_whole)| *is_whole);
+        whole_points.map(|(moment, _)| time_text(moment.time_ms)).collect()
     };
-    let range =
-        |(first_ms, last_ms, count)| json!({ "from": time_text(first_ms), "to": time_text(last_ms), "points": count });
     output::print(
         format,
-        || if is_timeless { "it has one point, and doesn't tell its time".to_owned() } else { table(&points) },
-        || json!({ "ranges": ranges(&points).into_iter().map(range).collect::<Vec<Value>>(), "points": times() }),
+        || if is_timeless { "it has one point, and doesn't tell its time".to_owned() } else { table(&ranges) },
+        || json!({ "ranges": ranges.iter().map(range_json).collect::<Vec<Value>>(), "points": times() }),
         times,
     )
 }
 
+/// What `--check` says about an undamaged backup.
+struct Summary {
+    text: String,
+    fields: Value,
+    bytes: u64,
+}
+
+async fn check_archive(reader: &Reader) -> Result<Summary, Failure> {
+    let name = reader.name();
+    let failed = |error| targets::failure(name, error);
+    let findings = reader.check().await.map_err(failed)?;
+    let points = reader.restorable().await.map_err(failed)?;
+    let whole_count = points.iter().filter(|(_, is_whole)| *is_whole).count();
+    let whole_points = counted(whole_count, "point");
+    let problem = match findings.text() {
+        Some(text) => Some(text),
+        None if whole_count < points.len() => Some("an old object is missing".to_owned()),
+        None if points.is_empty() => Some("its first copy is unfinished".to_owned()),
+        None => None,
+    };
+    if let Some(why) = problem {
+        let mut message = format!("{name}: {why}; {whole_points} can be restored");
+        if let Some(range) = ranges(&points).last() {
+            message += &format!(", the last at {}", time_text(range.last_ms));
+        }
+        return Err(Failure::unavailable(message));
+    }
+    let (objects, bytes) = reader.size();
+    Ok(Summary {
+        text: format!("{whole_points} in {}", counted(objects, "object")),
+        fields: json!({ "points": whole_count, "objects": objects }),
+        bytes,
+    })
+}
+
 pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failure> {
-    let (text, mut fields, bytes) = match backup {
+    let Summary { text, mut fields, bytes } = match backup {
         Backup::Files(directory, manifest) => {
             check_files(directory, manifest, &TerminalOperator::default()).await?;
             let partitions = manifest.partitions.len();
-            (format!("{partitions} partitions"), json!({ "partitions": partitions }), manifest.bytes())
-        }
-        Backup::Archive(reader) => {
-            let name = reader.name();
-            let failed = |error| targets::failure(name, error);
-            let (findings, points) =
-                (reader.check().await.map_err(failed)?, reader.restorable().await.map_err(failed)?);
-            let whole = points.iter().filter(|(_, is_whole)| *is_whole).count();
-            let lack = (whole < points.len()).then(|| "an old object is missing".to_owned());
-            if let Some(why) =
-                findings.text().or(lack).or(points.is_empty().then(|| "its first copy is unfinished".to_owned()))
-            {
-                let left =
-                    ranges(&points).last().map(|(_, last_ms, _)| format!(", the last at {}", time_text(*last_ms)));
-                return Err(Failure::unavailable(format!(
-                    "{name}: {why}; {} can be restored{}",
-                    counted(whole, "point"),
-                    left.unwrap_or_default()
-                )));
+            Summary {
+                text: format!("{partitions} partitions"),
+                fields: json!({ "partitions": partitions }),
+                bytes: manifest.bytes(),
             }
-            let (objects, bytes) = reader.size();
-            (
-                format!("{} in {}", counted(whole, "point"), counted(objects, "object")),
-                json!({ "points": whole, "objects": objects }),
-                bytes,
-            )
         }
+        Backup::Archive(reader) => check_archive(reader).await?,
     };
     fields["bytes"] = bytes.into();
     output::print(

@@ -1,7 +1,7 @@
 //! `restore`: brings back a whole backup into a new cluster, or a part of it into a running one. The crate [`restore`] has the rules.
 
 mod inspection;
-mod way_on;
+mod rerun;
 
 use super::terminal_operator::{TerminalOperator, describe};
 use super::{moments, targets};
@@ -81,22 +81,26 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: RestoreFlags) -> Result<Ex
     if flags.new_name.is_some() && flags.new_name == flags.namespace {
         return Err(Failure::usage("--as needs another name; to rewind the namespace in place, leave it out"));
     }
-    let backup = Backup::open(targets::open(path, flags.key_file.as_deref())?).await.map_err(failure)?;
+    let target = targets::open(path, flags.key_file.as_deref())?;
+    let backup = Backup::open(target).await.map_err(failure)?;
     if flags.list {
         return inspection::list(globals.output, &backup).await;
-    } else if flags.check {
+    }
+    if flags.check {
         return inspection::check(globals.output, &backup).await;
     }
     let operator = TerminalOperator { is_confirmed: flags.yes, is_dry_run: flags.dry_run, ..Default::default() };
     let source = backup.at(flags.at, &operator).await.map_err(failure)?;
-    // A single backup in files has nothing to choose from.
-    if let Some(time_ms) = source.time_ms().filter(|_| flags.at.is_some() || source.point_ms().is_some()) {
+    // A backup in files has only one point. So its time is shown only if the operator has asked for a time.
+    let was_chosen = flags.at.is_some() || source.point_ms().is_some();
+    if was_chosen && let Some(time_ms) = source.time_ms() {
         output::note(&format!("the point is {}", time_text(time_ms)));
     }
-    let restore =
-        Restore { store: globals.connect(&flags.cluster).await?.into(), source: &source, operator: &operator };
+    let client = globals.connect(&flags.cluster).await?;
+    let restore = Restore { store: client.into(), source: &source, operator: &operator };
     let point = source.time_ms().map(time_text);
     let outcome = carry_out(globals.output, &flags, &restore, point.as_deref()).await;
+    // In a dry run, the operator declines the plan, and so ends the restore before it changes anything.
     match operator.declined.get() {
         Some((changes, plan)) => print_dry_run(globals.output, plan, changes_json(changes, point.as_deref())),
         None => outcome,
@@ -126,7 +130,8 @@ async fn carry_out(
         }
         (None, None) if flags.dry_run => {
             let RestoredCluster { keys, of_leases, .. } = Box::pin(restore.rehearse_whole()).await.map_err(failure)?;
-            let (restored, left_out) = (counted(keys as usize, "key"), counted(of_leases as usize, "key"));
+            let restored = counted(keys as usize, "key");
+            let left_out = counted(of_leases as usize, "key");
             let plan = format!("this would restore {restored}, and leave out {left_out} that depended on leases");
             print_dry_run(format, &plan, json!({ "restored": keys, "left_out": of_leases, "point": point }))
         }
@@ -137,7 +142,7 @@ async fn carry_out(
     }
 }
 
-/// `fields` are those of the real restore.
+/// `fields` is the JSON that the real restore would print.
 fn print_dry_run(format: Format, plan: &str, mut fields: Value) -> Result<Exit, Failure> {
     let restored = fields["restored"].to_string();
     fields["dry_run"] = true.into();
@@ -151,7 +156,7 @@ fn failure(error: Error) -> Failure {
         error => return targets::restore_failure(error),
     };
     let Failure { exit, message } = targets::restore_failure(error);
-    Failure::new(exit, format!("{message}; to finish it, run: {}", way_on::command(point_ms)))
+    Failure::new(exit, format!("{message}; to finish it, run: {}", rerun::command(point_ms)))
 }
 
 /// Lets the cluster forget an unfinished restore.

@@ -1,4 +1,4 @@
-//! The followers, and the service manager that restarts them.
+//! The archivers, and the service manager that restarts them.
 
 use crate::backup::bucket;
 use crate::backup::judge::{Scene, audit};
@@ -6,7 +6,7 @@ use crate::backup::plan::KEEP_BY_DEFAULT;
 use crate::process::{Machine, Process};
 use crate::store::connect;
 use crate::world::{Moment, Shared};
-use archive::{Error, Follower};
+use archive::{Archiver, Error};
 use futures::FutureExt;
 use restore::Setup;
 use std::cell::{Cell, RefCell};
@@ -32,21 +32,21 @@ struct Host {
     is_enabled: Cell<bool>,
 }
 
-pub(crate) struct Followers<'a> {
+pub(crate) struct Archivers<'a> {
     scene: &'a Scene,
     hosts: [Host; 2],
     /// The `--keep` that the operator wants.
     keep: Cell<Duration>,
-    /// A follower with that flag has written a point. So others may leave it out.
+    /// An archiver with that flag has written a point. So others may leave it out.
     is_keep_stored: Cell<bool>,
     is_changing_keep: Cell<bool>,
-    /// The followers have refused their target for good.
+    /// The archivers have refused their target for good.
     pub(crate) refusal: RefCell<Option<Error>>,
 }
 
-impl<'a> Followers<'a> {
-    pub(crate) fn new(scene: &'a Scene) -> Followers<'a> {
-        let followers = Followers {
+impl<'a> Archivers<'a> {
+    pub(crate) fn new(scene: &'a Scene) -> Archivers<'a> {
+        let archivers = Archivers {
             scene,
             hosts: Default::default(),
             keep: Cell::new(scene.plan.keep),
@@ -54,8 +54,8 @@ impl<'a> Followers<'a> {
             is_changing_keep: Cell::new(false),
             refusal: RefCell::default(),
         };
-        followers.set_enabled(0, true);
-        followers
+        archivers.set_enabled(0, true);
+        archivers
     }
 
     pub(crate) fn keep(&self) -> Duration {
@@ -66,7 +66,7 @@ impl<'a> Followers<'a> {
         &self.hosts[host].machine
     }
 
-    /// Whether the service manager starts a follower there.
+    /// Whether the service manager starts an archiver there.
     pub(crate) fn set_enabled(&self, host: usize, is_enabled: bool) {
         self.hosts[host].is_enabled.set(is_enabled);
     }
@@ -76,11 +76,11 @@ impl<'a> Followers<'a> {
         // An archive that has lost objects may have lost its memory with them.
         let may_forget = self.is_keep_stored.get() && !bucket.lock().has_lost_something;
         let keep = Some(self.keep()).filter(|_| !may_forget || world.chance(400));
-        world.trace(format_args!("follower {host} starts with --keep {keep:?}"));
+        world.trace(format_args!("archiver {host} starts with --keep {keep:?}"));
         let setup = |store: Store| {
             async move { Ok(Setup::of_cluster(&store, &super::silent::Silent).await?.text()) }.boxed_local()
         };
-        let follower = Follower {
+        let archiver = Archiver {
             store: connect(world, cluster, self.machine(host)),
             target: bucket::target(world, bucket, plan, true),
             setup,
@@ -95,7 +95,7 @@ impl<'a> Followers<'a> {
                 std::future::pending::<()>().await;
             }
         };
-        Running { process: Process::start(self.machine(host), async move { follower.follow(stopped).await }), stop }
+        Running { process: Process::start(self.machine(host), async move { archiver.follow(stopped).await }), stop }
     }
 
     pub(crate) async fn keep_running(&self) -> Infallible {
@@ -105,7 +105,7 @@ impl<'a> Followers<'a> {
                 if let Some(ended) = ended
                     && let Err(error) = ended.process.outcome().await
                 {
-                    self.scene.world.trace(format_args!("follower {index} has ended: {error}"));
+                    self.scene.world.trace(format_args!("archiver {index} has ended: {error}"));
                     self.scene.hear(&error.to_string());
                     if error.is_final() {
                         self.refusal.replace(Some(error));
@@ -123,7 +123,7 @@ impl<'a> Followers<'a> {
         self.hosts[host].running.take();
     }
 
-    /// Sends SIGTERM. Returns whether the follower has written its last point, or `None` if none was running.
+    /// Sends SIGTERM. Returns whether the archiver has written its last point, or `None` if none was running.
     pub(crate) async fn stop(&self, host: usize) -> Option<bool> {
         let Running { process, stop } = self.hosts[host].running.borrow_mut().take_if(|it| !it.process.has_ended())?;
         let world = &self.scene.world;
@@ -133,17 +133,17 @@ impl<'a> Followers<'a> {
         let was_enabled = self.hosts[host].is_enabled.replace(false);
         let outcome = process.outcome().await;
         self.set_enabled(host, was_enabled || host == 0);
-        world.trace(format_args!("follower {host} has stopped: {outcome:?}"));
+        world.trace(format_args!("archiver {host} has stopped: {outcome:?}"));
         audit(self.scene).await;
         let may_lack = self.scene.bucket.lock().has_lost_something;
         if outcome.is_ok() && !may_lack && !self.scene.points.lock().has_point_since(stopped_ms) {
-            world.violate("P47: a follower that is stopped writes a last point", "it has said nothing");
+            world.violate("P47: an archiver that is stopped writes a last point", "it has said nothing");
         }
         world.count(if outcome.is_ok() { Moment::LastPointWritten } else { Moment::LastPointMissed });
         Some(outcome.is_ok())
     }
 
-    /// Restarts all followers with another `--keep`. Returns whether one has written a point then.
+    /// Restarts all archivers with another `--keep`. Returns whether one has written a point then.
     pub(crate) async fn change_keep(&self, keep: Duration) -> bool {
         if self.is_changing_keep.replace(true) {
             return false;
@@ -168,10 +168,10 @@ impl<'a> Followers<'a> {
         has_point
     }
 
-    /// Waits for a point of the present followers, and until each listing shows it.
+    /// Waits for a point of the present archivers, and until each listing shows it.
     pub(crate) async fn until_keep_is_stored(&self) -> bool {
         let Scene { world, points, .. } = self.scene;
-        // A follower that was being stopped may have written one of the next points.
+        // An archiver that was being stopped may have written one of the next points.
         sleep(Duration::from_secs(30)).await;
         let has_point = until_point(self.scene, KEEP_WAIT_MAX).await;
         if has_point {

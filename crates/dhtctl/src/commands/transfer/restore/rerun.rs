@@ -11,18 +11,24 @@ pub(super) fn command(point_ms: Option<u64>) -> String {
 
 fn with_time(mut words: impl Iterator<Item = String>, time: Option<String>) -> String {
     let mut kept = Vec::new();
+    // No flag can follow `--`, so the new `--at` goes before it.
+    let mut from_separator = Vec::new();
     while let Some(word) = words.next() {
         if word == "--" {
-            kept.extend(time.iter().map(|time| format!("--at {time}")));
-            kept.extend(std::iter::once(word).chain(words).map(|word| shell_word(&word)));
-            return kept.join(" ");
+            from_separator.push(word);
+            from_separator.extend(words);
+            break;
         } else if word == "--at" {
+            // Skips the old time.
             words.next();
         } else if !word.starts_with("--at=") {
             kept.push(shell_word(&word));
         }
     }
-    kept.extend(time.map(|time| format!("--at {time}")));
+    if let Some(time) = time {
+        kept.push(format!("--at {time}"));
+    }
+    kept.extend(from_separator.iter().map(|word| shell_word(word)));
     kept.join(" ")
 }
 
