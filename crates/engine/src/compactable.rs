@@ -1,7 +1,7 @@
 //! Gives the disk space of deleted records back, while the store is in use.
 //!
 //! Neither engine shrinks its file. So the records are copied into a new store, page by page, and all changes go to both stores
-//! meanwhile. Then the copy takes the place of the original. Calls wait for one page at most, and while the copy is opened again
+//! meanwhile. Then the copy takes the place of the original. Calls wait for about one page, and while the copy is opened again
 //! under its final name.
 //!
 //! [`replacement`] explains why a failure or a crash at any step leaves one whole store.
@@ -17,7 +17,8 @@ use types::{EntryId, Record, RecordKey, RecordKind, Seq};
 
 const PAGE_RECORDS: usize = 512;
 const PAGE_BYTES: usize = 256 << 10;
-/// Lets writers in between two pages.
+const TURN_MAX: Duration = Duration::from_millis(20);
+/// Lets writers in between two turns.
 const PAUSE: Duration = Duration::from_micros(500);
 const COPY_CACHE_BYTES: u64 = 8 << 20;
 
@@ -27,7 +28,7 @@ type Open<E> = fn(&Path, &EngineOptions) -> Result<E, EngineError>;
 pub(crate) struct Compactable<E> {
     /// Held during a compaction or a rebuild.
     upkeep: Mutex<()>,
-    /// Writers share this lock. A compaction has it alone while it copies a page.
+    /// Writers share this lock. A compaction has it alone during each of its turns.
     copy: RwLock<Option<StoreCopy<E>>>,
     /// `None` if the store could not be opened again.
     store: RwLock<Option<E>>,
@@ -47,6 +48,25 @@ struct StoreCopy<E> {
 struct Pause<'a, E> {
     copy: RwLockWriteGuard<'a, Option<StoreCopy<E>>>,
     began: Instant,
+}
+
+/// The compaction copies pages, and writers wait.
+struct Turn<'a, E> {
+    copy: RwLockWriteGuard<'a, Option<StoreCopy<E>>>,
+    began: Instant,
+    records: usize,
+    bytes: usize,
+}
+
+impl<'a, E> Turn<'a, E> {
+    fn begin(lock: &'a RwLock<Option<StoreCopy<E>>>) -> Turn<'a, E> {
+        Turn { copy: exclusive(lock), began: Instant::now(), records: 0, bytes: 0 }
+    }
+
+    /// A full page ends it.
+    fn is_over(&self) -> bool {
+        self.records >= PAGE_RECORDS || self.bytes >= PAGE_BYTES / 2 || self.began.elapsed() >= TURN_MAX
+    }
 }
 
 impl<E: Engine> Compactable<E> {
@@ -85,20 +105,7 @@ impl<E: Engine> Compactable<E> {
         let path = replacement::begin_copy(&self.directory).map_err(text)?;
         let store = (self.open)(&path, &EngineOptions { cache_bytes: COPY_CACHE_BYTES }).map_err(text)?;
         *exclusive(&self.copy) = Some(StoreCopy { store, spoiled: OnceLock::new() });
-        for keyspace in self.keyspaces().map_err(text)? {
-            // It is being deleted, or is an unfinished snapshot.
-            if self.applied(keyspace).map_err(|error| self.read_failed(&error))? == EntryId::ZERO {
-                return Err(moving());
-            }
-            for kind in RecordKind::ALL {
-                let mut after = None;
-                while let Some(last) = self.copy_page(keyspace, kind, after.as_deref())? {
-                    after = Some(last);
-                    go_on()?;
-                    std::thread::sleep(PAUSE);
-                }
-            }
-        }
+        self.copy_records(go_on)?;
         // Most of the work of the last checkpoints is done while writers go on.
         self.checkpoint().map_err(text)?;
         sound(&shared(&self.copy))?.checkpoint().map_err(text)?;
@@ -113,6 +120,35 @@ impl<E: Engine> Compactable<E> {
         Ok(Pause { copy, began: paused_at })
     }
 
+    /// Short pages share a turn. A store has thousands of them, and each turn waits for a batch of the writers. All that they write
+    /// meanwhile takes space twice.
+    fn copy_records(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
+        let mut turn = Turn::begin(&self.copy);
+        for keyspace in self.keyspaces().map_err(|error| error.to_string())? {
+            // It is being deleted, or is an unfinished snapshot.
+            if self.applied(keyspace).map_err(|error| self.read_failed(&error))? == EntryId::ZERO {
+                return Err(moving());
+            }
+            for kind in RecordKind::ALL {
+                let mut after = None;
+                loop {
+                    after = self.copy_page(&mut turn, keyspace, kind, after.as_deref())?;
+                    if turn.is_over() {
+                        drop(turn);
+                        go_on()?;
+                        std::thread::sleep(PAUSE);
+                        turn = Turn::begin(&self.copy);
+                    }
+                    if after.is_none() {
+                        break;
+                    }
+                }
+            }
+        }
+        drop(turn);
+        go_on()
+    }
+
     /// Returns the problem for the operator.
     fn read_failed(&self, error: &EngineError) -> String {
         let Some(what) = error.damage() else { return error.to_string() };
@@ -121,13 +157,20 @@ impl<E: Engine> Compactable<E> {
     }
 
     /// Returns the last name of the page, unless it is empty.
-    fn copy_page(&self, keyspace: Keyspace, kind: RecordKind, after: Option<&[u8]>) -> Result<Option<Bytes>, String> {
-        let copy = exclusive(&self.copy);
+    fn copy_page(
+        &self,
+        turn: &mut Turn<'_, E>,
+        keyspace: Keyspace,
+        kind: RecordKind,
+        after: Option<&[u8]>,
+    ) -> Result<Option<Bytes>, String> {
         let page =
             self.scan(keyspace, kind, after, PAGE_RECORDS, PAGE_BYTES).map_err(|error| self.read_failed(&error))?;
         let Some((last, _)) = page.last().cloned() else { return Ok(None) };
+        turn.records += page.len();
+        turn.bytes += page.iter().map(|(name, record)| name.len() + record.value.len()).sum::<usize>();
         let records = page.into_iter().map(|(name, record)| (RecordKey { kind, name }, record)).collect();
-        sound(&copy)?.load(keyspace, records, EntryId::ZERO).map_err(|error| error.to_string())?;
+        sound(&turn.copy)?.load(keyspace, records, EntryId::ZERO).map_err(|error| error.to_string())?;
         Ok(Some(last))
     }
 

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 use types::{EntryId, Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Term};
 
-const KEYS: u64 = 1_500;
+const KEYS: u64 = 2_100;
 
 fn keyspace(partition: u64) -> Keyspace {
     Keyspace { partition: PartitionId(partition as u32), generation: Generation(1) }
