@@ -26,8 +26,8 @@ pub(crate) struct Place {
 #[derive(Debug)]
 pub(crate) struct Joined {
     pub(crate) place: Place,
-    /// `false` if an earlier call with this lease has taken the place.
-    pub(crate) is_new: bool,
+    /// When the key was last written. It tells this call from a later one with the same lease.
+    pub(crate) mod_revision: i64,
     pub(crate) revision: i64,
 }
 
@@ -44,12 +44,16 @@ impl Queue {
         Queue { prefix: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() }
     }
 
-    pub(crate) fn key_of(&self, lease: i64) -> Bytes {
+    pub(crate) fn name(&self) -> Bytes {
+        self.prefix.slice(..self.prefix.len() - 1)
+    }
+
+    fn key_of(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         [&self.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    /// A lease that has a place keeps it. Its value changes only if one is given.
+    /// A lease that has a place keeps it. If it has to wait, its key is written again, so that the earlier call can't withdraw it.
     pub(crate) fn join(
         &self,
         draft: &mut Draft,
@@ -63,17 +67,16 @@ impl Queue {
         checks::write_size(&put)?;
         rights.read(&self.prefix, &self.end)?;
         rights.put(&put, &draft.state)?;
-        let existing = draft.state.keys.get(&key).cloned();
-        let needs_write = match &existing {
-            Some(existing) => value.is_some_and(|value| *value != existing.value),
+        let needs_write = match draft.state.keys.get(&key).cloned() {
             None => true,
+            Some(existing) if value.is_some_and(|value| *value != existing.value) => true,
+            Some(existing) => self.standing(draft, rights, &Place::of(&existing))? != Standing::First,
         };
         if needs_write {
             write(draft, &put)?;
         }
-        let revision = draft.state.revision;
-        let create_revision = existing.as_ref().map_or(revision, |existing| existing.create_revision);
-        Ok(Joined { place: Place { key, create_revision }, is_new: existing.is_none(), revision })
+        let own = draft.state.keys.get(&key).ok_or(Refusal::PlaceLost)?;
+        Ok(Joined { place: Place::of(own), mod_revision: own.mod_revision, revision: draft.state.revision })
     }
 
     pub(crate) fn standing(&self, draft: &mut Draft, rights: &Rights, place: &Place) -> Result<Standing, Refusal> {
@@ -97,11 +100,17 @@ impl Queue {
         Ok(draft.range(&self.one_key(SortOrder::Ascend))?.kvs.pop())
     }
 
-    /// Takes a lease out of the queue, unless it is first. Its client may have asked again at another front, and hold the lock by now.
-    pub(crate) fn withdraw(&self, draft: &mut Draft, rights: &Rights, lease: i64) -> Result<(), Refusal> {
-        let key = self.key_of(lease);
-        let Some(own) = draft.state.keys.get(&key) else { return Ok(()) };
-        let place = Place { key, create_revision: own.create_revision };
+    /// Takes a call out of the queue, unless its key is first. Its client may have asked again at another front, and hold the lock by
+    /// now. `mod_revision` is that of [`Joined`].
+    pub(crate) fn withdraw(
+        &self,
+        draft: &mut Draft,
+        rights: &Rights,
+        lease: i64,
+        mod_revision: i64,
+    ) -> Result<(), Refusal> {
+        let own = draft.state.keys.get(&self.key_of(lease)).filter(|own| own.mod_revision == mod_revision);
+        let Some(place) = own.map(|own| Place::of(own)) else { return Ok(()) };
         if self.standing(draft, rights, &place)? == Standing::First {
             return Ok(());
         }
@@ -121,6 +130,10 @@ impl Queue {
 }
 
 impl Place {
+    fn of(version: &KeyValue) -> Place {
+        Place { key: version.key.clone(), create_revision: version.create_revision }
+    }
+
     fn exists(&self, draft: &Draft) -> bool {
         draft.state.keys.get(&self.key).is_some_and(|version| version.create_revision == self.create_revision)
     }
@@ -167,5 +180,32 @@ fn write(draft: &mut Draft, put: &PutRequest) -> Result<(), Refusal> {
     match draft.put(put) {
         Err(Refusal::LeaseNotFound) => Err(Refusal::SessionNotFound),
         outcome => outcome.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::State;
+    use super::*;
+
+    #[test]
+    fn only_the_last_call_of_a_lease_withdraws_it_and_never_from_the_first_place() {
+        let queue = Queue::named(b"l");
+        let mut draft = Draft::new(State::default(), u64::MAX, 0);
+        let join = |draft: &mut Draft, lease| draft.run(|draft| queue.join(draft, &Rights::ALL, lease, None)).unwrap();
+        let withdraw = |draft: &mut Draft, lease, call: &Joined| {
+            draft.run(|draft| queue.withdraw(draft, &Rights::ALL, lease, call.mod_revision)).unwrap();
+            draft.run(|draft| queue.standing(draft, &Rights::ALL, &call.place)).unwrap()
+        };
+        for lease in [1, 2] {
+            draft.run(|draft| draft.grant(lease, 60)).unwrap();
+        }
+        let holder = join(&mut draft, 1);
+        let given_up = join(&mut draft, 2);
+        let repeated = join(&mut draft, 2);
+        assert_eq!(repeated.place.create_revision, given_up.place.create_revision);
+        assert_eq!(withdraw(&mut draft, 1, &holder), Standing::First);
+        assert_eq!(withdraw(&mut draft, 2, &given_up), Standing::Behind("l/1".into()));
+        assert_eq!(withdraw(&mut draft, 2, &repeated), Standing::Gone);
     }
 }

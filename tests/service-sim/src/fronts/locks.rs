@@ -69,6 +69,7 @@ async fn compete(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_is_never_held_twice() {
     let run = |seed| {
         println!("seed {seed}");

@@ -20,9 +20,14 @@ use futures::{StreamExt, stream};
 use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 /// As in etcd, a caller without a lease gets one with this TTL.
 const DEFAULT_TTL_S: i64 = 60;
+/// After that many, the key stays until its lease ends.
+const WITHDRAWAL_ATTEMPTS: usize = 60;
+const WITHDRAWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// A call that waits in a queue. If it is dropped before its turn, its lease leaves the queue.
 struct Waiter {
@@ -30,6 +35,8 @@ struct Waiter {
     call: Arc<Call>,
     queue: Queue,
     lease: i64,
+    /// [`Joined::mod_revision`], or 0. The writer sets it, because the call may be dropped before it learns of the commit.
+    mod_revision: Arc<AtomicI64>,
     has_turn: bool,
 }
 
@@ -52,22 +59,20 @@ impl Service {
         // A waiting call must not keep its memory for requests.
         drop(name);
         drop(request);
-        let (place, revision, namespace_id) = waiter.wait_for_turn(joined, None).await?;
+        let (place, revision, namespace_id) = waiter.wait_for_turn(joined.place).await?;
         Ok(self.encode(&call, LockResponse { header: header(revision), key: place.key }, namespace_id).await)
     }
 
     async fn campaign(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
         let CampaignRequest { name, lease, value } = request.decode()?;
         let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
-        // Copy them, so that a waiting call can release its memory for requests. The copies count as memory for watchers.
-        let name = Bytes::copy_from_slice(&name);
-        let value = Bytes::copy_from_slice(&value);
-        let joined = waiter.join(Some(value.clone())).await?;
-        let revision = joined.revision;
-        let room = self.limits.watchers(name.len() + value.len())?;
+        let joined = waiter.join(Some(value)).await?;
+        // A waiting call must not keep its memory for requests.
+        drop(name);
         drop(request);
-        let (place, _, namespace_id) = waiter.wait_for_turn(joined, Some(value)).await?;
-        drop(room);
+        let revision = joined.revision;
+        let (place, _, namespace_id) = waiter.wait_for_turn(joined.place).await?;
+        let name = waiter.queue.name();
         let leader = LeaderKey { name, key: place.key, rev: place.create_revision, lease: waiter.lease };
         Ok(self.encode(&call, CampaignResponse { header: header(revision), leader: Some(leader) }, namespace_id).await)
     }
@@ -147,28 +152,40 @@ impl Waiter {
             }
             given => given,
         };
-        Ok(Waiter { service: service.clone(), call: call.clone(), queue: Queue::named(name), lease, has_turn: false })
+        Ok(Waiter {
+            service: service.clone(),
+            call: call.clone(),
+            queue: Queue::named(name),
+            lease,
+            mod_revision: Arc::default(),
+            has_turn: false,
+        })
     }
 
     async fn join(&self, value: Option<Bytes>) -> Result<Joined, Refusal> {
         let queue = self.queue.clone();
         let lease = self.lease;
-        let join = move |draft: &mut Draft, rights: &Rights| queue.join(draft, rights, lease, value.as_ref());
+        let mod_revision = self.mod_revision.clone();
+        let join = move |draft: &mut Draft, rights: &Rights| {
+            let joined = queue.join(draft, rights, lease, value.as_ref())?;
+            mod_revision.store(joined.mod_revision, Ordering::Relaxed);
+            Ok(joined)
+        };
         let (joined, ..) = self.service.commit_write(&self.call, false, join).await?;
         Ok(joined)
     }
 
     /// Returns its place, a revision at which that was first, and the namespace's ID.
-    async fn wait_for_turn(&mut self, mut joined: Joined, value: Option<Bytes>) -> Result<(Place, i64, u64), Refusal> {
+    async fn wait_for_turn(&mut self, place: Place) -> Result<(Place, i64, u64), Refusal> {
         loop {
-            let (standing, revision, namespace_id) = self.standing(&joined.place).await?;
+            let (standing, revision, namespace_id) = self.standing(&place).await?;
             match standing {
                 Standing::First => {
                     self.has_turn = true;
-                    return Ok((joined.place, revision, namespace_id));
+                    return Ok((place, revision, namespace_id));
                 }
                 Standing::Behind(ahead) => {
-                    let deletions = [ahead, joined.place.key.clone()].map(|key| WatchCreateRequest {
+                    let deletions = [ahead, place.key.clone()].map(|key| WatchCreateRequest {
                         key,
                         start_revision: revision + 1,
                         filters: vec![FilterType::Noput.into()],
@@ -177,9 +194,7 @@ impl Waiter {
                     let mut events = Events::new(&self.service, deletions)?;
                     events.next(&self.service, &self.call).await?;
                 }
-                Standing::Gone if joined.is_new => return Err(Refusal::PlaceLost),
-                // The place came from an earlier call that the client has given up, and that call has now withdrawn it.
-                Standing::Gone => joined = self.join(value.clone()).await?,
+                Standing::Gone => return Err(Refusal::PlaceLost),
             }
         }
     }
@@ -203,10 +218,21 @@ impl Drop for Waiter {
         let call = self.call.clone();
         let queue = self.queue.clone();
         let lease = self.lease;
+        let mod_revision = self.mod_revision.clone();
         tokio::spawn(async move {
-            // If this fails, the key stays until its lease ends.
-            let _best_effort =
-                service.commit_write(&call, true, move |draft, rights| queue.withdraw(draft, rights, lease)).await;
+            let known = mod_revision.clone();
+            let withdraw = move |draft: &mut Draft, rights: &Rights| {
+                queue.withdraw(draft, rights, lease, known.load(Ordering::Relaxed))
+            };
+            for _ in 0..WITHDRAWAL_ATTEMPTS {
+                let refusal = service.commit_write(&call, true, withdraw.clone()).await.err();
+                let is_passing =
+                    matches!(refusal, Some(Refusal::Timeout | Refusal::NoLeader | Refusal::TooManyRequests));
+                if !is_passing || mod_revision.load(Ordering::Relaxed) == 0 {
+                    return;
+                }
+                tokio::time::sleep(WITHDRAWAL_PAUSE).await;
+            }
         });
     }
 }

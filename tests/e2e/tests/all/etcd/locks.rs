@@ -44,8 +44,7 @@ async fn queue_up(etcd: &Etcd, lease: i64) -> Result<JoinHandle<Result<LockRespo
 }
 
 async fn granted(call: JoinHandle<Result<LockResponse, Status>>) -> Result<String> {
-    let LockResponse { header, key } = timeout(PATIENCE, call).await???;
-    Ok(format!("{key:?} at {}", header.unwrap_or_default().revision))
+    Ok(format!("{:?}", timeout(PATIENCE, call).await???.key))
 }
 
 /// Callers wait at `first`. After `disturb`, they all go on at `second`. Returns what they have heard.
@@ -65,8 +64,16 @@ async fn take_turns(first: &Etcd, second: &Etcd, disturb: impl FnOnce() -> Resul
     };
     let leader = campaign(first, 14).await??;
     let mut observed = elections.observe(LeaderRequest { name: "e".into() }).await?.into_inner();
-    let mut observe =
-        async || anyhow::Ok(format!("{:?}", timeout(PATIENCE, observed.message()).await??.map(|it| it.kv)));
+    let mut observe = async || {
+        anyhow::Ok(format!(
+            "{:?}",
+            timeout(PATIENCE, observed.message()).await??.and_then(|it| it.kv).map(|kv| (
+                kv.key,
+                kv.value,
+                kv.create_revision
+            ))
+        ))
+    };
     heard.push(observe().await?);
     let mut rival = campaign(first, 15);
     await_key(second, "e/f", true).await?;
