@@ -71,7 +71,8 @@ pub(super) async fn check(context: &mut FaultContext<'_>, sick: &[usize]) -> Res
         ensure_writable(context, &format!("status says `{}`", verdict.sentence)).await?;
         verdict = listen(context, counts).await?;
         if verdict.level == "bad" {
-            return Err(Error::Cluster(format!("all keys were written, but status still says `{}`", verdict.sentence)));
+            let Verdict { sentence, meaning, .. } = verdict;
+            return Err(Error::Cluster(format!("all keys were written, but status still says `{sentence} {meaning}`")));
         }
     }
     take_at_its_word(context, Some(verdict), sick).await

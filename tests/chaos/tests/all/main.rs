@@ -274,7 +274,7 @@ fn ctrl_c_leaves_nothing_behind() {
 #[ignore = "slow: needs ip"]
 fn ctrl_c_leaves_no_network_namespaces() {
     if !rustix::process::geteuid().is_root() {
-        return;
+        return doubles::report_skipped("ctrl_c_leaves_no_network_namespaces", "root");
     }
     let directory = temporary_directory();
     let mut child = dht_chaos(directory.path(), "run --minutes 5 --faults cut --seed 3 --netns --nodes 3")
