@@ -1,33 +1,45 @@
 #!/usr/bin/env bash
-# Runs all tests at length: two to three hours on two cores. Ends at the first failure.
+# Runs tests at length, installs what they need, and ends at the first failure. qualify.py runs all suites, and writes a report.
 #
+#   tests/long.sh sim bugs     these suites
 #   tests/long.sh              all suites
-#   tests/long.sh sim bugs     only these; see the names below
+#   tests/long.sh --list       their names, and what they try
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+source tests/install.sh
+
+LAST_RELEASE=38026a86
+
+# Each branch below has its name and its description on one line. The gate includes the slow tests.
+list() { sed -nE '/^ +slow\)/d; s/^ +([a-z0-9-]+)\) # (.*)/\1\t\2/p' tests/long.sh; }
+
 suites=("$@")
-[ $# -gt 0 ] || suites=(slow sim service-sim model viewleaders check fuzz bugs e2e budget spread security redis etcd bucket book upgrade power chaos ansible)
+[ $# -gt 0 ] || mapfile -t suites < <(list | cut -f 1)
+[ "${1:-}" != --list ] || { list; exit; }
 
 run() { printf '\n== %s\n' "$*"; "$@"; }
 
 for suite in "${suites[@]}"; do
+    install_for "$suite"
     case $suite in
+        gate) # format, lints, the quick and the slow tests, the names and data of all releases, and the dependency rules
+            run .ci/run ;;
         slow) # the slow tests of the gate
             run cargo test --workspace --tests -- --ignored ;;
-        sim) # the simulator, and a crash at every kind of output
+        sim) # 100,000 seeds of the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
-        service-sim) # the backup, restore and the etcd fronts on simulated time
+        service-sim) # the backup, restore and the etcd fronts on simulated time, for 20 minutes each
             run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 20
             run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 20 ;;
         model) # every order of events, in all worlds that end within an hour
             run cargo run --release -p model -- --large ;;
-        viewleaders) # openraft, gRPC and the log on a simulated network
+        viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
             run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network -- --include-ignored ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;
-        fuzz) # damaged input for every decoder, one minute each; needs a C++ compiler
+        fuzz) # damaged input for every decoder, one minute each
             run tests/fuzz/run.sh all 60 ;;
         bugs) # every bug of the catalogue
             run cargo run -p catalogue ;;
@@ -44,29 +56,32 @@ for suite in "${suites[@]}"; do
             run tests/redis/programs.sh
             run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;
-        etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd; needs what tests/etcd/README.md lists
+        etcd) # Kubernetes, Patroni and clients, and answers compared with those of etcd
             run cargo build --release --locked -p dhtctl
             run env DHTCTL=target/release/dhtctl RINGLEADER_LONG_TESTS=1 tests/etcd/programs.sh
             run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e etcd:: -- --include-ignored --skip budgets:: ;;
-        bucket) # a continuous backup into SeaweedFS; needs its program weed
+        bucket) # a continuous backup into SeaweedFS
             run cargo build --release --locked -p dhtctl
             run tests/bucket/run.py target/release/dhtctl ;;
-        book) # every command of the README and the book; needs root, and what tests/book/README.md lists
+        book) # every command of the README and the book; needs root
             run cargo build --locked -p dhtctl --features opentelemetry
             run tests/book/run.py target/debug/dhtctl ;;
         upgrade) # from the last release and back to it, under load
             run cargo build --release --locked -p dhtctl
-            run tests/upgrade/run.py 38026a86
-            run tests/upgrade/fronts.py 38026a86
-            run tests/upgrade/early.py 38026a86 ;;
+            run tests/upgrade/run.py "$LAST_RELEASE"
+            run tests/upgrade/fronts.py "$LAST_RELEASE"
+            run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
         chaos) # real processes, half an hour of faults
             run cargo run --release -p chaos -- run --minutes 30 ;;
-        ansible) # installing and upgrading hosts over ssh; needs root and ansible-core, and says what else is missing
+        ansible) # installing and upgrading hosts over ssh; needs root
             run cargo build --release --locked -p viewleader -p storaged -p dhtctl
             run tests/ansible/rolling_upgrade.sh ;;
+        deploy) # packages, systemd, containers, Kubernetes, the chart and the alerts; needs root
+            run cargo build --release --locked -p viewleader -p storaged -p dhtctl
+            run tests/deploy/check.sh ;;
         *) echo "unknown suite: $suite" >&2; exit 2 ;;
     esac
 done

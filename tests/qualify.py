@@ -1,0 +1,127 @@
+#!/usr/bin/env python3
+"""Qualifies a release: runs each suite of long.sh once, and writes a row for each into docs/qualification.md.
+
+It goes on after a suite has failed. Start it again after an interruption: it skips the suites that the present code has passed.
+The logs are in target/qualification.
+"""
+
+import argparse
+import re
+import subprocess
+import sys
+import time
+from dataclasses import astuple, dataclass, replace
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parent.parent
+REPORT = "docs/qualification.md"
+# Committing a report doesn't change what was tested.
+ALL_BUT_REPORTS = [".", f":!{REPORT}", ":!docs/benchmarks.md"]
+PASSED, NOT_RUN = "passed", "not run"
+# Lines of a log that say how much was tried.
+FIGURES = re.compile(
+    r"^(\d+ seeds(?:, \d+ simulated hours| in)|\d+ of \d+ bugs caught|\d+ requests, \d+ of them refused|\d+ passed|[\d,]+ operations)",
+    re.MULTILINE,
+)
+HEADER = """# Qualification
+
+`tests/qualify.py` writes this page. It runs [each kind of test](testing.md) at length, and takes several hours on two cores.
+
+{verdict}
+
+| Suite | What it tries | Commit | Minutes | Result |
+| --- | --- | --- | --- | --- |
+"""
+
+
+@dataclass(frozen=True)
+class Row:
+    suite: str
+    tries: str
+    commit: str = ""
+    minutes: str = ""
+    result: str = NOT_RUN
+
+    def has_passed(self) -> bool:
+        return self.result.split(":")[0] == PASSED
+
+    def is_current(self) -> bool:
+        """Whether the code is the same as at its commit."""
+        return bool(self.commit) and git("diff", "--quiet", self.commit, "--", *ALL_BUT_REPORTS).returncode == 0
+
+
+def git(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["git", *arguments], cwd=TOP, capture_output=True, text=True, check=False)
+
+
+def read_rows() -> dict[str, Row]:
+    """A row for each suite, with its last result."""
+    listed = subprocess.check_output([TOP / "tests/long.sh", "--list"], text=True)
+    rows = {suite: Row(suite, tries) for suite, tries in (line.split("\t") for line in listed.splitlines())}
+    report = TOP / REPORT
+    for line in report.read_text().splitlines() if report.exists() else []:
+        match [cell.strip() for cell in line.split("|")[1:-1]]:
+            case [suite, _, commit, minutes, result] if suite in rows:
+                rows[suite] = replace(rows[suite], commit=commit, minutes=minutes, result=result)
+    return rows
+
+
+def write_report(rows: dict[str, Row]) -> str:
+    missing = [row.suite for row in rows.values() if not row.has_passed()]
+    verdict = f"**Not qualified:** {len(missing)} of {len(rows)} suites have not passed." if missing else "**All suites have passed.**"
+    table = "".join("| " + " | ".join(astuple(row)) + " |\n" for row in rows.values())
+    (TOP / REPORT).write_text(HEADER.format(verdict=verdict) + table)
+    return verdict
+
+
+def judge(exit_code: int, log: str) -> str:
+    if exit_code != 0:
+        return "**failed**"
+    if skipped := len(re.findall(r"\bskipped: \S+ needs ", log)):
+        return f"**incomplete:** {skipped} tests were skipped"
+    figures = [figure.removesuffix(" in") for figure in FIGURES.findall(log)]
+    return f"{PASSED}: {'; '.join(figures)}" if figures else PASSED
+
+
+def run(row: Row, commit: str) -> Row:
+    path = TOP / "target/qualification" / f"{row.suite}.log"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    began = time.monotonic()
+    with path.open("w") as log:
+        ended = subprocess.run([TOP / "tests/long.sh", row.suite], stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False)
+    minutes = max(1, round((time.monotonic() - began) / 60))
+    return replace(row, commit=commit, minutes=str(minutes), result=judge(ended.returncode, path.read_text(errors="replace")))
+
+
+def main() -> int:
+    rows = read_rows()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suites", nargs="*", metavar="SUITE", help="run only these, even if they have passed: " + ", ".join(rows))
+    parser.add_argument("--keep-passed", action="store_true", help="after a fix: also skip the suites that an earlier commit has passed")
+    arguments = parser.parse_args()
+    if unknown := set(arguments.suites) - set(rows):
+        parser.error(f"there is no suite {min(unknown)}")
+
+    def is_due(row: Row) -> bool:
+        return not (row.has_passed() and (arguments.keep_passed or row.is_current()))
+
+    due = arguments.suites or [row.suite for row in rows.values() if is_due(row)]
+    # First, so that an interrupted run leaves no old result that it was about to replace.
+    rows |= {suite: Row(suite, rows[suite].tries) for suite in due}
+    for suite in due:
+        if git("status", "--porcelain", "--", *ALL_BUT_REPORTS).stdout:
+            sys.exit("there are uncommitted changes, so no commit would describe what is tested; commit them")
+        write_report(rows)
+        print(f"{suite}: ", end="", flush=True)
+        rows[suite] = run(rows[suite], git("rev-parse", "--short=8", "HEAD").stdout.strip())
+        write_report(rows)
+        print(rows[suite].result.replace("*", ""), flush=True)
+    print(write_report(rows).replace("*", ""))
+    return 0 if all(rows[suite].has_passed() for suite in arguments.suites or rows) else 1
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("interrupted; start it again to continue")
