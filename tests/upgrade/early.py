@@ -38,23 +38,23 @@ def main(old: pathlib.Path, new: pathlib.Path) -> None:
         servers = serve(old)
         start(new, "etcd", "--listen", f"127.0.0.1:{NEW}", "--log", "error", *LEADERS)
         until(lambda: call(NEW, "maintenance/status"))
-        follower = start(old, "backup", "--follow", archive, *LEADERS)
+        archiver = start(old, "backup", "--follow", archive, *LEADERS)
         moments = [write_and_await_point("all old")]
-        follower.terminate()
-        follower.wait()
-        follower = start(new, "backup", "--follow", archive, *LEADERS)
-        moments.append(write_and_await_point("new follower"))
+        archiver.terminate()
+        archiver.wait()
+        archiver = start(new, "backup", "--follow", archive, *LEADERS)
+        moments.append(write_and_await_point("new archiver"))
         servers.terminate()
         servers.wait()
         serve(new)
         moments.append(write_and_await_point("all new"))
-        assert follower.poll() is None, "the follower has ended"
-        follower.terminate()
-        follower.wait()
+        assert archiver.poll() is None, "the archiver has ended"
+        archiver.terminate()
+        archiver.wait()
         for count, moment in enumerate(moments, 1):
             subprocess.run([new, "restore", archive, "--at", moment, "--namespace", "default", "--yes", *LEADERS], check=True)
             until(lambda count=count: len(all_keys(NEW)) == count)
-        print("a new front and a new follower work with old servers, and through their upgrade")
+        print("a new front and a new archiver work with old servers, and through their upgrade")
 
 
 if __name__ == "__main__":
