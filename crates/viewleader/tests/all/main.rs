@@ -10,6 +10,7 @@ mod membership;
 mod network_partitions;
 mod odd_clocks;
 mod restarts;
+mod simulated_elections;
 mod simulated_network;
 mod support;
 mod users;

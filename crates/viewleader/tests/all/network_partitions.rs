@@ -40,15 +40,6 @@ async fn connected(delay: Duration) -> (Cluster, Vec<String>, Links) {
     (cluster, addresses, links)
 }
 
-/// The leader, its Raft term, and the last log entry that it has applied.
-async fn leader_and_term(cluster: &Cluster) -> (usize, u64, u64) {
-    let place = cluster.leader().await;
-    let status = soon("a status", cluster.members[place].client().status(v1::StatusRequest {})).await.unwrap();
-    let status = status.into_inner();
-    let leader = status.members.iter().find(|member| member.role == "leader").unwrap();
-    (place, leader.raft_term, leader.last_applied)
-}
-
 /// Guards against a new connection for each read. With encryption, a busy group then does nothing but handshakes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_keep_their_connections() {
@@ -65,43 +56,6 @@ async fn members_keep_their_connections() {
 async fn slow_answers_still_count() {
     let (cluster, _, _links) = connected(Duration::from_millis(120)).await;
     let _session = Node::new(1).await.join(&cluster).await;
-}
-
-/// Guards against a member that can send but not receive. It must not depose the leader that all others hear.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_hears_no_leader_does_not_depose_it() {
-    let (cluster, _, links) = connected(Duration::ZERO).await;
-    let (leader, term, _) = leader_and_term(&cluster).await;
-    let victim = (leader + 1) % 3;
-    let met = links.held();
-    links.cut_only(|_, to| to == victim);
-    // Each attempt to connect takes 1.5 s, which is enough time for several elections.
-    soon("the cut meets connections", async {
-        while links.held() < met + 6 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
-    links.cut_only(|_, _| false);
-    let (_, _, applied) = leader_and_term(&cluster).await;
-    soon("the member hears the leader again", async {
-        loop {
-            let status = cluster.members[victim].client().status(v1::StatusRequest {}).await.unwrap().into_inner();
-            let own = status.members.iter().find(|member| member.address == cluster.members[victim].config.advertise);
-            if own.is_some_and(|own| ["follower", "leader"].contains(&own.role.as_str()) && own.last_applied >= applied)
-            {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
-    let (leads_now, term_now, _) = leader_and_term(&cluster).await;
-    assert_eq!(
-        (leads_now, term_now),
-        (leader, term),
-        "the leader or the term changed although a majority heard the leader"
-    );
 }
 
 /// Guards against two different views with the same epoch, and against losing an acknowledged change when leaders are

@@ -13,7 +13,8 @@
 
 use crate::support::client_history::{self, AGAIN_AFTER, CALL_MAX, Seen};
 use crate::support::register;
-use crate::support::turmoil_network::{PORT, Random, SimulatedNetwork, incoming};
+use crate::support::simulated_group::{self, MEMBERS, address, channel, members};
+use crate::support::turmoil_network::Random;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,19 +23,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use turmoil::Sim;
-use types::{NodeId, PartitionCount};
-use viewleader::{ClusterSettings, Config, Network};
+use types::NodeId;
 use wire::v1;
 use wire::v1::coordination_client::CoordinationClient;
 use wire::v1::coordination_reply::Reply;
 use wire::v1::coordination_request::Request;
 use wire::v1::leader_message::Message as ToNode;
-use wire::v1::leaders_client::LeadersClient;
 use wire::v1::node_message::Message as FromNode;
 
-const MEMBERS: [&str; 3] = ["v1", "v2", "v3"];
 const NODE: &str = "node";
 const SEEDS: u64 = 2;
 const FAULTS: u64 = 25;
@@ -42,18 +39,6 @@ const FAULTS: u64 = 25;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LEASE_MS: u64 = 24 * 60 * 60 * 1000;
 const CLIENT: u64 = 7;
-
-fn address(host: &str) -> String {
-    format!("{host}:{PORT}")
-}
-
-fn channel(address: &str) -> Channel {
-    SimulatedNetwork::new(0).channel(address).unwrap()
-}
-
-fn members() -> Vec<LeadersClient<Channel>> {
-    MEMBERS.iter().map(|member| LeadersClient::new(channel(&address(member)))).collect()
-}
 
 /// One simulation: the network, and what its clients have seen.
 struct World {
@@ -76,25 +61,8 @@ struct Granted {
 
 impl World {
     fn new(seed: u64, directory: &Path) -> World {
-        let mut builder = turmoil::Builder::new();
-        builder.rng_seed(seed).enable_random_order().simulation_duration(Duration::from_secs(100_000));
-        builder.tcp_capacity(4096).min_message_latency(Duration::from_millis(1));
-        builder.max_message_latency(Duration::from_millis(20));
         let random = Random::new(seed);
-        let mut sim = builder.build();
-        for (place, host) in MEMBERS.iter().enumerate() {
-            let config = config(place, directory);
-            let starts = Random::new(random.next());
-            sim.host(*host, move || {
-                let network = Arc::new(SimulatedNetwork::new(starts.next()));
-                let config = config.clone();
-                async move {
-                    let incoming = incoming().await?;
-                    viewleader::run_in(network, incoming, None, config, Box::pin(std::future::pending())).await?;
-                    Ok(())
-                }
-            });
-        }
+        let mut sim = simulated_group::start(seed, &random, directory, &Default::default());
         let (seen, granted, node) = (Arc::<Seen>::default(), Arc::<Granted>::default(), Rc::new(Cell::new(0)));
         let told = node.clone();
         sim.client(NODE, async move {
@@ -222,31 +190,6 @@ impl World {
             Ok(())
         });
         self.run_until("the final state", |world| world.done.get());
-    }
-}
-
-fn config(place: usize, directory: &Path) -> Config {
-    Config {
-        name: MEMBERS[place].to_owned(),
-        data_dir: directory.join(place.to_string()),
-        listen: address(MEMBERS[place]),
-        advertise: address(MEMBERS[place]),
-        peers: MEMBERS.iter().map(|member| address(member)).collect(),
-        join: Vec::new(),
-        addresses_changed: false,
-        http: None,
-        http_allow_hosts: Vec::new(),
-        insecure: true,
-        cluster: ClusterSettings {
-            partitions: PartitionCount::new(16).unwrap(),
-            replication: 3,
-            expect_nodes: 3,
-            hash_tags: true,
-        },
-        // The node sends no heartbeats, so it must not time out.
-        node_timeout: Duration::from_secs(100_000),
-        replace_after: Duration::from_secs(100_000),
-        environment: daemon::Environment::default(),
     }
 }
 
@@ -379,9 +322,7 @@ fn faults_never_split_the_view_or_lose_what_was_acknowledged() {
 
 fn simulate(seed: u64) {
     let of_panic = Seed(seed);
-    // Only processes crash here, not the machine. So a disk in memory keeps everything too, and its fsync is fast.
-    let disk = Some(Path::new("/dev/shm")).filter(|shared_memory| shared_memory.is_dir());
-    let directory = tempfile::tempdir_in(disk.map_or_else(std::env::temp_dir, Path::to_path_buf)).unwrap();
+    let directory = simulated_group::directory();
     let mut world = World::new(seed, directory.path());
     world.run_until_it_works();
     for _ in 0..FAULTS {

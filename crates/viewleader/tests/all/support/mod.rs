@@ -2,6 +2,7 @@
 
 pub mod client_history;
 pub mod cuttable_links;
+pub mod simulated_group;
 pub mod turmoil_network;
 
 use daemon::Environment;

@@ -5,7 +5,8 @@ use futures::{Stream, stream};
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -77,17 +78,20 @@ impl Random {
     }
 }
 
-/// The incoming connections of this host.
-pub async fn incoming() -> io::Result<impl Stream<Item = io::Result<Accepted>> + Send> {
+/// The incoming connections of this host. They break while `is_deaf` is set.
+pub async fn incoming(is_deaf: Arc<AtomicBool>) -> io::Result<impl Stream<Item = io::Result<Accepted>> + Send> {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-    Ok(stream::unfold(listener, |listener| async {
-        let accepted = listener.accept().await.map(|(stream, _)| Accepted(stream));
-        Some((accepted, listener))
+    Ok(stream::unfold((listener, is_deaf), |(listener, is_deaf)| async {
+        let accepted = listener.accept().await.map(|(stream, _)| Accepted { stream, is_deaf: is_deaf.clone() });
+        Some((accepted, (listener, is_deaf)))
     }))
 }
 
 /// An incoming connection.
-pub struct Accepted(TcpStream);
+pub struct Accepted {
+    stream: TcpStream,
+    is_deaf: Arc<AtomicBool>,
+}
 
 impl Connected for Accepted {
     type ConnectInfo = ();
@@ -101,20 +105,23 @@ impl AsyncRead for Accepted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        if self.is_deaf.load(Ordering::Relaxed) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
+        Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

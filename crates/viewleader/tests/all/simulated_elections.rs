@@ -1,0 +1,69 @@
+//! When there must be no election. That needs simulated time: on a busy machine, a real leader can be silent for so long that
+//! the others are right to replace it.
+
+use crate::support::simulated_group::{self, Deafness, MEMBERS, members};
+use crate::support::turmoil_network::Random;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use wire::v1;
+
+/// Enough time for several elections.
+const FAULT_LASTS: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// Calls to the member fail. Both others get its pre-votes, and must refuse them.
+    Deaf,
+    /// The member reaches only the other follower.
+    CutFromLeader,
+    Isolated,
+}
+
+/// Guards against a member that deposes the leader although all others hear it.
+#[test]
+fn a_member_that_hears_no_leader_does_not_depose_it() {
+    let directory = simulated_group::directory();
+    let deafness = Deafness::default();
+    let mut sim = simulated_group::start(0, &Random::new(0), directory.path(), &deafness);
+    sim.client("judge", async move {
+        let (leader, term) = timeout(PATIENCE, agreed_leader()).await?;
+        let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        for fault in [Fault::Deaf, Fault::CutFromLeader, Fault::Isolated] {
+            match fault {
+                Fault::Deaf => deafness[victim].store(true, Ordering::Relaxed),
+                Fault::CutFromLeader => turmoil::partition(MEMBERS[victim], MEMBERS[leader]),
+                Fault::Isolated => {
+                    turmoil::partition(MEMBERS[victim], MEMBERS[leader]);
+                    turmoil::partition(MEMBERS[victim], MEMBERS[other]);
+                }
+            }
+            sleep(FAULT_LASTS).await;
+            deafness[victim].store(false, Ordering::Relaxed);
+            turmoil::repair(MEMBERS[victim], MEMBERS[leader]);
+            turmoil::repair(MEMBERS[victim], MEMBERS[other]);
+            sleep(FAULT_LASTS).await;
+            let afterwards = timeout(PATIENCE, agreed_leader()).await?;
+            assert_eq!(afterwards, (leader, term), "{fault:?}: the leader or its term has changed");
+        }
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+/// Waits until two members follow the third in its term. Returns that leader and the term.
+async fn agreed_leader() -> (usize, u64) {
+    loop {
+        let status = members().swap_remove(0).status(v1::StatusRequest {}).await;
+        let members = status.map(|status| status.into_inner().members).unwrap_or_default();
+        if let Some(leader) = members.iter().find(|member| member.role == "leader") {
+            let follows = |member: &&v1::Member| member.role == "follower" && member.raft_term == leader.raft_term;
+            if members.iter().filter(follows).count() == 2 {
+                let place = MEMBERS.iter().position(|host| simulated_group::address(host) == leader.address);
+                return (place.unwrap(), leader.raft_term);
+            }
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}

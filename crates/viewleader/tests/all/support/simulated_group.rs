@@ -1,0 +1,85 @@
+//! Three real members (openraft, tonic, and the log on a real disk) in a simulated network.
+
+use super::turmoil_network::{PORT, Random, SimulatedNetwork, incoming};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tempfile::TempDir;
+use tonic::transport::Channel;
+use turmoil::Sim;
+use types::PartitionCount;
+use viewleader::{ClusterSettings, Config, Network};
+use wire::v1::leaders_client::LeadersClient;
+
+pub const MEMBERS: [&str; 3] = ["v1", "v2", "v3"];
+
+/// While a member's flag is set, calls to it fail. Its own calls still work.
+pub type Deafness = [Arc<AtomicBool>; 3];
+
+pub fn address(host: &str) -> String {
+    format!("{host}:{PORT}")
+}
+
+pub fn channel(address: &str) -> Channel {
+    SimulatedNetwork::new(0).channel(address).unwrap()
+}
+
+pub fn members() -> Vec<LeadersClient<Channel>> {
+    MEMBERS.iter().map(|member| LeadersClient::new(channel(&address(member)))).collect()
+}
+
+/// Only processes crash here, not the machine. So a disk in memory keeps everything too, and its fsync is fast.
+pub fn directory() -> TempDir {
+    let disk = Some(Path::new("/dev/shm")).filter(|shared_memory| shared_memory.is_dir());
+    tempfile::tempdir_in(disk.map_or_else(std::env::temp_dir, Path::to_path_buf)).unwrap()
+}
+
+pub fn start(seed: u64, random: &Random, directory: &Path, deafness: &Deafness) -> Sim<'static> {
+    let mut builder = turmoil::Builder::new();
+    builder.rng_seed(seed).enable_random_order().simulation_duration(Duration::from_secs(100_000));
+    builder.tcp_capacity(4096).min_message_latency(Duration::from_millis(1));
+    builder.max_message_latency(Duration::from_millis(20));
+    let mut sim = builder.build();
+    for (place, host) in MEMBERS.iter().enumerate() {
+        let config = config(place, directory);
+        let starts = Random::new(random.next());
+        let is_deaf = deafness[place].clone();
+        sim.host(*host, move || {
+            let network = Arc::new(SimulatedNetwork::new(starts.next()));
+            let config = config.clone();
+            let is_deaf = is_deaf.clone();
+            async move {
+                let incoming = incoming(is_deaf).await?;
+                viewleader::run_in(network, incoming, None, config, Box::pin(std::future::pending())).await?;
+                Ok(())
+            }
+        });
+    }
+    sim
+}
+
+fn config(place: usize, directory: &Path) -> Config {
+    Config {
+        name: MEMBERS[place].to_owned(),
+        data_dir: directory.join(place.to_string()),
+        listen: address(MEMBERS[place]),
+        advertise: address(MEMBERS[place]),
+        peers: MEMBERS.iter().map(|member| address(member)).collect(),
+        join: Vec::new(),
+        addresses_changed: false,
+        http: None,
+        http_allow_hosts: Vec::new(),
+        insecure: true,
+        cluster: ClusterSettings {
+            partitions: PartitionCount::new(16).unwrap(),
+            replication: 3,
+            expect_nodes: 3,
+            hash_tags: true,
+        },
+        // The node sends no heartbeats, so it must not time out.
+        node_timeout: Duration::from_secs(100_000),
+        replace_after: Duration::from_secs(100_000),
+        environment: daemon::Environment::default(),
+    }
+}
