@@ -68,6 +68,8 @@ def full_disk(reader, machines):
     reader.type("dhtctl setr one-is-full yes")
     machines.on([3], fill)
     see(reader, "No new value can be written")
+    # The primary learns of the second full disk later than `status` does: with the answer to its next heartbeat.
+    reader.until("dhtctl setr two-are-full yes; echo exit code $?", "exit code 3")
     reader.type("dhtctl setr two-are-full yes", code=3)
     reader.type("dhtctl getr one-is-full; dhtctl delr one-is-full")
     machines.on([2, 3], "rm $MACHINE/disk/junk")
