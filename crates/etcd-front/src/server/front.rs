@@ -11,6 +11,7 @@ use crate::storage::Name;
 use client::{Client, Leaders, Options, Reporter};
 use daemon::Failure;
 use futures::TryStreamExt;
+use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -137,7 +138,12 @@ impl Front {
     ///
     /// # Errors
     /// If the cluster refuses the front.
-    pub async fn serve(self, leaders: Leaders, stop: impl Future<Output = ()>) -> Result<(), Failure> {
+    pub fn serve(self, leaders: Leaders, stop: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, Result<(), Failure>> {
+        // An `async fn` is compiled in the crate that polls it. The box keeps the whole server here, so `dhtctl` builds sooner.
+        Box::pin(self.serve_until(leaders, stop))
+    }
+
+    async fn serve_until(self, leaders: Leaders, stop: LocalBoxFuture<'_, ()>) -> Result<(), Failure> {
         let reporter = self.reporter(leaders.clone());
         let interior = Arc::new(OnceLock::new());
         let files = Files::new(

@@ -147,10 +147,10 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: EtcdFlags) -> Result<Exit,
         is_insecure: flags.insecure,
         memory_bytes: flags.memory,
     };
-    let (front, mut signal) = (Front::bind(config).await?, Ok(()));
-    front
-        .serve(leaders, async { signal = daemon::shutdown::requested(flags.exit_with_parent).await.map(drop) })
-        .await?;
+    let front = Front::bind(config).await?;
+    let mut signal = Ok(());
+    let stop = async { signal = daemon::shutdown::requested(flags.exit_with_parent).await.map(drop) };
+    front.serve(leaders, Box::pin(stop)).await?;
     signal.map_err(|error| {
         Failure::unavailable(format!("can't catch signals: {error}; check the limits of your account"))
     })?;

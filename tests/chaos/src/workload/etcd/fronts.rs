@@ -99,7 +99,7 @@ async fn serve(port: &AtomicU16, connector: Connector, viewleaders: Vec<String>)
     front.addresses().for_each(|address| port.store(address.port(), Relaxed));
     let leaders = Leaders::through(connector, &viewleaders).expect("other clients use these addresses");
     // Servers whose clocks are wrong may refuse its certificate. It then starts again, as under a supervisor.
-    let _refused = front.serve(leaders, std::future::pending()).await;
+    let _refused = front.serve(leaders, Box::pin(std::future::pending())).await;
     tokio::time::sleep(REST_AFTER_FAILURE).await;
 }
 
