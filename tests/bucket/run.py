@@ -124,7 +124,7 @@ def check(site: Site) -> None:
     assert refused.returncode == 3, refused
     assert "SignatureDoesNotMatch" in refused.stderr, refused
     until("the bucket takes objects", lambda: site.attempt(f"backup s3://backups/once-{time.time()}").returncode == 0)
-    follower = site.start(site.program, "backup", "--follow", "--every=100ms", *keyed.split())
+    archiver = site.start(site.program, "backup", "--follow", "--every=100ms", *keyed.split())
     writes: list[tuple[float, float]] = []
 
     def write_for(seconds: float) -> None:
@@ -143,11 +143,11 @@ def check(site: Site) -> None:
     write_for(20)
     site.link.delay_s = 0
     until("it has caught up", lambda: site.age_ms() < 2000)
-    assert follower.poll() is None
+    assert archiver.poll() is None
     while len(site.weed("fs.ls /buckets/backups/prod").split()) <= LISTING_MAX + 50:
         assert time.time() < writes[0][0] + 600, "objects are merged faster than they come; use a release build on an idle machine"
         write_for(10)
-    site.kill(follower)
+    site.kill(archiver)
     objects = json.loads(site.run(f"restore --check {keyed} --output json"))["objects"]
     assert objects > LISTING_MAX
 

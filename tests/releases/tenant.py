@@ -86,19 +86,19 @@ def follow(cluster: Cluster, directory: Path, values: list[str]) -> list[str]:
     """Gives the key `MARK` each value in turn. Returns the time of a point with each."""
     command = [cluster.dhtctl, "backup", "--follow", directory / "archive", "--every", "200ms"]
     times = []
-    with subprocess.Popen(command, env=cluster.variables, stderr=subprocess.DEVNULL) as follower:
+    with subprocess.Popen(command, env=cluster.variables, stderr=subprocess.DEVNULL) as archiver:
         try:
             for value in values:
                 # The first new point may be of an instant before the write.
                 for _ in range(2):
                     before, deadline = points(cluster, directory), time.monotonic() + PATIENCE_S
                     while points(cluster, directory)[-1:] == before[-1:]:
-                        assert time.monotonic() < deadline and follower.poll() is None, "the archive gets no point"
+                        assert time.monotonic() < deadline and archiver.poll() is None, "the archive gets no point"
                         cluster.run("setr", MARK, value)
                     cluster.run("setr", MARK, value)
                 times.append(points(cluster, directory)[-1])
         finally:
-            follower.kill()
+            archiver.kill()
     return times
 
 
@@ -109,7 +109,7 @@ def write_archive(cluster: Cluster, directory: Path) -> None:
 
 
 def ensure_continued(cluster: Cluster, directory: Path) -> None:
-    """A follower continues the archive, and both its old and its new points can be restored."""
+    """An archiver continues the archive, and both its old and its new points can be restored."""
     old = points(cluster, directory)
     [later] = follow(cluster, directory, ["a later value"])
     assert points(cluster, directory)[: len(old)] == old, "points of the archive are gone"

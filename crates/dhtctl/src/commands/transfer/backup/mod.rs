@@ -65,7 +65,7 @@ pub(crate) struct BackupFlags {
 
 fn keep(text: &str) -> Result<Duration, String> {
     let time = daemon::settings::duration(text)?;
-    if (1..1 << 32).contains(&time.as_secs()) { Ok(time) } else { Err("choose 1s to 100y".to_owned()) }
+    if (1..1 << 32).contains(&time.as_secs()) { Ok(time) } else { Err("choose 1s to 136y".to_owned()) }
 }
 
 fn every(text: &str) -> Result<Duration, String> {
