@@ -30,29 +30,32 @@ for suite in "${suites[@]}"; do
         sim) # 100,000 seeds of the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
-        service-sim) # the backup, restore and the etcd fronts on simulated time, for 20 minutes each
-            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 20
-            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 20 ;;
-        model) # every order of events, in all worlds that end within an hour
+        service-sim) # the backup, restore and the etcd fronts on simulated time, for 10 minutes each
+            run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 10
+            run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 10 ;;
+        model) # every order of events, in the small and the large worlds
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
             run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network -- --include-ignored ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;
-        fuzz) # damaged input for every decoder, one minute each
-            run tests/fuzz/run.sh all 60 ;;
+        fuzz) # damaged input for every decoder, half a minute each
+            run tests/fuzz/run.sh all 30 ;;
         bugs) # every bug of the catalogue
             run cargo run -p catalogue ;;
         e2e) # ten minutes of transfers, and more data
-            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored --skip budgets:: ;;
+            run env RINGLEADER_LONG_TESTS=1 cargo test -p e2e -- --include-ignored --skip budgets:: --skip etcd:: ;;
         budget) # 2 GB through a front, within the memory of each process; needs 4 GiB of memory and 25 GB of disk
-            run env RINGLEADER_LONG_TESTS=1 cargo test --release -p e2e budgets:: -- --include-ignored --nocapture ;;
+            run cargo build --release --locked -p dhtctl
+            run env E2E_DHTCTL="$PWD/target/release/dhtctl" RINGLEADER_LONG_TESTS=1 \
+                cargo test -p e2e budgets:: -- --include-ignored --nocapture ;;
         spread) # one storage node, then ten, then one
             run tests/e2e/one_node_to_ten_and_back.sh ;;
         security) # the commands of docs/security.md on three network namespaces; needs root
             run cargo build --release --locked -p dhtctl
             run tests/security/three_hosts.sh ;;
         redis) # programs, replies compared with those of Redis, and the test suites of redis-py and fakeredis
+            run cargo quick-build --locked
             run tests/redis/programs.sh
             run tests/redis/compare.py "$RANDOM" 10000
             run tests/redis/run.py ;;

@@ -19,10 +19,17 @@ REPORT = "docs/qualification.md"
 ALL_BUT_REPORTS = [".", f":!{REPORT}", ":!docs/benchmarks.md"]
 PASSED, NOT_RUN = "passed", "not run"
 # Lines of a log that say how much was tried.
-FIGURES = re.compile(
-    r"^(\d+ seeds(?:, \d+ simulated hours| in)|\d+ of \d+ bugs caught|\d+ requests, \d+ of them refused|\d+ passed|[\d,]+ operations)",
-    re.MULTILINE,
-)
+FIGURES = [
+    r"^\d+ seeds(?:, \d+ simulated hours|(?= in ))",
+    r"^\d+ worlds, \d+ states",
+    r"^\d+ of \d+ bugs caught",
+    r"(?<=^held: )\d+ operations during \d+ faults",
+    r"\d+ requests got the same replies",
+    r"^\d+ writes, all read back",
+    r"(?<=^it holds: )\d+ points",
+]
+# The summaries of cargo and of pytest.
+TESTS = re.compile(r"^(?:test result: ok\. |=* ?)(\d+) passed", re.MULTILINE)
 HEADER = """# Qualification
 
 `tests/qualify.py` writes this page. It runs [each kind of test](testing.md) at length, and takes several hours on two cores.
@@ -46,12 +53,21 @@ class Row:
         return self.result.split(":")[0] == PASSED
 
     def is_current(self) -> bool:
-        """Whether the code is the same as at its commit."""
-        return bool(self.commit) and git("diff", "--quiet", self.commit, "--", *ALL_BUT_REPORTS).returncode == 0
+        return bool(self.commit) and is_same_code(self.commit)
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["git", *arguments], cwd=TOP, capture_output=True, text=True, check=False)
+
+
+def is_same_code(commit: str) -> bool:
+    return git("diff", "--quiet", commit, "--", *ALL_BUT_REPORTS).returncode == 0
+
+
+def committed_head() -> str:
+    if git("status", "--porcelain", "--", *ALL_BUT_REPORTS).stdout:
+        sys.exit("there are uncommitted changes, so no commit would describe the result; commit them")
+    return git("rev-parse", "--short=8", "HEAD").stdout.strip()
 
 
 def read_rows() -> dict[str, Row]:
@@ -79,7 +95,9 @@ def judge(exit_code: int, log: str) -> str:
         return "**failed**"
     if skipped := len(re.findall(r"\bskipped: \S+ needs ", log)):
         return f"**incomplete:** {skipped} tests were skipped"
-    figures = [figure.removesuffix(" in") for figure in FIGURES.findall(log)]
+    figures: list[str] = re.findall("|".join(FIGURES), log, re.MULTILINE)
+    if tests := sum(int(count) for count in TESTS.findall(log)):
+        figures.insert(0, f"{tests} tests")
     return f"{PASSED}: {'; '.join(figures)}" if figures else PASSED
 
 
@@ -109,11 +127,10 @@ def main() -> int:
     # First, so that an interrupted run leaves no old result that it was about to replace.
     rows |= {suite: Row(suite, rows[suite].tries) for suite in due}
     for suite in due:
-        if git("status", "--porcelain", "--", *ALL_BUT_REPORTS).stdout:
-            sys.exit("there are uncommitted changes, so no commit would describe what is tested; commit them")
+        commit = committed_head()
         write_report(rows)
         print(f"{suite}: ", end="", flush=True)
-        rows[suite] = run(rows[suite], git("rev-parse", "--short=8", "HEAD").stdout.strip())
+        rows[suite] = run(rows[suite], commit)
         write_report(rows)
         print(rows[suite].result.replace("*", ""), flush=True)
     print(write_report(rows).replace("*", ""))

@@ -48,6 +48,9 @@ fn main() -> Result<()> {
             [kind.to_string(), size.keys.to_string(), size.value_bytes.to_string(), size.per_call.to_string()];
         let child =
             Command::new(env::current_exe()?).args(arguments).env(CHILD, "1").stderr(Stdio::inherit()).output()?;
+        if !child.status.success() {
+            return Err(format!("measuring {kind} has failed").into());
+        }
         let lines = String::from_utf8(child.stdout)?;
         columns.push(lines.lines().filter_map(|line| line.split_once('\t').map(own)).collect::<Vec<_>>());
     }

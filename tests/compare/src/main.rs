@@ -71,6 +71,9 @@ struct Arguments {
     /// Compare the working tree with itself: with encryption and without.
     #[arg(long, conflicts_with_all = ["base", "with", "redis_port"])]
     encryption: bool,
+    /// Compare the working tree with itself: with --preferred-primary or --backup, and without.
+    #[arg(long, conflicts_with_all = ["base", "no_base", "encryption"])]
+    itself: bool,
     /// Reach Ringleader through its Redis port, with the same clients as Redis.
     #[arg(long)]
     redis_port: bool,
@@ -83,6 +86,9 @@ struct Arguments {
     /// Start the working tree's playground with --preferred-primary.
     #[arg(long, conflicts_with = "encryption")]
     preferred_primary: bool,
+    /// Start the working tree's playground with --backup.
+    #[arg(long, conflicts_with = "encryption")]
+    backup: bool,
     /// Switch between the two clusters many times per second. Measures only throughput, but with much less noise.
     #[arg(long, conflicts_with = "with")]
     interleave: bool,
@@ -162,13 +168,13 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
     if arguments.encryption {
         let build = builds::build_working_tree(directory)?;
         let encrypted = Store::ringleader("new", build.clone(), Access::Encrypted);
-        return Ok(vec![encrypted, Store::ringleader("plain", build, Access::Plain)]);
+        return Ok(vec![encrypted, Store::ringleader("without", build, Access::Plain)]);
     }
     // If one is not installed, nothing has to be built to notice it.
     let find = |store: &OtherStore| Ok((*store, store.find(&arguments.programs)?));
     let others: Vec<(OtherStore, PathBuf)> = arguments.with.iter().map(find).collect::<Result<_>>()?;
     let old = match &arguments.base {
-        _ if arguments.no_base => None,
+        _ if arguments.no_base || arguments.itself => None,
         Some(file) if Path::new(file).is_file() => {
             Some(builds::Build { description: file.clone(), program: file.into() })
         }
@@ -185,8 +191,17 @@ fn prepare(arguments: &Arguments, directory: &Path) -> Result<Vec<Store>> {
         Some(program) => builds::Build { description: program.display().to_string(), program: program.clone() },
         None => builds::build_working_tree(directory)?,
     };
-    let new = Store::ringleader("new", build, access.clone());
-    let mut stores = vec![if arguments.preferred_primary { new.with_preferred_primary() } else { new }];
+    let mut new = Store::ringleader("new", build.clone(), access.clone());
+    if arguments.preferred_primary {
+        new = new.with_flag("--preferred-primary");
+    }
+    if arguments.backup {
+        new = new.with_flag("--backup");
+    }
+    let mut stores = vec![new];
+    if arguments.itself {
+        stores.push(Store::ringleader("without", build, access.clone()));
+    }
     stores.extend(old.map(|old| Store::ringleader("old", old, access)));
     if !others.is_empty() {
         let load = builds::build_load(directory)?;

@@ -72,12 +72,20 @@ impl Report {
         format!("{text}\n{}", self.conclusion())
     }
 
-    /// One table for all stores.
+    /// One table for all stores. It leaves out the p50, which says little more than the rate.
     pub(crate) fn markdown(&self) -> String {
-        let others = || self.stores[1..].iter().map(|(name, _)| name);
-        let heads: String = others().map(|name| format!(" {name} | new/{name} |")).collect();
-        let mut text = format!("| | new |{heads}\n| --- | --- |{}\n", " --- | --- |".repeat(others().count()));
-        for figure in &self.figures {
+        let others = &self.stores[1..];
+        let own = match others[0].0 {
+            "without" => "with",
+            "old" => "new",
+            _ => "Ringleader",
+        };
+        let mut text = format!("| | {own} |");
+        for (name, _) in others {
+            text.push_str(&format!(" {name} | ratio |"));
+        }
+        text.push_str(&format!("\n| --- | --- |{}\n", " --- | --- |".repeat(others.len())));
+        for figure in self.figures.iter().filter(|figure| figure.figure != Figure::P50Ms) {
             let new = figure.comparisons.first().map_or(0.0, |comparison| comparison.new);
             text.push_str(&format!("| {}: {} | {} |", figure.load, figure.figure.name(), grouped(new)));
             for Comparison { old, ratio, lowest, highest, .. } in &figure.comparisons {
@@ -85,8 +93,10 @@ impl Report {
             }
             text.push('\n');
         }
-        let descriptions: Vec<String> = self.descriptions().lines().map(|line| format!("- {line}")).collect();
-        format!("{text}\nMedians of {} rounds.\n\n{}", self.rounds, descriptions.join("\n"))
+        for (name, description) in others.iter().filter(|(name, _)| *name != "without") {
+            text.push_str(&format!("\n- {name}: {description}"));
+        }
+        text
     }
 
     fn descriptions(&self) -> String {
@@ -204,14 +214,11 @@ put, 64 clients
         assert_eq!(
             report(5).markdown(),
             "\
-| | new | old | new/old | etcd | new/etcd |
+| | new | old | ratio | etcd | ratio |
 | --- | --- | --- | --- | --- | --- |
 | put, 64 clients: per second | 22,000 | 20,000 | **1.10** (1.10–1.10) | 5,500 | **4.00** (4.00–4.00) |
 | put, 64 clients: p99 (ms) | 9.35 | 8.50 | **1.10** (1.10–1.10) | 18.7 | **0.50** (0.50–0.50) |
 
-Medians of 5 rounds.
-
-- new: the working tree
 - old: abc An old commit
 - etcd: version 3"
         );

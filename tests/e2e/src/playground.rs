@@ -55,13 +55,17 @@ pub struct Playground {
     restarts: bool,
 }
 
-/// The `dhtctl` under test. Cargo builds it before the tests and benchmarks of this package.
+/// The `dhtctl` under test. Cargo builds it before the tests and benchmarks of this package. `E2E_DHTCTL` names another
+/// one, such as a release build.
 ///
 /// # Panics
 /// If the caller is neither a test nor a benchmark.
 pub fn dhtctl() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
+        if let Some(other) = std::env::var_os("E2E_DHTCTL") {
+            return other.into();
+        }
         let here = std::env::current_exe().expect("a running program has a path");
         let profile = here.ancestors().nth(2).expect("tests are in target/PROFILE/deps");
         profile.join("dhtctl-under-test")

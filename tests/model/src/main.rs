@@ -42,7 +42,8 @@ fn main() -> ExitCode {
     };
     println!("{:<20} {:>12} {:>12} {:>6} {:>9}  description", "world", "states", "steps", "depth", "seconds");
     let mut held = true;
-    for world in chosen {
+    let mut states = 0;
+    for &world in &chosen {
         let limit = Duration::from_secs(arguments.seconds_max);
         let world = if arguments.expect_violation { world.expecting_violation() } else { world };
         let explored = world.explore(arguments.threads.into(), limit);
@@ -65,7 +66,9 @@ fn main() -> ExitCode {
             println!("  violated: {}: {}", violation.property, violation.what);
             violation.actions.iter().for_each(|action| println!("    {action}"));
         }
+        states += explored.states;
         held &= explored.finished && explored.violation.is_none() && explored.impossible.is_empty();
     }
+    println!("{} worlds, {states} states", chosen.len());
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -150,11 +150,13 @@ fn show_deaths() {
     const SECONDS: u64 = 10;
     static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let mut cluster = LargeCluster::new(NODES, PARTITIONS, || BEGAN.elapsed());
-    println!("{NODES} nodes, {PARTITIONS} partitions; costs within {SECONDS} s");
+    println!("{NODES} nodes with {PARTITIONS} partitions. Each row covers {SECONDS} s.\n");
+    println!("| | Viewleaders: time (ms) | Commands | Any other node: views | Configurations | Messages | Reports |");
+    println!("| --- | --- | --- | --- | --- | --- | --- |");
     cluster.reset_costs();
     cluster.run_for(SECONDS * 1000);
     let idle = cluster.viewleader_costs().time;
-    println!("nothing happens: viewleaders {:.1} ms", idle.as_secs_f64() * 1000.0);
+    println!("| nothing happens | {:.0} | | | | | |", idle.as_secs_f64() * 1000.0);
     for dead in (1..=5).map(|nth| NodeId(nth * 50)) {
         cluster.kill(dead);
         cluster.run_for(SECONDS * 1000);
@@ -162,9 +164,8 @@ fn show_deaths() {
         let nodes: Vec<NodeCosts> = cluster.node_costs().map(|(_, costs)| costs).collect();
         let most = |cost: fn(&NodeCosts) -> usize| nodes.iter().map(cost).max().unwrap_or_default();
         println!(
-            "{dead} dies: viewleaders {:.1} ms more, {commands} commands; each other node at most {} views with {} \
-             configurations, {} messages, {} reports",
-            time.saturating_sub(idle).as_secs_f64() * 1000.0,
+            "| {dead} dies | {:.0} | {commands} | {} | {} | {} | {} |",
+            time.as_secs_f64() * 1000.0,
             most(|costs| costs.views),
             most(|costs| costs.configurations),
             most(|costs| costs.messages),

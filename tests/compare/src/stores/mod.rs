@@ -31,7 +31,7 @@ pub(crate) struct Store {
 }
 
 enum Kind {
-    Ringleader { dhtctl: PathBuf, access: Access, preferred_primary: bool },
+    Ringleader { dhtctl: PathBuf, access: Access, flags: Vec<&'static str> },
     Other { store: OtherStore, program: PathBuf, load: PathBuf },
 }
 
@@ -60,14 +60,14 @@ impl Store {
             Access::RedisPort { .. } => build.description + ", through the Redis port of one node",
             Access::EtcdPort { .. } => build.description + ", through two etcd fronts",
         };
-        Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access, preferred_primary: false } }
+        Store { name, description, kind: Kind::Ringleader { dhtctl: build.program, access, flags: Vec::new() } }
     }
 
-    /// Lets one node of Ringleader lead all partitions. The other stores always have a single leader.
-    pub(crate) fn with_preferred_primary(mut self) -> Store {
-        if let Kind::Ringleader { preferred_primary, .. } = &mut self.kind {
-            *preferred_primary = true;
-            self.description += ", with --preferred-primary";
+    /// Adds a flag for Ringleader's playground.
+    pub(crate) fn with_flag(mut self, flag: &'static str) -> Store {
+        if let Kind::Ringleader { flags, .. } = &mut self.kind {
+            flags.push(flag);
+            self.description += &format!(", with {flag}");
         }
         self
     }
@@ -87,9 +87,7 @@ impl Store {
     pub(crate) fn start(&self, directory: &Path) -> Result<Cluster> {
         let data = tempfile::Builder::new().prefix("data-").tempdir_in(directory)?;
         match &self.kind {
-            Kind::Ringleader { dhtctl, access, preferred_primary } => {
-                ringleader::start(dhtctl, access, *preferred_primary, data)
-            }
+            Kind::Ringleader { dhtctl, access, flags } => ringleader::start(dhtctl, access, flags, data),
             Kind::Other { store, program, load } => {
                 let (servers, addresses) = match store {
                     OtherStore::Etcd => etcd::start(program, data.path())?,

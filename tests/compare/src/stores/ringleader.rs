@@ -25,18 +25,13 @@ pub(crate) enum Access {
     },
 }
 
-pub(super) fn start(
-    dhtctl: &Path,
-    access: &Access,
-    preferred_primary: bool,
-    data: tempfile::TempDir,
-) -> Result<Cluster> {
+pub(super) fn start(dhtctl: &Path, access: &Access, flags: &[&str], data: tempfile::TempDir) -> Result<Cluster> {
     let process = Command::new(dhtctl)
         .args(["playground", "--data-dir"])
         .arg(data.path())
         .args((*access == Access::Encrypted).then_some("--secure"))
         .args(matches!(access, Access::EtcdPort { .. }).then_some("--etcd"))
-        .args(preferred_primary.then_some("--preferred-primary"))
+        .args(flags)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

@@ -18,9 +18,9 @@ pub(crate) async fn count(cluster: &Cluster) -> Result<()> {
     tokio::time::sleep(TIME).await;
     let changes = epoch().await? - before;
     let report = load.stop_and_check(&cluster.client).await?;
-    println!("\nFalse alarms: {changes} changes of the view in {} s of full load", TIME.as_secs());
+    println!("\nThe view changed {changes} times in {} s of full load without a failure.", TIME.as_secs());
     let (rate, longest) = (report.writes / TIME.as_secs(), report.longest_gap.as_millis());
-    println!("  {CLIENTS} clients, {rate} writes per second, the longest wait was {longest} ms");
+    println!("{CLIENTS} clients made {rate} writes per second, and the longest wait was {longest} ms.");
     for change in proposed_changes(cluster)?.iter().skip(proposed_before) {
         println!("  {change}");
     }

@@ -66,8 +66,8 @@ async fn main() -> Result<()> {
     let addresses = playground.leaders()?;
     let client = Client::connect(&addresses, Options::default()).await?;
     let cluster = Cluster { playground, client, leaders: Leaders::new(&addresses)? };
-    println!("The longest time that a client waited: median of {ROUNDS} (all), in ms\n");
-    println!("  {:<36}{:<40}leases and locks", "", "keys");
+    println!("| | Keys: median (ms) | Worst | Leases and locks: median (ms) | Worst |");
+    println!("| --- | --- | --- | --- | --- |");
     for (name, victims, how) in FAILURES.into_iter().filter(|(name, ..)| is_wanted(name)) {
         let (mut keys, mut leases) = (Vec::new(), Vec::new());
         for round in 0..ROUNDS {
@@ -75,7 +75,7 @@ async fn main() -> Result<()> {
             keys.push(waited.0);
             leases.push(waited.1);
         }
-        println!("  {name:<36}{:<40}{}", summary(&mut keys), summary(&mut leases));
+        println!("| {name} | {} | {} |", summary(&mut keys), summary(&mut leases));
     }
     for (name, how) in TRANSACTIONS.into_iter().filter(|(name, _)| is_wanted(name)) {
         let mut keys = Vec::new();
@@ -84,7 +84,7 @@ async fn main() -> Result<()> {
                 transactions::fail(&cluster, how, round).await.with_context(|| format!("{name}, round {round}"))?,
             );
         }
-        println!("  {name:<36}{}", summary(&mut keys));
+        println!("| {name} | {} | | |", summary(&mut keys));
     }
     if is_wanted("false alarms") {
         false_alarms::count(&cluster).await?;
@@ -92,10 +92,10 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
+/// Two cells of the table: the median and the worst.
 fn summary(waited: &mut [Duration]) -> String {
     waited.sort_unstable();
-    let all: Vec<_> = waited.iter().map(|waited| waited.as_millis().to_string()).collect();
-    format!("{:>5}   ({})", waited[waited.len() / 2].as_millis(), all.join(", "))
+    format!("{} | {}", waited[waited.len() / 2].as_millis(), waited[waited.len() - 1].as_millis())
 }
 
 impl Cluster {
