@@ -71,7 +71,14 @@ fn build(source: &Path, directory: &Path, name: &str) -> Result<PathBuf> {
 fn cargo_build(source: &Path, directory: &Path, package: &str, program: &str) -> Result<PathBuf> {
     let target = directory.parent().context("the directory is in target")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
+    let mut command = Command::new(cargo);
+    // `cargo run` has set these for this program. The build script of ring watches them, so everything would be compiled again.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
+    let status = command
         .args(["build", "--release", "-p", package, "--bin", program, "--target-dir"])
         .arg(target)
         .current_dir(source)
