@@ -78,9 +78,11 @@ on 10.0.0.1 "export DHT_LEADERS=10.0.0.1:39000; dhtctl setr hello world; [ \"\$(
 say "three viewleaders and three storage nodes serve"
 
 for port in 38000 39000; do
-    if curl --silent --max-time 2 --http2-prior-knowledge "http://10.0.0.2:$port/"; then
-        fail "port $port answers without encryption"
-    fi
+    # A call in plain text only learns that it needs encryption.
+    plain=$(curl --silent --max-time 2 --http2-prior-knowledge --include --header 'content-type: application/grpc' \
+        --data-binary '' "http://10.0.0.2:$port/ringleader.v1.Leaders/Status" || true)
+    grep --quiet -E 'grpc-message: .*this(%20| )port(%20| )is(%20| )encrypted' <<< "$plain" ||
+        fail "port $port does not refuse a call in plain text: $plain"
     refused=$(curl --silent --max-time 2 --insecure --include --header 'content-type: application/grpc' \
         --data-binary '' "https://10.0.0.2:$port/ringleader.v1.Leaders/Status" || true)
     grep --quiet 'grpc-status: 7' <<< "$refused" || fail "port $port answers to strangers: $refused"
