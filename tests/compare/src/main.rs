@@ -126,7 +126,7 @@ fn main() -> Result<()> {
     for round in 0..arguments.rounds as usize {
         eprintln!("round {} of {}", round + 1, arguments.rounds);
         let mut record = |at: usize, samples: Vec<Sample>| {
-            eprintln!("  {:<6}{}", stores[at].name, measurement::rates(&samples));
+            eprintln!("  {:<8}{}", stores[at].name, measurement::rates(&samples));
             rounds[at].push(samples);
         };
         if arguments.interleave {
