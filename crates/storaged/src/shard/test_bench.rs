@@ -28,7 +28,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
-use types::{ClusterId, Configuration, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, Term, View};
+use types::{
+    ClusterId, Configuration, Epoch, Incarnation, NodeId, PageQuery, PartitionCount, PartitionId, RecordKind, Term,
+    View,
+};
 use wal::{Records, SegmentNumber};
 use wire::requests::ClientOperation;
 
@@ -113,6 +116,9 @@ impl Bench {
         let bench = Bench::start(budget, vec![ME]);
         for partition in 0..4 {
             while !matches!(bench.ask(get(partition, "nothing")).await, Answer::NotFound) {}
+            // A new primary reads its hidden records on the scans' thread, where it could meet a fault that the test
+            // means for a request. That thread takes pages in order, so it is done when this page is.
+            assert!(matches!(bench.ask(first_page(partition)).await, Answer::Page(_)));
         }
         bench
     }
@@ -261,6 +267,20 @@ impl Bench {
         self.shard.send(ShardInput::TrimLog { checkpointed, room_before: SegmentNumber(0), done }).await;
         trimmed.await.unwrap()
     }
+}
+
+fn first_page(partition: u32) -> ClientRequest {
+    let query = PageQuery {
+        kind: RecordKind::User,
+        prefix: Bytes::new(),
+        after: Bytes::new(),
+        records_max: 1,
+        bytes_max: 1 << 10,
+        names_only: true,
+        with_lifetimes: false,
+    };
+    let partition = PartitionId(partition);
+    ClientRequest::new(partition, ClientOperation::Scan(partition, query), FAR)
 }
 
 pub(super) fn get(partition: u32, key: &str) -> ClientRequest {
