@@ -74,20 +74,24 @@ def read_rows() -> dict[str, Row]:
     """A row for each suite, with its last result."""
     listed = subprocess.check_output([TOP / "tests/long.sh", "--list"], text=True)
     rows = {suite: Row(suite, tries) for suite, tries in (line.split("\t") for line in listed.splitlines())}
-    report = TOP / REPORT
-    for line in report.read_text().splitlines() if report.exists() else []:
+    page = TOP / REPORT
+    for line in page.read_text().splitlines() if page.exists() else []:
         match [cell.strip() for cell in line.split("|")[1:-1]]:
             case [suite, _, commit, minutes, result] if suite in rows:
                 rows[suite] = replace(rows[suite], commit=commit, minutes=minutes, result=result)
     return rows
 
 
-def write_report(rows: dict[str, Row]) -> str:
+def verdict(rows: dict[str, Row]) -> str:
     missing = [row.suite for row in rows.values() if not row.has_passed()]
-    verdict = f"**Not qualified:** {len(missing)} of {len(rows)} suites have not passed." if missing else "**All suites have passed.**"
+    return f"**Not qualified:** {len(missing)} of {len(rows)} suites have not passed." if missing else "**All suites have passed.**"
+
+
+def report(changed: list[Row]) -> None:
+    """Replaces these rows only: another run may have written its own meanwhile."""
+    rows = read_rows() | {row.suite: row for row in changed}
     table = "".join("| " + " | ".join(astuple(row)) + " |\n" for row in rows.values())
-    (TOP / REPORT).write_text(HEADER.format(verdict=verdict) + table)
-    return verdict
+    (TOP / REPORT).write_text(HEADER.format(verdict=verdict(rows)) + table)
 
 
 def judge(exit_code: int, log: str) -> str:
@@ -124,16 +128,17 @@ def main() -> int:
         return not (row.has_passed() and (arguments.keep_passed or row.is_current()))
 
     due = arguments.suites or [row.suite for row in rows.values() if is_due(row)]
+    committed_head()
     # First, so that an interrupted run leaves no old result that it was about to replace.
-    rows |= {suite: Row(suite, rows[suite].tries) for suite in due}
+    report([Row(suite, rows[suite].tries) for suite in due])
     for suite in due:
         commit = committed_head()
-        write_report(rows)
         print(f"{suite}: ", end="", flush=True)
-        rows[suite] = run(rows[suite], commit)
-        write_report(rows)
-        print(rows[suite].result.replace("*", ""), flush=True)
-    print(write_report(rows).replace("*", ""))
+        row = run(rows[suite], commit)
+        report([row])
+        print(row.result.replace("*", ""), flush=True)
+    rows = read_rows()
+    print(verdict(rows).replace("*", ""))
     return 0 if all(rows[suite].has_passed() for suite in arguments.suites or rows) else 1
 
 
