@@ -410,8 +410,9 @@ async fn a_key_expires_after_its_ttl() {
             MutationKind::PutExpiring { value: Bytes::from_static(b"value"), lifetime: Lifetime::Milliseconds(20) };
         request
     };
-    bench.ask(expiring(1, "stays")).await;
-    bench.ask(put(2, 1, "stays", "value")).await;
+    // In one burst, so that no time passes between them.
+    bench.send(vec![expiring(1, "stays"), put(2, 1, "stays", "value")]).await;
+    assert_eq!(bench.answers().await.len(), 2);
     bench.ask(expiring(3, "goes")).await;
     let mut deleted = Vec::new();
     while deleted.is_empty() {
