@@ -10,5 +10,5 @@ pub(crate) mod examiner;
 mod http_server;
 pub mod listen;
 mod places;
-mod plain_refusal;
+pub(crate) mod plain_refusal;
 pub mod relay;

@@ -10,7 +10,8 @@ const ENCRYPTED_PORT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/p
     this port is encrypted: write https:// instead of http://\n";
 
 const ENCRYPTED_REDIS_PORT: &[u8] = b"-ERR this port is encrypted; connect with TLS, for example rediss://\r\n";
-const ENCRYPTED_GRPC_PORT: &str = "this port is encrypted; give your token, or a certificate with --identity-dir";
+/// What a gRPC client without encryption is told.
+pub const ENCRYPTED_GRPC_PORT: &str = "this port is encrypted; give your token, or a certificate with --identity-dir";
 /// How long the client may send calls, and then how long it may take to close the connection.
 const PATIENCE: Duration = Duration::from_secs(2);
 

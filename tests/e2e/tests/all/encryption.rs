@@ -203,6 +203,11 @@ async fn encrypt(playground: &Playground) -> Result<()> {
     later.install_file(&serde_json::from_slice(&std::fs::read(user)?)?)?;
     let finished = run(playground, "cert finish")?;
     ensure!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
+    // On this machine the command needs no certificate. If its own step cuts it off, it asks again, as here.
+    let mut without_certificate = Command::new(dhtctl());
+    without_certificate.args(["cert", "finish", "--leaders", &addresses.join(",")]).env_remove("DHT_IDENTITY_DIR");
+    let again = without_certificate.output()?;
+    ensure!(again.status.success(), "{}", String::from_utf8_lossy(&again.stderr));
     ensure!(unaware.put("plain", "refused", Condition::None).await.is_err(), "on an open connection");
     ensure!(client.get("plain").await?.is_none_or(|found| found.value != "refused"), "it was stored all the same");
     load.progress(500).await?;

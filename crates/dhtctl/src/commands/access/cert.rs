@@ -7,7 +7,7 @@ use crate::terminal::output;
 use clap::{Args, Subcommand};
 use client::{Error, Leaders, SecurityStep};
 use daemon::identity_directory::{Holder, IdentityDirectory};
-use daemon::{Exit, Failure, new_authority};
+use daemon::{ENCRYPTED_GRPC_PORT, Exit, Failure, new_authority};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tls::{Certificate, Identity, fingerprint, now_s};
@@ -106,16 +106,7 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
             }
             Ok(Exit::Done)
         }
-        CertAction::Finish(flags) => {
-            let leaders = globals.leaders(&flags)?;
-            take_step(&leaders, SecurityStep::RequireEncryption).await?;
-            if leaders.connector().credentials.are_installed() {
-                // This changes nothing, but like every step, it waits until all servers have taken the one before.
-                take_step(&leaders, SecurityStep::RequireEncryption).await?;
-            }
-            output::text("All connections are encrypted now. Restart servers without --insecure when it suits you.")?;
-            Ok(Exit::Done)
-        }
+        CertAction::Finish(flags) => finish(globals, &flags).await,
     }
 }
 
@@ -137,18 +128,30 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let begun = Instant::now();
+    let mut unknown = None;
     loop {
-        match request().await {
-            Err(Error::NotDone { code, .. })
-                if !matches!(code, ErrorCode::Refused | ErrorCode::Invalid) && begun.elapsed() < patience =>
-            {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Err(Error::CoordinationUnknown { .. }) if begun.elapsed() < patience => {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            outcome => return outcome.map_err(to_failure),
+        let error = match request().await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let may_pass = match &error {
+            Error::NotDone { code, .. } => !matches!(code, ErrorCode::Refused | ErrorCode::Invalid),
+            Error::CoordinationUnknown { .. } => true,
+            _ => false,
+        };
+        if !may_pass || begun.elapsed() >= patience {
+            return Err(to_failure(match (unknown, error) {
+                // The earlier attempt may have been carried out, whatever the last one was told.
+                (Some(earlier), Error::NotDone { message, .. }) => {
+                    Error::CoordinationUnknown { message: format!("{earlier}; then: {message}") }
+                }
+                (_, error) => error,
+            }));
         }
+        if let Error::CoordinationUnknown { message } = error {
+            unknown = Some(message);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -172,6 +175,24 @@ async fn encrypt_running(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<
          other clients, then refuse connections without encryption: dhtctl cert finish",
         directory.path().display()
     ))?;
+    Ok(Exit::Done)
+}
+
+async fn finish(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
+    let leaders = globals.leaders(flags)?;
+    let require_encryption = || async {
+        match leaders.take_security_step(SecurityStep::RequireEncryption).await {
+            // The step closes a plain connection, sometimes before its answer has left.
+            Err(error) if error.to_string().contains(ENCRYPTED_GRPC_PORT) => Ok(()),
+            outcome => outcome,
+        }
+    };
+    patiently(STEP_MAX, require_encryption).await?;
+    if leaders.connector().credentials.are_installed() {
+        // This changes nothing, but like every step, it waits until all servers have taken the one before.
+        take_step(&leaders, SecurityStep::RequireEncryption).await?;
+    }
+    output::text("All connections are encrypted now. Restart servers without --insecure when it suits you.")?;
     Ok(Exit::Done)
 }
 
