@@ -53,7 +53,7 @@ def traces(reader):
     for header in f"00-{TRACE}-{PARENT}-00", "nonsense":
         reader.type(f"curl localhost:13800/kvs/keys/1 -H 'traceparent: {header}'")
     reader.read_on()
-    put = collector.wait_for("storaged", reader.quote("PUT /kvs/keys/{key}"))
+    put = collector.wait_for("storaged", reader.quote("PUT /kvs/keys/{*key}"))
     assert (put.trace_id.hex(), put.parent_span_id.hex()) == (TRACE, PARENT)
     assert attributes(put)["http.response.status_code"] == 201
     # A node reports at most one slow request per second.
@@ -72,5 +72,5 @@ def traces(reader):
     reader.type(f"curl -X DELETE localhost:13800/kvs/keys/hello -H 'traceparent: 00-{TRACE}-{PARENT}-01'")
     processes = json.loads(Path("cluster/cluster.json").read_text())["processes"]
     reader.type(f"kill {next(process['pid'] for process in processes if process['name'] == 's1')}")
-    collector.wait_for("storaged", "DELETE /kvs/keys/{key}")
+    collector.wait_for("storaged", "DELETE /kvs/keys/{*key}")
     collector.server.stop(0)
