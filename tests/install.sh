@@ -47,6 +47,9 @@ unpack_prometheus() {
 
 install_redis() { from_conda_forge redis-server redis-server=7.4; }
 
+# Node's own package includes npm, and conflicts with Debian's.
+install_npm() { command -v npm >/dev/null || from_debian npm; }
+
 install_for() {
     case $1 in
         slow | e2e)
@@ -55,9 +58,12 @@ install_for() {
         fuzz) from_debian g++ ;;
         security) from_debian curl iproute2 ;;
         redis)
-            from_debian npm python3-venv
+            from_debian python3-venv
+            install_npm
             install_redis ;;
-        etcd) from_debian etcd-server etcd-client postgresql-15 openssl npm python3-venv ;;
+        etcd)
+            from_debian etcd-server etcd-client postgresql-15 openssl python3-venv
+            install_npm ;;
         bucket) from_conda_forge weed seaweedfs ;;
         book)
             from_debian iproute2 curl etcd-client faketime man-db
