@@ -79,8 +79,11 @@ class Kubelet:
         try:
             return json.load(OPENER.open(request, timeout=30))
         except urllib.error.HTTPError as error:
-            if error.code in (404, 409):
+            answer = error.read().decode(errors="replace")
+            # Nothing can be created in a namespace that is being deleted, not even a token for a pod that is still there.
+            if error.code in (404, 409) or "NamespaceTerminating" in answer:
                 raise MissingError(path) from error
+            error.add_note(answer)
             raise
 
     def keep_running(self) -> None:
