@@ -17,7 +17,8 @@ pub struct Moment {
     pub(crate) stamp: u64,
     /// The cluster's calendar, in milliseconds since 1970. No other point of the archive has the same.
     pub time_ms: u64,
-    /// How long archivers have run in total, by their steady clocks. Two points are at least as far apart as their uptimes.
+    /// How long archivers have run in total, by their steady clocks. It counts on from the last point that a session found, so it
+    /// falls back by a few seconds if a late listing hid the newest packs.
     pub(crate) uptime_ms: u64,
 }
 
@@ -27,19 +28,25 @@ impl Moment {
         Moment { stamp: time_ms, time_ms, uptime_ms: time_ms }
     }
 
-    /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls only if the calendar
-    /// is set back.
+    /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls if the calendar is
+    /// set back, and between the points of two sessions of which the second did not see all of the first.
     fn offset_ms(self) -> i128 {
         i128::from(self.time_ms) - i128::from(self.uptime_ms)
     }
 
-    /// Whether both dates can be right: the calendar was not set back between the two moments.
+    /// The sum of all steps by which the calendar has been set back.
+    fn set_back_ms(self) -> i128 {
+        i128::from(self.stamp) - i128::from(self.time_ms)
+    }
+
+    /// Whether both dates can be right: between the two moments, the calendar was not set back, or was also set forward as much.
     fn fits_before(self, later: Moment) -> bool {
-        self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
+        let was_set_back = later.set_back_ms() > self.set_back_ms() + CALENDARS_AGREE_MS;
+        !was_set_back || self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
     }
 
     fn shares_calendar_with(self, other: Moment) -> bool {
-        self.fits_before(other) && other.fits_before(self)
+        (self.offset_ms() - other.offset_ms()).abs() <= CALENDARS_AGREE_MS
     }
 }
 
@@ -135,12 +142,15 @@ pub fn time_text(time_ms: u64) -> String {
 mod tests {
     use super::*;
 
-    /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the calendar is off by `error_s`.
-    fn moments(error_s: i64) -> Vec<Moment> {
+    /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the calendar is off by `wrong_by_s`.
+    fn moments(wrong_by_s: i64) -> Vec<Moment> {
         let moment = |true_s: u64| {
-            let error_s = if (10_300..10_400).contains(&true_s) { error_s } else { 0 };
+            let error_s = if (10_300..10_400).contains(&true_s) { wrong_by_s } else { 0 };
             let time_ms = true_s.saturating_add_signed(error_s) * 1000;
-            Moment { stamp: true_s * 1000, time_ms, uptime_ms: (true_s - 10_000) * 1000 }
+            // The stamp follows the calendar ahead, and never back.
+            let has_jumped_ahead = true_s >= if wrong_by_s > 0 { 10_300 } else { 10_400 };
+            let stamp = true_s + if has_jumped_ahead { wrong_by_s.unsigned_abs() } else { 0 };
+            Moment { stamp: stamp * 1000, time_ms, uptime_ms: (true_s - 10_000) * 1000 }
         };
         (10_000..11_000).step_by(10).map(moment).collect()
     }
@@ -150,6 +160,22 @@ mod tests {
         let choice = choose(&moments(303), 10_655_000).unwrap();
         assert_eq!(choice, Choice { time_ms: 10_650_000, rivals_ms: vec![10_653_000] });
         assert_eq!(choose(&moments(303), 10_653_000).unwrap().time_ms, 10_653_000);
+    }
+
+    /// A second archiver has written one point at 10,402, and a late listing hid the last 20 seconds from it.
+    #[test]
+    fn a_late_listing_does_not_look_like_a_clock_that_was_set_back() {
+        let moment = |time_s: u64, uptime_s: u64, set_back_s: u64| Moment {
+            stamp: (time_s + set_back_s) * 1000,
+            time_ms: time_s * 1000,
+            uptime_ms: uptime_s * 1000,
+        };
+        let before_the_true_jump = moment(10_340, 340, 0);
+        let misdated = moment(10_250, 350, 100);
+        let corrected = [moment(10_400, 400, 100), moment(10_402, 380, 100), moment(10_410, 410, 100)];
+        let newest = moment(10_900, 500, 100);
+        let moments = [&[before_the_true_jump, misdated][..], &corrected, &[newest]].concat();
+        assert_eq!(choose(&moments, 10_411_000).unwrap(), Choice { time_ms: 10_410_000, rivals_ms: Vec::new() });
     }
 
     /// The archive can't know whether the calendar was behind from then on, or ahead until then.

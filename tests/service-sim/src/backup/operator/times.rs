@@ -35,7 +35,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
         Ok(source) => present.iter().any(|point| Some(point.time_ms) == source.time_ms() && is_near(point)),
         // If the archive can't tell which calendar was right, the operator must be able to choose.
         Err(error) => {
-            has_rivals
+            (has_rivals || is_order_lost(scene, wanted_ms).await)
                 && present.iter().any(|point| is_near(point) && error.to_string().contains(&time_text(point.time_ms)))
         }
     };
@@ -46,4 +46,15 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
         let outcome = chosen.map(|source| source.time_ms().map(seconds)).map_err(|error| error.to_string());
         world.violate("P43: --at finds the point", format_args!("for {}, it gives {outcome:?}", seconds(wanted_ms)));
     }
+}
+
+/// Whether the points before that time are out of their true order. P43 (true times) allows that only after a wrong calendar.
+async fn is_order_lost(scene: &Scene, wanted_ms: u64) -> bool {
+    let Ok(reader) = archive::Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await else { return false };
+    let points = scene.points.lock();
+    let moments = reader.moments();
+    let near = moments.iter().filter(|moment| (wanted_ms - GAP_MS..=wanted_ms).contains(&moment.time_ms));
+    let true_times_ms = near.filter_map(|moment| Some(points.known.get(&moment.time_ms)?.snapshot.true_ms));
+    let is_in_order = true_times_ms.is_sorted_by(|before, after| *before <= after + CLOCK_TOLERANCE_MS);
+    !is_in_order && points.known.values().any(KnownPoint::is_misdated)
 }
