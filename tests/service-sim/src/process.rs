@@ -11,13 +11,14 @@ pub(crate) struct Machine {
     /// How far its calendar is ahead.
     pub(crate) calendar_error_ms: i64,
     is_paused: bool,
-    waker: Option<Waker>,
+    /// Of the processes that wait for the end of the pause. One may be ending while the next has begun.
+    wakers: Vec<Waker>,
 }
 
 impl Machine {
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
-        if let Some(waker) = self.waker.take() {
+        for waker in self.wakers.drain(..) {
             waker.wake();
         }
     }
@@ -39,7 +40,7 @@ impl<T: 'static> Process<T> {
             std::future::poll_fn(|context| {
                 let mut machine = machine.lock();
                 if machine.is_paused {
-                    machine.waker = Some(context.waker().clone());
+                    machine.wakers.push(context.waker().clone());
                     return Poll::Pending;
                 }
                 drop(machine);

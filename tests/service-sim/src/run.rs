@@ -6,6 +6,9 @@ use check::random::Random;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// In simulated time. The longest outages take a few hours.
+const STORY_MAX: Duration = Duration::from_secs(12 * 3600);
+
 /// What is simulated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Subject {
@@ -37,11 +40,19 @@ pub fn run(subject: Subject, seed: u64) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio::task::LocalSet::new().block_on(&runtime.expect("a runtime needs no resources"), async {
         let (began, random) = (tokio::time::Instant::now(), Random::new(seed));
-        let world = match subject {
-            Subject::Backup => Box::pin(backup::run(random)).await,
-            Subject::Fronts => Box::pin(fronts::run(random)).await,
+        let story = async {
+            match subject {
+                Subject::Backup => Box::pin(backup::run(random)).await,
+                Subject::Fronts => Box::pin(fronts::run(random)).await,
+            }
         };
-        let (moments, violations) = world.outcome();
+        let (moments, violations) = match tokio::time::timeout(STORY_MAX, story).await {
+            Ok(world) => world.outcome(),
+            Err(_) => {
+                let what = format!("it still waits for something after {STORY_MAX:?}");
+                (BTreeMap::new(), vec![Violation { promise: "the story ends", what }])
+            }
+        };
         Report { violations, moments, trace: logs::end(), simulated: began.elapsed() }
     })
 }
