@@ -98,9 +98,13 @@ impl Compactor {
                 }
                 continue;
             }
+            let before = Sizes::of(&store.engine.statistics());
             let problem = store.compact(ended.clone()).await.err();
             tracing::info!(problem, "the compaction has ended");
-            judge.ended(problem.is_none().then(|| Sizes::of(&store.engine.statistics())));
+            match problem {
+                None => judge.compacted(before, Sizes::of(&store.engine.statistics())),
+                Some(_) => judge.failed(),
+            }
             self.0.send_modify(|last| (last.is_running, last.problem) = (false, problem));
         }
     }
@@ -172,7 +176,7 @@ impl Sizes {
 /// grow again at once. So either the contents have shrunk to half since the last compaction, or the waste is far more than is usual.
 #[derive(Debug, Default)]
 struct Judge {
-    /// The most that the contents have needed since the last compaction, or since the start.
+    /// The most that the contents have needed since the last compaction began, or since the start.
     peak_bytes: u64,
     /// What the last compaction has left of the store. 0 before the first.
     compacted_bytes: u64,
@@ -196,15 +200,15 @@ impl Judge {
         self.peak_bytes.clamp(store / WASTE_FACTOR, store).saturating_sub(needed)
     }
 
-    /// With the sizes afterwards, unless it was given up.
-    fn ended(&mut self, sizes: Option<Sizes>) {
+    /// Keys that were deleted during the compaction may have been copied first. So what was needed before still counts.
+    fn compacted(&mut self, before: Sizes, after: Sizes) {
+        let peak_bytes = before.needed.max(after.needed);
+        *self = Judge { peak_bytes, compacted_bytes: after.store, ..Judge::default() };
+    }
+
+    fn failed(&mut self) {
         self.paying_looks = 0;
-        match sizes {
-            Some(Sizes { store, needed }) => {
-                *self = Judge { peak_bytes: needed, compacted_bytes: store, ..Judge::default() };
-            }
-            None => self.failures = self.failures.saturating_add(1),
-        }
+        self.failures = self.failures.saturating_add(1);
     }
 }
 
@@ -223,14 +227,18 @@ mod tests {
         assert!(!judge.look(sizes(1_000, 100)) && !judge.look(sizes(1_000, 600)), "the space was used again");
         assert!(lasting(&mut judge, sizes(1_000, 100)));
         for failures in 1..=3 {
-            judge.ended(None);
+            judge.failed();
             let looks = (1..1_000).find(|_| judge.look(sizes(1_000, 100)));
             assert_eq!(looks, Some(PAYING_LOOKS_MIN << failures), "it was given up");
         }
-        judge.ended(Some(sizes(100, 100)));
+        judge.compacted(sizes(1_000, 100), sizes(100, 100));
         assert!(!lasting(&mut judge, sizes(350, 100)), "keys were only rewritten");
         assert!(lasting(&mut judge, sizes(350, 40)));
-        judge.ended(Some(sizes(100, 100)));
+        judge.compacted(sizes(1_000, 100), sizes(100, 100));
         assert!(lasting(&mut judge, sizes(400, 100)), "keys came and went");
+        judge.compacted(sizes(4_000, 300), sizes(270, 0));
+        assert!(lasting(&mut judge, sizes(270, 0)), "keys were deleted after they had been copied");
+        judge.compacted(sizes(270, 0), sizes(270, 0));
+        assert!(!lasting(&mut judge, sizes(270, 0)), "a copy has not helped");
     }
 }
