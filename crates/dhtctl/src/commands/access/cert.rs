@@ -329,6 +329,17 @@ mod tests {
     use super::*;
 
     /// Guards against a host whose certificate expires without a warning.
+    #[tokio::test]
+    async fn a_refused_repeat_does_not_hide_that_the_first_attempt_may_have_worked() {
+        let unknown = || Error::CoordinationUnknown { message: "the connection was closed".to_owned() };
+        let refused = || Error::NotDone { code: ErrorCode::Refused, message: "a certificate is needed".to_owned() };
+        for (errors, exit) in [(vec![refused()], Exit::Denied), (vec![unknown(), refused()], Exit::Unknown)] {
+            let mut errors = errors.into_iter();
+            let outcome = patiently(STEP_MAX, || std::future::ready(errors.next().map_or(Ok(()), Err))).await;
+            assert_eq!(outcome.unwrap_err().exit, exit);
+        }
+    }
+
     #[test]
     fn an_expiring_host_certificate_is_named() {
         let root = tempfile::tempdir().unwrap();
