@@ -33,7 +33,7 @@ for suite in "${suites[@]}"; do
         service-sim) # the backup, restore and the etcd fronts on simulated time, for 10 minutes each
             run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 10
             run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 10 ;;
-        model) # every order of events, in the small and the large worlds
+        model) # every order of events in the small and the large worlds, and a part of two larger ones
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
             run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network -- --include-ignored ;;

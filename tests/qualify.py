@@ -21,7 +21,7 @@ PASSED, NOT_RUN = "passed", "not run"
 # Lines of a log that say how much was tried.
 FIGURES = [
     r"^\d+ seeds(?:, \d+ simulated hours|(?= in ))",
-    r"^\d+ worlds, \d+ states",
+    r"^\d+ worlds to their end and \d+ in part, \d+ states",
     r"^\d+ of \d+ bugs caught",
     r"(?<=^held: )\d+ operations during \d+ faults",
     r"\d+ requests got the same replies",

@@ -1,6 +1,7 @@
 //! Explores a world until there are no more states.
 
 use crate::replication::{REPLICATION_WORLDS, ReplicationWorld};
+use crate::size::Size;
 use crate::transactions::{TRANSACTION_WORLDS, TransactionWorld};
 use crate::violation::Violation;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
@@ -69,11 +70,10 @@ impl World {
         }
     }
 
-    /// Whether it takes longer than a minute. Such worlds are explored only on request.
-    pub fn is_large(&self) -> bool {
+    pub fn size(&self) -> Size {
         match self {
-            World::Replication(world) => world.large,
-            World::Transactions(world) => world.large,
+            World::Replication(world) => world.size,
+            World::Transactions(world) => world.size,
         }
     }
 
@@ -89,14 +89,15 @@ impl World {
 
     /// Explores all states, until a property is violated or the time is over.
     pub fn explore(self, threads: usize, limit: Duration) -> Explored {
+        // Breadth-first search finds the shortest way to a violation. Depth-first search needs less memory.
+        let is_large = self.size() != Size::Small;
         match self {
             World::Replication(world) => {
-                // Breadth-first search finds the shortest way to a violation. Depth-first search needs less memory.
-                let deep = world.large && !world.expect_violation;
+                let deep = is_large && !world.expect_violation;
                 explore(world, deep, threads, limit, |state| state.history.violation.clone())
             }
             World::Transactions(world) => {
-                explore(world, world.large && !world.expect_violation, threads, limit, TransactionWorld::violation)
+                explore(world, is_large && !world.expect_violation, threads, limit, TransactionWorld::violation)
             }
         }
     }
@@ -144,9 +145,10 @@ where
         Counterexample { property, what, actions }
     });
     let sometimes = properties.iter().filter(|property| property.expectation == Expectation::Sometimes);
-    let impossible = match violation {
-        Some(_) => Vec::new(),
-        None => sometimes.map(|p| p.name).filter(|name| !discoveries.contains_key(name)).collect(),
+    let has_seen_all = violation.is_none() && took < limit;
+    let impossible = match has_seen_all {
+        true => sometimes.map(|p| p.name).filter(|name| !discoveries.contains_key(name)).collect(),
+        false => Vec::new(),
     };
     Explored {
         states: checker.unique_state_count(),

@@ -20,6 +20,7 @@ pub mod explore;
 mod fingerprint;
 mod node;
 mod replication;
+pub mod size;
 mod transactions;
 mod viewleaders;
 mod violation;

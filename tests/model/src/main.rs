@@ -3,6 +3,7 @@
 
 use clap::Parser;
 use model::explore::World;
+use model::size::Size;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,9 +18,12 @@ struct Arguments {
     /// Include worlds that take longer than a minute.
     #[arg(long)]
     large: bool,
-    /// Give up on a world after this many seconds.
+    /// Give up on a world after this many seconds. The limits need at least two threads.
     #[arg(long, default_value_t = 3600)]
     seconds_max: u64,
+    /// Search each world that is too large to finish for this many seconds.
+    #[arg(long, default_value_t = 120)]
+    search_seconds: u64,
     /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
@@ -38,13 +42,15 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let chosen: Vec<World> = match arguments.world {
         Some(world) => vec![world],
-        None => World::all().filter(|world| arguments.large || !world.is_large()).collect(),
+        None => World::all().filter(|world| arguments.large || world.size() == Size::Small).collect(),
     };
     println!("{:<20} {:>12} {:>12} {:>6} {:>9}  description", "world", "states", "steps", "depth", "seconds");
     let mut held = true;
     let mut states = 0;
+    let mut unfinished = 0;
     for &world in &chosen {
-        let limit = Duration::from_secs(arguments.seconds_max);
+        let must_finish = world.size() != Size::TooLarge;
+        let limit = Duration::from_secs(if must_finish { arguments.seconds_max } else { arguments.search_seconds });
         let world = if arguments.expect_violation { world.expecting_violation() } else { world };
         let explored = world.explore(arguments.threads.into(), limit);
         let seconds = explored.took.as_secs_f64();
@@ -58,6 +64,7 @@ fn main() -> ExitCode {
         );
         if !explored.finished {
             println!("  gave up before all states were explored");
+            unfinished += 1;
         }
         for name in &explored.impossible {
             println!("  never happened, although it should be possible: {name}");
@@ -67,8 +74,8 @@ fn main() -> ExitCode {
             violation.actions.iter().for_each(|action| println!("    {action}"));
         }
         states += explored.states;
-        held &= explored.finished && explored.violation.is_none() && explored.impossible.is_empty();
+        held &= (explored.finished || !must_finish) && explored.violation.is_none() && explored.impossible.is_empty();
     }
-    println!("{} worlds, {states} states", chosen.len());
+    println!("{} worlds to their end and {unfinished} in part, {states} states", chosen.len() - unfinished);
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,6 +1,7 @@
 //! Explores the small worlds. `cargo run --release -p model -- --large` also explores the others.
 
 use model::explore::World;
+use model::size::Size;
 use std::time::Duration;
 
 const THREADS: usize = 2;
@@ -11,7 +12,7 @@ const TIME_MAX: Duration = Duration::from_secs(600);
 #[test]
 #[ignore = "slow"]
 fn no_small_world_violates_a_property() {
-    for world in World::all().filter(|world| !world.is_large()) {
+    for world in World::all().filter(|world| world.size() == Size::Small) {
         let explored = world.explore(THREADS, TIME_MAX);
         println!("{:<20} {:>9} states in {:.1} s", world.name(), explored.states, explored.took.as_secs_f64());
         assert!(explored.finished, "{}: gave up after {} states", world.name(), explored.states);

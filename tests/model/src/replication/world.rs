@@ -1,13 +1,14 @@
 //! The worlds: what may happen in each, and how often.
 
+use crate::size::Size;
+
 /// One world. The numbers say how often each thing may happen.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicationWorld {
     /// The name on the command line.
     pub name: &'static str,
     pub description: &'static str,
-    /// Whether it takes longer than a minute.
-    pub large: bool,
+    pub size: Size,
     /// Storage nodes. The first three are the replicas, and the first is the primary.
     pub nodes: u64,
     /// Writes of the same key, each with its own value.
@@ -37,7 +38,7 @@ pub struct ReplicationWorld {
 pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     name: "",
     description: "",
-    large: false,
+    size: Size::Small,
     nodes: 3,
     writes: 0,
     retries: 0,
@@ -106,7 +107,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         reads: 2,
         takeovers: 1,
         ordered: true,
-        large: true,
+        size: Size::Large,
         ..NOTHING
     },
     ReplicationWorld {
@@ -124,13 +125,13 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         writes: 1,
         member_change: true,
         ordered: true,
-        large: true,
+        size: Size::Large,
         ..NOTHING
     },
     ReplicationWorld {
         name: "two-takeovers",
         description: "a write, two failovers; ordered messages",
-        large: true,
+        size: Size::Large,
         writes: 1,
         takeovers: 2,
         ordered: true,
@@ -139,7 +140,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
     ReplicationWorld {
         name: "crash-takeover",
         description: "a write, a crash, a failover; ordered messages",
-        large: true,
+        size: Size::Large,
         writes: 1,
         crashes: 1,
         takeovers: 1,
@@ -149,7 +150,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
     ReplicationWorld {
         name: "everything",
         description: "two writes, a crash, a failover; ordered messages",
-        large: true,
+        size: Size::Large,
         writes: 2,
         crashes: 1,
         takeovers: 1,
@@ -159,7 +160,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
     ReplicationWorld {
         name: "members-takeover",
         description: "a write, node 4 replaces node 3, a failover; ordered messages",
-        large: true,
+        size: Size::TooLarge,
         nodes: 4,
         writes: 1,
         takeovers: 1,
@@ -170,7 +171,7 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
     ReplicationWorld {
         name: "members-crash",
         description: "node 4 replaces node 3, a crash; ordered messages",
-        large: true,
+        size: Size::Large,
         nodes: 4,
         crashes: 1,
         member_change: true,

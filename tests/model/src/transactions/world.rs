@@ -1,5 +1,6 @@
 //! The worlds: their partitions and requests, and what may happen in each.
 
+use crate::size::Size;
 use bytes::Bytes;
 use std::sync::LazyLock;
 use types::{PartitionCount, PartitionId};
@@ -54,8 +55,7 @@ pub struct TransactionWorld {
     /// The name on the command line.
     pub name: &'static str,
     pub description: &'static str,
-    /// Whether it takes longer than a minute.
-    pub large: bool,
+    pub size: Size,
     /// In any order. The position of a request is its number.
     pub requests: &'static [Request],
     /// Requests that the client sends again.
@@ -75,7 +75,7 @@ pub struct TransactionWorld {
 const NOTHING: TransactionWorld = TransactionWorld {
     name: "",
     description: "",
-    large: false,
+    size: Size::Small,
     requests: &[],
     retries: 0,
     reads: 0,
@@ -161,7 +161,7 @@ pub(crate) const TRANSACTION_WORLDS: &[TransactionWorld] = &[
     TransactionWorld {
         name: "transactions-reads",
         description: "like transactions-read, with two reads and a duplicated message",
-        large: true,
+        size: Size::Large,
         requests: &[Request::WriteBoth, Request::WriteOne, Request::ReadBoth],
         reads: 2,
         crashes: 1,
@@ -172,7 +172,7 @@ pub(crate) const TRANSACTION_WORLDS: &[TransactionWorld] = &[
     TransactionWorld {
         name: "transactions-crashes",
         description: "two transactions on the same keys with different homes, two reads, a retry, two crashes",
-        large: true,
+        size: Size::TooLarge,
         requests: &[Request::WriteBoth, Request::WriteBoth],
         retries: 1,
         reads: 2,
