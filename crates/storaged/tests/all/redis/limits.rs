@@ -226,6 +226,8 @@ async fn an_unavailable_partition_delays_no_other_read() {
     }
     // The others give up after a second and a half.
     let reading = async {
+        // The node must have begun their reads. Otherwise these five would simply be first.
+        tokio::time::sleep(Duration::from_millis(200)).await;
         for _ in 0..5 {
             assert_eq!(redis.ask(&served).await, "nil");
         }
