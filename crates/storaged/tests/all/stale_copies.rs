@@ -59,6 +59,5 @@ async fn a_peer_that_returns_later_ends_the_copy_for_good() {
     let ended = tokio::time::timeout(Duration::from_secs(30), node.ended()).await.expect("it runs");
     assert!(matches!(ended, Err(Error::StaleCopy { .. })), "{ended:?}");
     cluster.take(2).stop().await;
-    // The ended process may still hold its lock.
-    assert_refused(&cluster, copy(stale.path()).path()).await;
+    assert_refused(&cluster, stale.path()).await;
 }

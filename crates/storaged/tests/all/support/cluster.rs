@@ -34,9 +34,10 @@ impl TestCluster {
         for registered in 1..=count {
             let directory = tempfile::tempdir().unwrap();
             let config = configure(registered - 1, config(directory.path(), std::slice::from_ref(&address)));
-            nodes.push(Some(TestNode::start_with(config)));
+            let mut node = TestNode::start_with(config);
+            node.run_until(leaders.view_with(|view| view.nodes.len() == registered)).await;
+            nodes.push(Some(node));
             directories.push(directory);
-            leaders.view_with(|view| view.nodes.len() == registered).await;
         }
         leaders.view_with(|view| view.has_map()).await;
         let (addresses, configure) = (vec![address], Box::new(configure));
@@ -56,8 +57,8 @@ impl TestCluster {
         let index = node as usize - 1;
         let epoch = self.leaders.view().epoch;
         let config = (self.configure)(index, config(self.directories[index].path(), &self.addresses));
-        self.nodes[index] = Some(TestNode::start_with(config));
-        self.leaders.view_with(|view| view.epoch > epoch).await;
+        let node = self.nodes[index].insert(TestNode::start_with(config));
+        node.run_until(self.leaders.view_with(|view| view.epoch > epoch)).await;
     }
 
     pub(crate) fn take(&mut self, node: u64) -> TestNode {

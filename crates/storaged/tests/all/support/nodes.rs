@@ -1,6 +1,6 @@
 //! Nodes in this process, each with a directory of its own, and a client that asks any of them.
 
-use daemon::DataDirectory;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storaged::{Config, Error};
@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use types::ErrorCode;
 use types::access::Sender;
@@ -17,6 +18,8 @@ use wire::v1;
 use wire::v1::kv_client::KvClient;
 use wire::v1::request::Operation;
 use wire::v1::response::Result as Outcome;
+
+const END_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A running node, with a runtime of its own, so that it can crash like a process.
 pub(crate) struct TestNode {
@@ -45,21 +48,46 @@ impl TestNode {
     pub(crate) async fn stop(mut self) {
         self.stop.take().unwrap().send(()).ok();
         (&mut self.task).await.unwrap().unwrap();
+        self.end_like_a_process().await;
     }
 
     /// Ends it without letting it finish anything.
-    pub(crate) async fn crash(mut self) {
-        let runtime = self.runtime.take().unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(10))).await.unwrap();
-        // The log's thread outlives the runtime. It holds the directory's lock until it ends.
-        while DataDirectory::open(&self.directory).is_err() {
-            tokio::task::yield_now().await;
-        }
+    pub(crate) async fn crash(self) {
+        self.end_like_a_process().await;
     }
 
     /// Waits until it ends by itself.
     pub(crate) async fn ended(mut self) -> Result<(), Error> {
-        (&mut self.task).await.unwrap()
+        let outcome = (&mut self.task).await.unwrap();
+        let has_no_lock = matches!(outcome, Err(Error::Daemon(daemon::Error::DirectoryInUse { .. })));
+        if !has_no_lock {
+            self.end_like_a_process().await;
+        }
+        outcome
+    }
+
+    /// Waits for `event`, which needs this node. Panics with the node's error if it ends first.
+    pub(crate) async fn run_until<T>(&mut self, event: impl Future<Output = T>) -> T {
+        tokio::select! {
+            outcome = event => outcome,
+            ended = &mut self.task => panic!("the node has ended: {ended:?}"),
+        }
+    }
+
+    /// The end of a process frees its locks. Here, tasks and threads outlive the node, and hold them a little longer.
+    async fn end_like_a_process(mut self) {
+        let runtime = self.runtime.take().unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(10))).await.unwrap();
+        let deadline = Instant::now() + END_WAIT_MAX;
+        for name in ["LOCK", "state/lock"] {
+            let Ok(file) = File::open(self.directory.join(name)) else { continue };
+            while file.try_lock().is_err() {
+                assert!(Instant::now() < deadline, "the node has ended, but {name} is still locked");
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            // Closing is not enough while another test starts a program, which has a copy of each open file for a moment.
+            file.unlock().unwrap();
+        }
     }
 }
 
