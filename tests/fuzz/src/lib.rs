@@ -11,6 +11,7 @@
 #![cfg(not(test))]
 
 mod mutation;
+mod samples;
 mod targets;
 
 #[expect(dead_code, reason = "only the decoders are used here")]

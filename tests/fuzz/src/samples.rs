@@ -3,7 +3,7 @@
 use types::{Batch, Change, RecordKey, Remembered, RequestId, Seq, Stamp, WriteOutcome};
 
 /// A log entry with everything that one can contain.
-pub(super) fn full_batch() -> Batch {
+pub(crate) fn full_batch() -> Batch {
     let change = |name: &'static str, value: Option<&'static str>| Change {
         key: RecordKey::user(name.into()),
         value: value.map(Into::into),

@@ -1,7 +1,7 @@
 //! The records of a partition in the write-ahead log, replayed in sequence. Each has a two-byte length before it.
 
-use super::samples::full_batch;
 use crate::Target;
+use crate::samples::full_batch;
 use bytes::Bytes;
 use replcore::{Membership, PersistRecord, Recovery, ReplicaMeta};
 use types::{Entry, EntryId, Generation, PartitionId, Seq, Term};

@@ -12,7 +12,6 @@ mod log_replay;
 mod peer_messages;
 mod raft_messages;
 mod redis_requests;
-mod samples;
 mod server_answers;
 mod store_files;
 mod stored_values;

@@ -1,8 +1,8 @@
 //! What storage nodes send to each other.
 
-use super::samples::full_batch;
 use crate::Target;
 use crate::codec::{replication, transactions};
+use crate::samples::full_batch;
 use prost::Message as _;
 use replcore::{Age, Body, Chunk, Message, PartResult, SnapshotId, TransactionBody as Between, TransactionMessage};
 use types::{

@@ -1,7 +1,7 @@
 //! What log entries and hidden records contain. Other nodes send them too.
 
-use super::samples::full_batch;
 use crate::Target;
+use crate::samples::full_batch;
 use bytes::Bytes;
 use types::{
     AttemptId, Batch, EndedGrants, Excerpt, Expiry, FencingToken, Lifetime, OperationResult, Record, Seq,

@@ -81,3 +81,14 @@ targets! {
     views,
     write_ahead_log,
 }
+
+/// `run.sh all` takes the names of the files for those of the targets.
+#[test]
+fn each_file_among_the_targets_is_one() {
+    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/targets")).unwrap();
+    let mut names: Vec<String> =
+        files.map(|file| file.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned()).collect();
+    names.retain(|name| name != "mod");
+    names.sort();
+    assert_eq!(names, fuzz::TARGETS.iter().map(|target| target.name).collect::<Vec<_>>());
+}
