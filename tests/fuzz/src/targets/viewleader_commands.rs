@@ -63,6 +63,8 @@ pub(super) fn history() -> Vec<Command> {
         Command::Activate(vec![(PartitionId(0), Term(5))]),
         register(Some(1), 2, 9),
         Command::Coordinate(vec![Request::Revoke(LeaseId(1))]),
+        Command::OffsetVersions(1_000),
+        Command::Coordinate(vec![Request::RetireTokens(FencingToken(1_000))]),
     ]
 }
 
@@ -90,7 +92,10 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
     state.directory_keys.clear();
     state.security = Security::default();
     state.users = Default::default();
+    state.version_offset = 0;
     coordination.set_lease_owners(Default::default());
+    coordination.set_lease_ages(Default::default());
+    coordination.set_retired_tokens(FencingToken::default());
     let encoded = postcard::to_stdvec(&(&state, &coordination)).expect("any state can be encoded");
     assert_eq!(postcard::from_bytes(&encoded), Ok((state, coordination)));
 }
