@@ -114,7 +114,7 @@ async fn the_largest_transaction_is_stored() {
     let mut redis = Redis::connect(&addresses[0]).await;
     let spread = keys(9_999, &format!(" {}", "v".repeat(825)));
     for (pairs, count) in [(spread.replace(" k", " {t}k"), "10000"), (spread, "19999")] {
-        assert_eq!(redis.insist(&format!("MSET home x{pairs}")).await, "OK");
+        assert_eq!(redis.insist_on_idempotent(&format!("MSET home x{pairs}")).await, "OK");
         assert_eq!(redis.insist("DBSIZE").await, count);
     }
     assert!(redis.insist("SCAN 0").await.split(['[', ',']).nth(1).unwrap().parse::<u64>().unwrap() < 1 << 53);

@@ -2,6 +2,7 @@
 
 use super::cluster::TestCluster;
 use super::leaders::FakeLeaders;
+use std::time::{Duration, Instant};
 use storaged::Config;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
@@ -79,9 +80,21 @@ impl Redis {
 
     /// Repeats the command while nothing was done.
     pub(crate) async fn insist(&mut self, line: &str) -> String {
+        self.repeat_after(&["(UNAVAILABLE"], line).await
+    }
+
+    /// Repeats a write that may take effect twice, also if its outcome is unknown. On a busy machine, a large write can take
+    /// longer than the node waits for it.
+    pub(crate) async fn insist_on_idempotent(&mut self, line: &str) -> String {
+        self.repeat_after(&["(UNAVAILABLE", "(UNKNOWN"], line).await
+    }
+
+    /// Returns the first reply that is none of these errors, or the last one after two minutes.
+    async fn repeat_after(&mut self, errors: &[&str], line: &str) -> String {
+        let deadline = Instant::now() + Duration::from_secs(120);
         loop {
             let reply = self.ask(line).await;
-            if !reply.starts_with("(UNAVAILABLE") {
+            if !errors.iter().any(|error| reply.starts_with(error)) || Instant::now() > deadline {
                 return reply;
             }
         }
