@@ -209,6 +209,12 @@ fn cargo<'a>(
     arguments: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<Program>> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // `cargo run` has set these for this program. The build script of ring watches them, so everything would be compiled again.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
     command.arg(subcommand).args(arguments).arg("--target-dir").arg(target).args(["--message-format", "json"]);
     let output = command.current_dir(copy).stderr(Stdio::inherit()).output().context("cannot run cargo")?;
     let mut programs = Vec::new();
