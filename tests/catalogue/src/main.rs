@@ -56,7 +56,7 @@ fn main() -> Result<ExitCode> {
     let mut failed = BTreeSet::new();
     in_parallel(&tests, |test| match programs.run(None, test) {
         Ok(outcome) if outcome.caught.is_none() => None,
-        Ok(outcome) => Some(format!("`{test}` fails without any bug: {outcome}")),
+        Ok(outcome) => Some(format!("`{test}` fails without any bug: {outcome}\n{}", outcome.output)),
         Err(error) => Some(format!("`{test}`: {error:#}")),
     })
     .into_iter()

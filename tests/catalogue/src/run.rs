@@ -29,6 +29,8 @@ pub struct Programs {
 pub struct Outcome {
     pub caught: Option<Caught>,
     pub took: Duration,
+    /// What the test has printed, if it has failed.
+    pub output: String,
 }
 
 /// How a test noticed the bug.
@@ -120,13 +122,13 @@ impl Programs {
         let started = Instant::now();
         let ended = run_within(command, TEST_TIME_MAX).with_context(|| format!("cannot run `{catcher}`"))?;
         let took = started.elapsed();
-        let Some((status, output)) = ended else { return Ok(Outcome { caught: None, took }) };
+        let Some((status, output)) = ended else { return Ok(Outcome { caught: None, took, output: String::new() }) };
         if status.success() {
             ensure!(!output.contains("running 0 tests"), "no test matches `{catcher}`");
-            return Ok(Outcome { caught: None, took });
+            return Ok(Outcome { caught: None, took, output: String::new() });
         }
         let caught = find_reason(catcher, &output).with_context(|| format!("`{catcher}` {status}:\n{output}"))?;
-        Ok(Outcome { caught: Some(caught), took })
+        Ok(Outcome { caught: Some(caught), took, output })
     }
 }
 
