@@ -62,10 +62,7 @@ struct Cluster {
 async fn main() -> Result<()> {
     let words: Vec<String> = e2e::bench_arguments().collect();
     let is_wanted = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
-    let playground = Playground::start(&["--restart"], &[])?;
-    let addresses = playground.leaders()?;
-    let client = Client::connect(&addresses, Options::default()).await?;
-    let cluster = Cluster { playground, client, leaders: Leaders::new(&addresses)? };
+    let cluster = Cluster::start().await?;
     println!("| | Keys: median (ms) | Worst | Leases and locks: median (ms) | Worst |");
     println!("| --- | --- | --- | --- | --- |");
     for (name, victims, how) in FAILURES.into_iter().filter(|(name, ..)| is_wanted(name)) {
@@ -86,8 +83,10 @@ async fn main() -> Result<()> {
         }
         println!("| {name} | {} | | |", summary(&mut keys));
     }
+    // Nodes that have restarted often are avoided for a while. When that ends, the view rightly changes.
+    drop(cluster);
     if is_wanted("false alarms") {
-        false_alarms::count(&cluster).await?;
+        false_alarms::count(&Cluster::start().await?).await?;
     }
     Ok(())
 }
@@ -99,6 +98,13 @@ fn summary(waited: &mut [Duration]) -> String {
 }
 
 impl Cluster {
+    async fn start() -> Result<Cluster> {
+        let playground = Playground::start(&["--restart"], &[])?;
+        let addresses = playground.leaders()?;
+        let client = Client::connect(&addresses, Options::default()).await?;
+        Ok(Cluster { playground, client, leaders: Leaders::new(&addresses)? })
+    }
+
     /// Waits until the next failure is the only one: all servers are up, and every replica is where it should be.
     async fn ready(&self) -> Result<()> {
         await_health(&self.client).await?;
