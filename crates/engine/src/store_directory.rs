@@ -34,7 +34,7 @@ pub(crate) struct StoreDirectory {
     format: &'static StoreFormat,
     /// Which of the format's names the store has.
     version: AtomicUsize,
-    _lock: File,
+    _lock: Lock,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -198,8 +198,19 @@ fn engine_of(format: &str) -> Option<EngineKind> {
     format.strip_prefix("ringleader engine ")?.split_whitespace().next()?.parse().ok()
 }
 
+/// A directory stays locked as long as this value lives.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing the file is not enough: a child process that is just starting has a copy of it, and would keep the lock.
+    fn drop(&mut self) {
+        let _ends_with_the_last_copy = self.0.unlock();
+    }
+}
+
 /// Locks a directory. Creates it if it doesn't exist.
-pub(crate) fn lock(path: &Path) -> Result<File, EngineError> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, EngineError> {
     if !path.exists() {
         fs::create_dir_all(path).map_err(EngineError::io("create", path))?;
         sync_file(parent(path))?;
@@ -208,7 +219,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, EngineError> {
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
     let lock = lock.map_err(EngineError::io("open", &lock_path))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(lock),
+        Ok(()) => Ok(Lock(lock)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(EngineError::InUse { directory: path.to_owned() }),
         Err(errno) => Err(EngineError::io("lock", lock_path)(errno.into())),
     }
@@ -224,4 +235,20 @@ pub(crate) fn parent(path: &Path) -> &Path {
 /// Makes a file durable, or the names in a directory.
 pub(crate) fn sync_file(path: &Path) -> Result<(), EngineError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(EngineError::io("sync", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guards against a closed store that is still "in use", because another thread is starting a program.
+    #[test]
+    fn a_copy_of_the_file_does_not_keep_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let held = lock(directory.path()).unwrap();
+        let _copy_in_a_child = held.0.try_clone().unwrap();
+        assert!(matches!(lock(directory.path()), Err(EngineError::InUse { .. })));
+        drop(held);
+        lock(directory.path()).unwrap();
+    }
 }

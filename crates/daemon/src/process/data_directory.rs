@@ -32,7 +32,7 @@ const HEADER_BYTES: usize = HEADER.len() + 8 + 1;
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
-    _lock: Option<File>,
+    lock: Option<File>,
 }
 
 impl DataDirectory {
@@ -62,7 +62,7 @@ impl DataDirectory {
         // The last process may have been killed between a rename and its sync, and this one will rely on what it reads.
         sync_directory(&path)?;
         sync_own_name(&path)?;
-        Ok(DataDirectory { path, _lock: Some(lock) })
+        Ok(DataDirectory { path, lock: Some(lock) })
     }
 
     /// Opens the directory of a server that is not running, and keeps servers out. Changes nothing, so the disk may be
@@ -75,11 +75,11 @@ impl DataDirectory {
         check_format(&path)?;
         let mut lock = match File::open(path.join(LOCK_FILE)) {
             Ok(lock) => lock,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataDirectory { path, _lock: None }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataDirectory { path, lock: None }),
             Err(source) => return Err(Error::Io { action: "open", path: path.join(LOCK_FILE), source }),
         };
         take_lock(&path, &mut lock, FlockOperation::NonBlockingLockShared)?;
-        Ok(DataDirectory { path, _lock: Some(lock) })
+        Ok(DataDirectory { path, lock: Some(lock) })
     }
 
     /// Whether nothing was stored in it yet.
@@ -113,6 +113,15 @@ impl DataDirectory {
     /// [`Error::Corrupt`] if the header or the checksum is wrong.
     pub fn read_small(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         read_small(&self.path.join(name))
+    }
+}
+
+impl Drop for DataDirectory {
+    /// Closing the file is not enough: a child process that is just starting has a copy of it, and would keep the lock.
+    fn drop(&mut self) {
+        if let Some(lock) = &self.lock {
+            let _ends_with_the_last_copy = lock.unlock();
+        }
     }
 }
 
@@ -250,6 +259,7 @@ mod tests {
         let held = DataDirectory::open(&path).unwrap();
         let error = DataDirectory::open(&path).unwrap_err().to_string();
         assert!(error.contains("in use") && error.contains(&std::process::id().to_string()), "{error}");
+        let _copy_in_a_child = held.lock.as_ref().unwrap().try_clone().unwrap();
         drop(held);
         DataDirectory::open(&path).unwrap();
     }
