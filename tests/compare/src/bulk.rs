@@ -111,9 +111,10 @@ pub(crate) fn pipelines(cluster: &Cluster) -> Result<Vec<Sample>> {
     let flags = format!("-h {host} -p {port} -P 16 -c 64 -r 10000 -d 256 -n 200000 -t set,get --csv");
     let output = Command::new("redis-benchmark").args(flags.split(' ')).output().context("install redis-tools")?;
     let table = String::from_utf8(output.stdout)?.replace('"', "");
+    let failure = || format!("redis-benchmark has failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     let rate = |command: &str| {
         let rate = table.lines().find_map(|row| row.strip_prefix(command)?.split(',').nth(1)?.parse().ok());
-        Ok(sample(&format!("pipelined {command}"), Figure::PerSecond, rate.context("redis-benchmark has failed")?))
+        Ok(sample(&format!("pipelined {command}"), Figure::PerSecond, rate.with_context(failure)?))
     };
     ["SET", "GET"].into_iter().map(rate).collect()
 }
