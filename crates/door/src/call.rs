@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use types::access::Action;
-use types::{Condition, ErrorCode, NodeId, OperationResult, RequestId, Stamp, namespaces};
+use types::{Condition, Epoch, ErrorCode, NodeId, OperationResult, RequestId, Stamp, namespaces};
 use wire::requests::ClientOperation;
 
 /// The pauses between attempts.
@@ -83,6 +83,8 @@ impl Door {
         // Reads hold no memory while they wait, so those for an unavailable partition delay no others.
         let (mut reserves, mut reserved) = (!is_repeatable_read(&operation), None);
         let mut may_be_done = false;
+        // The node's epoch before the latest attempt. It is only looked up once an attempt has failed.
+        let mut epoch = None;
         loop {
             if reserves && reserved.is_none() {
                 let Some(memory) = reserve(answer_bytes_max(&operation), deadline).await else {
@@ -120,11 +122,29 @@ impl Door {
                 StampTooOld if !may_be_done => restamp(&mut operation, failure.stamp),
                 _ => false,
             };
-            if !is_momentary || !backoff.pause().await {
+            if !is_momentary || !self.pause(&mut backoff, &mut epoch).await {
                 let code = if may_be_done { Unknown } else { failure.code };
                 return Answered { node, result: Err(Failure { code, ..failure }), memory };
             }
         }
+    }
+
+    /// Waits before the next attempt, and updates `epoch`. Returns false if no time is left.
+    ///
+    /// P59 (known cures): a new view ends the pause, and the following pauses are short again.
+    async fn pause(&self, backoff: &mut Backoff, epoch: &mut Option<Epoch>) -> bool {
+        let newest = || self.node.status().map(|status| status.view.epoch);
+        let Some(known) = epoch.or_else(newest) else { return backoff.pause().await };
+        let has_time = tokio::select! {
+            biased;
+            has_time = backoff.pause() => has_time,
+            () = self.node.newer_view(known) => {
+                backoff.pauses.reset();
+                true
+            }
+        };
+        *epoch = newest();
+        has_time
     }
 
     /// The first key chooses a transaction's home, so a condition that always holds can move it.
@@ -203,12 +223,24 @@ mod tests {
     struct Scripted {
         answers: Vec<Answer>,
         asked: Mutex<Vec<(ClientOperation, bool)>>,
+        /// When the node gets its only new view.
+        new_view_at: Instant,
     }
+
+    const NEW_VIEW_AFTER: Duration = Duration::from_millis(70);
 
     impl Node for Scripted {
         fn status(&self) -> Option<Status> {
-            let view = Arc::new(View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 1));
-            Some(Status { node: NodeId(1), view, uptime: Duration::ZERO })
+            let mut view = View::new(ClusterId(1), PartitionCount::new(1).unwrap(), 1);
+            view.epoch = Epoch(u64::from(Instant::now() >= self.new_view_at));
+            Some(Status { node: NodeId(1), view: Arc::new(view), uptime: Duration::ZERO })
+        }
+
+        fn newer_view(&self, than: Epoch) -> BoxFuture<'_, ()> {
+            match than {
+                Epoch(0) => tokio::time::sleep_until(self.new_view_at).boxed(),
+                _ => std::future::pending().boxed(),
+            }
         }
 
         fn now_ms(&self) -> u64 {
@@ -240,7 +272,8 @@ mod tests {
         operation: Operation,
         answers: &[Answer],
     ) -> (Result<Answer, ErrorCode>, Vec<(ClientOperation, bool)>) {
-        let node = Arc::new(Scripted { answers: answers.to_vec(), asked: Mutex::default() });
+        let new_view_at = Instant::now() + NEW_VIEW_AFTER;
+        let node = Arc::new(Scripted { answers: answers.to_vec(), asked: Mutex::default(), new_view_at });
         let cluster = ClusterClient::new(node.clone(), tokio::sync::watch::channel(Vec::new()).1, Default::default());
         let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
         let visitor = gate.visitor(&Default::default(), &Default::default()).unwrap();
@@ -283,6 +316,17 @@ mod tests {
         let (result, asked) = call(Operation::Get("k".into()), &answers).await;
         let reserved: Vec<bool> = asked.iter().map(|(_, is_reserved)| *is_reserved).collect();
         assert_eq!((result, reserved), (Ok(Answer::NotFound), vec![false, true, true]));
+    }
+
+    /// Guards P59 against a call that sleeps on although its partition has a new primary.
+    #[tokio::test(start_paused = true)]
+    async fn a_new_view_ends_the_pause() {
+        // The sixth attempt fails after 62 ms, and the seventh meets a primary that is still taking over.
+        let mut answers = vec![Answer::Error(ErrorCode::Unavailable); 7];
+        answers.push(Answer::NotFound);
+        let began = Instant::now();
+        assert_eq!(call(delete(), &answers).await.0, Ok(Answer::NotFound));
+        assert!(began.elapsed() < NEW_VIEW_AFTER + Duration::from_millis(5), "{:?}", began.elapsed());
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use types::{NodeId, PartitionId, View};
+use types::{Epoch, NodeId, PartitionId, View};
 use wire::requests::ClientOperation;
 
 /// A storage node.
@@ -26,6 +26,9 @@ pub trait Node: Send + Sync {
         timeout: Duration,
         slot: ResponseSlot,
     ) -> BoxFuture<'a, ()>;
+
+    /// Resolves when the node has a view with a greater epoch.
+    fn newer_view(&self, than: Epoch) -> BoxFuture<'_, ()>;
 
     /// P55 (slow disks): how long a write to this node's log takes now.
     fn write_time(&self) -> Duration {

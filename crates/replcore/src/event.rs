@@ -4,10 +4,11 @@ use crate::effect::{PersistIndex, Token};
 use crate::message::{Message, SnapshotId};
 use crate::transaction_message::TransactionMessage;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{
     Configuration, EndedGrants, EntryId, Epoch, Generation, Mutation, NodeId, OnFailure, PageQuery, PartitionId,
-    Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart,
+    Record, RecordKey, RequestId, Seq, Stamp, Term, TransactionPart, View,
 };
 
 /// A client's write.
@@ -49,6 +50,9 @@ pub enum Event {
         /// The partition's configuration in this view.
         configuration: Arc<Configuration>,
     },
+    /// P59 (known cures): these partitions have begun a new term, and the driver now sends their messages to the new
+    /// primaries. Needed only while [`Replica::needs_tick`](crate::Replica::needs_tick).
+    NewPrimaries { partitions: Arc<BTreeSet<PartitionId>> },
     /// A message from another replica of the partition.
     Message { from: NodeId, message: Message },
     /// Everything that the replica asked to persist, up to this index, is on disk.
@@ -186,6 +190,13 @@ pub enum Event {
 }
 
 impl Event {
+    /// The [`Event::NewPrimaries`] for a change of the view. `None` if no partition has begun a new term.
+    pub fn new_primaries(before: &View, now: &View) -> Option<Event> {
+        let new_terms = now.changes_since(before).filter(|it| it.before.is_none_or(|before| before.term != it.now.term));
+        let partitions: BTreeSet<_> = new_terms.map(|change| change.partition).collect();
+        (!partitions.is_empty()).then(|| Event::NewPrimaries { partitions: Arc::new(partitions) })
+    }
+
     /// The client's request that begins with this event, if it is one.
     pub(crate) fn request(&self) -> Option<Token> {
         match self {

@@ -42,6 +42,7 @@
 //! | `follower.rs` | how a replica answers a primary |
 //! | `takeover.rs` | how a replica becomes the primary |
 //! | `primary/` | writes, replication, reads, scans, lifetimes, fencing, transactions, snapshots |
+//! | `early_messages.rs` | keeps messages about transactions until the replica serves |
 //! | `message_check.rs` | which messages a replica may see at all |
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
@@ -59,6 +60,7 @@
 //!   them.
 
 mod change_feed;
+mod early_messages;
 mod effect;
 mod event;
 mod follower;

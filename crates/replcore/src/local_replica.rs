@@ -2,6 +2,7 @@
 //!
 //! The roles (`takeover.rs`, `primary/`) work with it, and add only what they need for their own term.
 
+use crate::early_messages::EarlyMessages;
 use crate::effect::Effect;
 use crate::outbox::Outbox;
 use crate::partition_data::PartitionData;
@@ -27,6 +28,7 @@ pub(crate) struct LocalReplica {
     pub(crate) configuration: Option<Arc<Configuration>>,
     pub(crate) data: PartitionData,
     pub(crate) outbox: Outbox,
+    pub(crate) early_messages: EarlyMessages,
     /// Peers to which there is no stream.
     pub(crate) peers_down: Vec<NodeId>,
     /// The highest generation ever begun on this node.

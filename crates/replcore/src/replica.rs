@@ -9,6 +9,7 @@
 //! `membership.rs` changes the role, `follower.rs` answers a primary, and `change_feed.rs` shows watchers what was
 //! committed.
 
+use crate::early_messages::EarlyMessages;
 use crate::effect::{Answer, Apply, Effect, PersistIndex, Token};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
@@ -97,6 +98,7 @@ impl Replica {
             configuration: None,
             outbox: Outbox::new(data.log.last().seq),
             data,
+            early_messages: EarlyMessages::default(),
             peers_down: Vec::new(),
             highest_generation: meta.highest_generation.max(meta.generation),
             deleted_generations: BTreeSet::new(),
@@ -159,6 +161,10 @@ impl Replica {
                 self.on_checkpointed(generation, through, make_room);
             }
             Event::Installed { generation, number } => self.snapshot_receiver.on_installed(local, generation, number),
+            // P59 (known cures): the sender's view may say that this replica is about to serve.
+            Event::FromPartition { message } if !matches!(&self.role, Role::Primary(it) if it.is_serving()) => {
+                local.early_messages.keep(message, &local.settings);
+            }
             // The rest concerns only a primary.
             event => match &mut self.role {
                 Role::Primary(primary) => return primary.on_event(local, state, event),
@@ -299,6 +305,7 @@ impl Replica {
 
     fn on_tick(&mut self) {
         self.ticks = self.ticks.wrapping_add(1);
+        self.local.early_messages.on_tick(&self.local.settings);
         let is_unnoted = self.local.membership == Membership::OutOfService(None);
         if is_unnoted && self.ticks.is_multiple_of(self.local.settings.stuck_ticks) {
             self.local.outbox.push(Effect::ReportDamaged);
@@ -318,7 +325,11 @@ impl Replica {
         match &mut self.role {
             Role::Follower => {}
             Role::TakingOver(takeover) => takeover.on_peer_up(&mut self.local, peer),
-            Role::Primary(primary) => primary.on_peer_up(&mut self.local, peer),
+            Role::Primary(primary) => {
+                primary.on_peer_up(&mut self.local, peer);
+                // P59 (known cures): the replica does not know which partitions the peer leads.
+                primary.repeat_transactions(&mut self.local, |_| true);
+            }
         }
     }
 
@@ -330,6 +341,7 @@ impl Replica {
     /// Whether [`Event::Tick`] would do anything.
     pub fn needs_tick(&self) -> bool {
         match &self.role {
+            _ if !self.local.early_messages.is_empty() => true,
             Role::Follower => self.local.membership == Membership::OutOfService(None),
             Role::TakingOver(_) => true,
             Role::Primary(primary) => primary.needs_tick(&self.local),

@@ -84,6 +84,19 @@ impl TransactionBody {
             TransactionBody::Ask { .. } => "ask",
         }
     }
+
+    /// The approximate size of the keys and values in the message.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            TransactionBody::Prepare { part, .. } => {
+                let compared = part.conditions.iter().map(|(key, condition)| key.len() + condition.value_bytes());
+                let steps = part.then.iter().chain(&part.otherwise);
+                compared.chain(steps.map(|(_, step)| step.key().len() + step.value_bytes())).sum()
+            }
+            TransactionBody::Yes { result, .. } => result.read_bytes(),
+            _ => 0,
+        }
+    }
 }
 
 /// What a partition found when it evaluated its part of a transaction.

@@ -142,6 +142,7 @@ impl Primary {
             Event::Mutate { token, proposal } => self.on_mutate(local, state, token, proposal)?,
             Event::Transact { token, proposal } => self.on_transact(local, state, token, *proposal)?,
             Event::FromPartition { message } => self.on_transaction_message(local, state, message)?,
+            Event::NewPrimaries { partitions } => self.repeat_transactions(local, |it| partitions.contains(&it)),
             Event::Read { token, key } => self.on_read(local, token, ReadKind::Key(key)),
             Event::VouchedRead { token, key, term } => self.on_vouched_read(local, state, token, key, term)?,
             Event::ReadKeys { token, keys } => self.on_read(local, token, ReadKind::Keys(keys)),
@@ -222,6 +223,7 @@ impl Primary {
     /// Does what has become possible through the last event.
     pub(crate) fn after_event(&mut self, local: &mut LocalReplica, state: &dyn State) -> Result<(), StateDamaged> {
         self.rebuild_transactions(local, state)?;
+        self.resume_transactions(local, state)?;
         self.run_unlocked(local, state)?;
         self.answer_reads(local, state)?;
         for (token, read) in self.scans.resume(local, &self.transactions.locks) {

@@ -162,7 +162,7 @@ impl Primary {
             }
             ReadKind::Answer { answer, .. } => answer.clone(),
             ReadKind::Message { attempt, body, .. } => {
-                local.send_to_partition(attempt.home, *attempt, body.clone());
+                self.send_final(local, attempt.home, *attempt, body.clone());
                 return Ok(ReadStatus::Answered);
             }
         };

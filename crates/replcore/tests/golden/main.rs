@@ -64,6 +64,7 @@ scripts![
     takeover,
     takeover_adopts_latest_term,
     takeover_over_broken_streams,
+    transaction_failover,
     transaction_fencing,
     transaction_waiting,
     transactions,

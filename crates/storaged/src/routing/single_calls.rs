@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use types::{ClusterId, PartitionId};
+use types::{ClusterId, Epoch, PartitionId};
 use wire::requests::ClientOperation;
 
 /// Sends a request on its way. Waits while its shard's queue is full.
@@ -50,6 +50,17 @@ impl door::Node for Admission {
     ) -> BoxFuture<'a, ()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
         send(self, visitor, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
+    }
+
+    fn newer_view(&self, than: Epoch) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(mut views) = self.node().map(|node| node.view.clone())
+                && views.wait_for(|view| view.epoch > than).await.is_ok()
+            {
+                return;
+            }
+            std::future::pending().await
+        })
     }
 
     fn write_time(&self) -> Duration {

@@ -22,7 +22,7 @@ impl Shard {
         self.catch_up = CatchUp::begin((0..slots).filter(votes), view.replication);
     }
 
-    /// Replicas whose configuration has not changed hear nothing, so most views of a large cluster cost next to nothing.
+    /// Idle replicas whose configuration has not changed hear nothing, so most views of a large cluster cost next to nothing.
     pub(super) fn change_view(&mut self, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.context.view, view.clone());
         let changed = view.changes_since(&before).map(|change| change.partition);
@@ -30,6 +30,13 @@ impl Shard {
         let mut slots: BTreeSet<usize> = own.map(|partition| self.slot_of(partition)).collect();
         slots.extend(&self.replicas.awaiting_view);
         self.tell_replicas(view, slots);
+        if let Some(event) = Event::new_primaries(&before, view) {
+            // P59 (known cures): a replica with an unfinished transaction gets ticks, or will from the end of this burst.
+            let waiting: BTreeSet<usize> = self.ticker.slots().iter().chain(self.replicas.touched()).copied().collect();
+            for slot in waiting {
+                self.step(slot, event.clone());
+            }
+        }
     }
 
     fn tell_replicas(&mut self, view: &View, slots: impl IntoIterator<Item = usize>) {

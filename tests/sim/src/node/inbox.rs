@@ -118,6 +118,14 @@ impl Node {
                     let configuration = configuration.clone();
                     one(self, ctx, partition, Event::View { epoch: view.epoch, configuration });
                 }
+                let before = self.process.as_mut().and_then(|process| process.told_view.replace(view.clone()));
+                if let Some(event) = before.and_then(|before| Event::new_primaries(&before, &view)) {
+                    for partition in view.partition_count.ids() {
+                        if self.replica(partition).is_some_and(Replica::needs_tick) {
+                            one(self, ctx, partition, event.clone());
+                        }
+                    }
+                }
             }
             NodeInput::ClockQuestion { from, start, question } => self.tell_time(ctx, from, start, question),
             NodeInput::ClockAnswer { question, reading } => self.hear_time(ctx, question, reading),

@@ -18,8 +18,9 @@ use bytes::Bytes;
 use replcore::{NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::sync::Arc;
 use types::clocks::Clocks;
-use types::{Epoch, Expiry, Incarnation, NodeId, PartitionId, Term};
+use types::{Epoch, Expiry, Incarnation, NodeId, PartitionId, Term, View};
 
 const RECONNECT_EVERY: Micros = 60 * MS;
 
@@ -53,6 +54,8 @@ struct RunningProcess {
     state_busy_until: Micros,
     /// The newest view that is being written to disk.
     writing_view: Epoch,
+    /// The last view that the replicas have heard of.
+    told_view: Option<Arc<View>>,
     requests: BTreeMap<Token, Request>,
     tokens: u64,
     serving: BTreeMap<PartitionId, Term>,
@@ -148,6 +151,7 @@ impl Node {
             saving: false,
             state_busy_until: 0,
             writing_view: Epoch(0),
+            told_view: None,
             requests: BTreeMap::new(),
             tokens: start << 32,
             serving: BTreeMap::new(),

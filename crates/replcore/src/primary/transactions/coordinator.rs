@@ -246,13 +246,13 @@ impl Primary {
     }
 
     fn tell_abort<'a>(
-        &self,
+        &mut self,
         local: &mut LocalReplica,
         counter: u64,
         participants: impl Iterator<Item = &'a PartitionId>,
     ) {
         let id = self.own_attempt(local, counter);
-        participants.for_each(|partition| local.send_to_partition(*partition, id, TransactionBody::Abort));
+        participants.for_each(|partition| self.send_final(local, *partition, id, TransactionBody::Abort));
     }
 
     /// Removes an attempt and releases the home's locks.
@@ -388,7 +388,7 @@ impl Primary {
             self.transactions.decided.remove(&id);
         }
         for partition in unchanged {
-            local.send_to_partition(partition, id, TransactionBody::Abort);
+            self.send_final(local, partition, id, TransactionBody::Abort);
         }
     }
 
@@ -422,7 +422,10 @@ impl Primary {
             },
             None => TransactionBody::Abort,
         };
-        local.send_to_partition(from, id, body);
+        match body {
+            TransactionBody::Abort => self.send_final(local, from, id, body),
+            body => local.send_to_partition(from, id, body),
+        }
     }
 
     // ------------------------------------------------------------------------------------------ time

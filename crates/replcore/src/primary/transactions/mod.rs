@@ -11,7 +11,7 @@
 //! The *home*, the partition of the first key, coordinates (`coordinator.rs`). The others are *participants*
 //! (`participant.rs`). Their primaries exchange [`TransactionMessage`](crate::TransactionMessage)s, which may be lost,
 //! delayed or repeated. So each message names its attempt, and a partition that waits for an answer repeats its last
-//! message.
+//! message: after a timeout, and at once when either side has a new primary (`resumption.rs`).
 //!
 //! 1. The home locks its own keys in memory, evaluates its own conditions, and sends each participant its part.
 //! 2. A participant evaluates its part, locks its keys, and appends one entry: a hidden record with the locks and the
@@ -63,6 +63,7 @@ mod key_state;
 mod lock_table;
 mod participant;
 mod recent_deletes;
+mod resumption;
 mod routing;
 pub(crate) mod settlement;
 mod sums;

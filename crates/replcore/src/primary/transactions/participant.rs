@@ -39,12 +39,12 @@ impl Primary {
         if self.transactions.waiting_attempts.contains(&id) {
             return Ok(());
         }
-        let refuse = |local: &mut LocalReplica, code| {
-            local.send_to_partition(id.home, id, TransactionBody::No { code });
+        let refuse = |primary: &mut Primary, local: &mut LocalReplica, code| {
+            primary.send_final(local, id.home, id, TransactionBody::No { code });
             Ok(())
         };
         if self.is_overloaded(local) {
-            return refuse(local, ErrorCode::Overloaded);
+            return refuse(self, local, ErrorCode::Overloaded);
         }
         if let Some(conflict) = self.transactions.locks.conflict(part.keys()) {
             self.wait_or_refuse(local, id, age, part, conflict);
@@ -68,13 +68,13 @@ impl Primary {
         // P31 (expired keys).
         match self.delete_expired(local, state, part.keys().into_keys())? {
             None => {}
-            Some(Obstacle::TimeInDoubt) => return refuse(local, ErrorCode::Unavailable),
+            Some(Obstacle::TimeInDoubt) => return refuse(self, local, ErrorCode::Unavailable),
             Some(Obstacle::Locked(conflict)) => {
                 self.wait_or_refuse(local, id, age, part, conflict);
                 return Ok(());
             }
         }
-        let Some(evaluated) = evaluate(&local.data, state, &part)? else { return refuse(local, ErrorCode::Invalid) };
+        let Some(evaluated) = evaluate(&local.data, state, &part)? else { return refuse(self, local, ErrorCode::Invalid) };
         self.prepare(local, id, age, *part, evaluated, new_token);
         Ok(())
     }
@@ -126,7 +126,7 @@ impl Primary {
         if holders.iter().all(|holder| transactions.age(*holder).is_some_and(|holder| age < holder)) {
             transactions.wait_for(key, LockWaiter::Prepare(id, age, part));
         } else {
-            local.send_to_partition(id.home, id, TransactionBody::No { code: ErrorCode::Conflict });
+            self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Conflict });
         }
     }
 

@@ -98,6 +98,7 @@ impl Primary {
         self.tick_attempts(local);
         self.tick_decided(local);
         self.tick_prepared(local);
+        self.tick_final_messages(local);
         if !self.transactions.finished.is_empty() {
             self.append_transaction(local, Batch::default());
         }

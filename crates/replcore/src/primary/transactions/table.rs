@@ -8,7 +8,7 @@ use crate::effect::{Answer, Token};
 use crate::event::{Proposal, TransactionProposal};
 use crate::outbox::Outbox;
 use crate::primary::resend_timer::ResendTimer;
-use crate::transaction_message::{Age, PartResult};
+use crate::transaction_message::{Age, PartResult, TransactionBody};
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, VecDeque};
@@ -141,6 +141,8 @@ pub(super) enum OnCommit {
 pub(crate) struct Transactions {
     /// Whether the records of the log and the state were read.
     pub(super) is_rebuilt: bool,
+    /// Whether the other partitions were contacted about those records.
+    pub(super) is_resumed: bool,
     pub(crate) locks: LockTable,
     pub(crate) recent_deletes: RecentDeletes,
     /// The number of attempts begun in this term.
@@ -154,6 +156,8 @@ pub(crate) struct Transactions {
     pub(super) finished: Vec<AttemptId>,
     /// As participant.
     pub(super) prepared: BTreeMap<AttemptId, Prepared>,
+    /// The messages that have ended attempts lately, by receiver and attempt, each with its age in ticks.
+    pub(super) final_messages: BTreeMap<(PartitionId, AttemptId), (TransactionBody, u32)>,
     /// What follows when entries are committed, in order.
     pub(super) on_commit: VecDeque<(Seq, OnCommit)>,
     /// Attempts whose locks were committed by the present event. Empty between two events.
@@ -173,6 +177,7 @@ impl Hash for Transactions {
         let Transactions { is_rebuilt, locks, counter, attempts, prepared, decided, finished, .. } = self;
         (is_rebuilt, locks, counter, attempts, prepared, decided, finished).hash(hasher);
         (&self.on_commit, &self.waiters, &self.unlocked, &self.recent_deletes).hash(hasher);
+        (self.is_resumed, &self.final_messages).hash(hasher);
     }
 }
 
@@ -184,6 +189,7 @@ impl Transactions {
 
     pub(crate) fn needs_tick(&self) -> bool {
         !(self.attempts.is_empty() && self.prepared.is_empty() && self.decided.is_empty() && self.finished.is_empty())
+            || !self.final_messages.is_empty()
     }
 
     /// The number of requests that wait for locks or votes.

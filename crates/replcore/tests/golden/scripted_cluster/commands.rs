@@ -163,6 +163,8 @@ pub(crate) enum Command {
     PeerUp { node: u64, peer: u64 },
 
     // ------------------------------------------------------------------------------------------ other partitions
+    /// `new_primary 1 2`: node 1 gets a view in which partition 2 has a new primary.
+    NewPrimary { node: u64, partition: u32 },
     /// `receive 4`: node 4 receives the oldest message to its partition.
     Receive(u64),
     /// The same, but a copy of the message stays in flight.
@@ -379,6 +381,10 @@ impl goldenscript::Runner for ScriptedCluster {
                 self.step(*node, Event::Forget { before: Stamp(*before) }, &mut out)?;
             }
             Command::TimeOut { node, token } => self.time_out(*node, *token, &mut out)?,
+            Command::NewPrimary { node, partition } => {
+                let partitions = Arc::new([PartitionId(*partition)].into());
+                self.step(*node, Event::NewPrimaries { partitions }, &mut out)?;
+            }
             Command::Receive(node) => self.receive(*node, false, &mut out)?,
             Command::ReceiveCopy(node) => self.receive(*node, true, &mut out)?,
             Command::Lose(partition) => {

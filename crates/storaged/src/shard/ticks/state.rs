@@ -15,6 +15,10 @@ pub(in crate::shard) struct Ticker {
 }
 
 impl Ticker {
+    pub(in crate::shard) fn slots(&self) -> &[usize] {
+        &self.slots
+    }
+
     pub(in crate::shard) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica) {
         if !hosted.ticking && hosted.replica.needs_tick() {
             hosted.ticking = true;
