@@ -12,7 +12,7 @@ const OVERHEAD_BYTES: usize = 48;
 pub struct Response {
     /// The node that has answered. 0 if it is not accepted yet.
     pub node: NodeId,
-    /// Never [`Answer::Error`] or [`Answer::Cancelled`].
+    /// Never [`Answer::Error`], [`Answer::Cancelled`] or [`Answer::ReusedId`].
     pub result: Result<Answer, Failure>,
 }
 

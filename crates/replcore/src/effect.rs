@@ -177,6 +177,8 @@ pub enum Answer {
     },
     /// The transaction is all or nothing, and one of its edits can't be applied. Nothing was written.
     Cancelled(FailedStep),
+    /// P28 (request IDs): another request has the same ID. Nothing was written.
+    ReusedId,
     /// The request failed or its outcome is unknown; the code says which.
     Error(ErrorCode),
 }

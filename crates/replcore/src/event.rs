@@ -2,6 +2,7 @@
 
 use crate::effect::{PersistIndex, Token};
 use crate::message::{Message, SnapshotId};
+use crate::request_digest::RequestDigest;
 use crate::transaction_message::TransactionMessage;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -16,6 +17,8 @@ use types::{
 pub struct Proposal {
     /// P28 (request IDs): a retry has the same ID.
     pub id: RequestId,
+    /// A retry also has the same digest.
+    pub digest: RequestDigest,
     /// The client's timestamp.
     pub stamp: Stamp,
     /// The change, with its conditions.
@@ -30,6 +33,8 @@ pub struct Proposal {
 pub struct TransactionProposal {
     /// P28 (request IDs): a retry has the same ID.
     pub id: RequestId,
+    /// A retry also has the same digest.
+    pub digest: RequestDigest,
     /// The client's timestamp.
     pub stamp: Stamp,
     /// The part of each partition. The first one belongs to the home.

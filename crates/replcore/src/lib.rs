@@ -29,7 +29,7 @@
 //! while writes continue.
 //!
 //! **A retry** never takes effect twice. The entry that carries out a request also contains the request's ID and its
-//! answer, so every later primary knows them.
+//! answer, so every later primary knows them. Another request with the same ID is refused (`request_digest.rs`).
 //!
 //! # Where to find what
 //!
@@ -78,6 +78,7 @@ mod read_confirmation;
 mod recovery;
 mod remembered_requests;
 mod replica;
+mod request_digest;
 mod request_list;
 mod salvage;
 mod settings;
@@ -105,6 +106,7 @@ pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
+pub use request_digest::RequestDigest;
 pub use salvage::{AdoptedLog, has_all_committed};
 pub use settings::Settings;
 pub use stamp_window::{StampClock, StampWindow};

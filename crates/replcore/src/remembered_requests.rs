@@ -4,7 +4,10 @@
 //! The entry that carries out a request also contains its ID and answer. When entries are applied, their requests move
 //! into the state, many to a record. Such a record is named after the seq of its first request. One more record, with
 //! an empty name, contains `forgotten_before`.
+//!
+//! The primary also keeps the digest of each request that it has appended, in memory only.
 
+use crate::request_digest::RequestDigest;
 use crate::request_list::{REQUEST_BYTES, RequestList};
 use crate::stable_hash::hash_table;
 use crate::wal_record::MalformedRecord;
@@ -153,7 +156,17 @@ impl RememberedRequests {
 
     /// The outcome of a remembered request.
     pub(crate) fn outcome(&self, id: RequestId) -> Option<WriteOutcome> {
-        self.requests.get(id).map(|request| request.outcome)
+        self.requests.get(id).map(|(request, _)| request.outcome)
+    }
+
+    /// Notes the digest of the request that was appended last.
+    pub(crate) fn set_last_digest(&mut self, digest: RequestDigest) {
+        self.requests.set_last_digest(digest);
+    }
+
+    /// Whether the remembered request with this ID is known to have another digest.
+    pub(crate) fn has_other_digest(&self, id: RequestId, digest: RequestDigest) -> bool {
+        self.requests.get(id).and_then(|(_, known)| known).is_some_and(|known| known != digest)
     }
 
     /// New requests with older timestamps are refused. P12 (conditions see appended entries): this includes values of

@@ -5,6 +5,7 @@
 //! is from these. An index finds a request's place by the hash of its ID. Only a primary looks for requests all the time, so
 //! other replicas have no index.
 
+use crate::request_digest::RequestDigest;
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
 use std::collections::VecDeque;
@@ -15,6 +16,10 @@ use types::{Remembered, RequestId, Seq, Stamp, WriteOutcome};
 pub(crate) const REQUEST_BYTES: usize = 36;
 /// Most requests in a block.
 const BLOCK_LENGTH: u32 = 128;
+/// Bits for the distance of a request's seq from its block's.
+const SEQ_BITS: u32 = 11;
+/// Bits for the distance of its timestamp, with the sign. They cover more than the six minutes that a partition accepts.
+const STAMP_BITS: u32 = 31 - SEQ_BITS;
 /// So many blocks have places of their own.
 const BLOCKS_MAX: u32 = u32::MAX / BLOCK_LENGTH + 1;
 
@@ -49,11 +54,14 @@ struct Block {
 #[derive(Clone, Copy, Debug)]
 struct Packed {
     id: RequestId,
-    /// The distance from the block's seq, times two. One more if the write replaced a value.
-    seq: u32,
-    /// The distance from the block's timestamp.
-    stamp: i32,
+    /// From the highest bit down: the distances from the block's timestamp and from its seq, and whether the write
+    /// replaced a value.
+    bits: i32,
+    /// Only the primary that has appended the request knows its digest.
+    digest: Option<RequestDigest>,
 }
+
+const _: () = assert!(size_of::<Packed>() == 24, "REQUEST_BYTES counts on this size");
 
 impl Block {
     fn stamp_distance(&self, stamp: Stamp) -> i64 {
@@ -62,23 +70,23 @@ impl Block {
 
     /// Whether there is room for another request, and it is not too far away.
     fn takes(&self, seq: Seq, stamp: Stamp) -> bool {
-        let seq_fits = seq.0.checked_sub(self.seq.0).is_some_and(|distance| distance <= u64::from(u32::MAX / 2));
-        let stamp_fits = i32::try_from(self.stamp_distance(stamp)).is_ok();
+        let seq_fits = seq.0.checked_sub(self.seq.0).is_some_and(|distance| distance < 1 << SEQ_BITS);
+        let stamp_fits = self.stamp_distance(stamp).unsigned_abs() < 1 << (STAMP_BITS - 1);
         self.requests.len() < BLOCK_LENGTH as usize && seq_fits && stamp_fits
     }
 
     /// Adds a request that the block takes.
     fn push(&mut self, seq: Seq, request: &Remembered) {
-        let seq = ((seq.0 - self.seq.0) as u32) << 1 | u32::from(request.outcome.replaced);
-        let stamp = self.stamp_distance(request.stamp) as i32;
-        self.requests.push(Packed { id: request.id, seq, stamp });
+        let (seq, stamp) = ((seq.0 - self.seq.0) as i32, self.stamp_distance(request.stamp) as i32);
+        let bits = (stamp << (SEQ_BITS + 1)) | (seq << 1) | i32::from(request.outcome.replaced);
+        self.requests.push(Packed { id: request.id, bits, digest: None });
     }
 
     fn unpack(&self, packed: &Packed) -> (Seq, Remembered) {
-        let seq = Seq(self.seq.0 + u64::from(packed.seq >> 1));
-        let stamp = Stamp(self.stamp.0.wrapping_add_signed(packed.stamp.into()));
+        let seq = Seq(self.seq.0 + u64::from((packed.bits.cast_unsigned() >> 1) % (1 << SEQ_BITS)));
+        let stamp = Stamp(self.stamp.0.wrapping_add_signed((packed.bits >> (SEQ_BITS + 1)).into()));
         // The version that a write creates is the seq of its entry.
-        let outcome = WriteOutcome { version: seq, replaced: packed.seq & 1 == 1 };
+        let outcome = WriteOutcome { version: seq, replaced: packed.bits & 1 == 1 };
         (seq, Remembered { id: packed.id, stamp, outcome })
     }
 }
@@ -105,6 +113,7 @@ impl Hash for RequestList {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.len().hash(hasher);
         self.between(Seq(0), Seq(u64::MAX)).for_each(|request| request.hash(hasher));
+        self.packed().for_each(|(_, packed)| packed.digest.hash(hasher));
     }
 }
 
@@ -122,6 +131,13 @@ impl RequestList {
             index.insert_unique(hash_of(request.id), place, |place| hash_of(blocks.at(*place).1.id));
         }
         self.len += 1;
+    }
+
+    /// Adds the digest to the request that was pushed last.
+    pub(crate) fn set_last_digest(&mut self, digest: RequestDigest) {
+        if let Some(last) = self.blocks.queue.back_mut().and_then(|block| block.requests.last_mut()) {
+            last.digest = Some(digest);
+        }
     }
 
     pub(crate) fn build_index(&mut self) {
@@ -185,14 +201,19 @@ impl RequestList {
         }
     }
 
-    /// The request with this ID.
-    pub(crate) fn get(&self, id: RequestId) -> Option<Remembered> {
-        let Some(index) = &self.index else {
-            return self.between(Seq(0), Seq(u64::MAX)).map(|(_, request)| request).find(|request| request.id == id);
+    /// The request with this ID, and its digest if that is known.
+    pub(crate) fn get(&self, id: RequestId) -> Option<(Remembered, Option<RequestDigest>)> {
+        let (block, packed) = match &self.index {
+            Some(index) => self.blocks.at(*index.find(hash_of(id), |place| self.blocks.at(*place).1.id == id)?),
+            None => self.packed().find(|(_, packed)| packed.id == id)?,
         };
-        let place = index.find(hash_of(id), |place| self.blocks.at(*place).1.id == id)?;
-        let (block, packed) = self.blocks.at(*place);
-        Some(block.unpack(packed).1)
+        Some((block.unpack(packed).1, packed.digest))
+    }
+
+    /// All requests, each with its block.
+    fn packed(&self) -> impl Iterator<Item = (&Block, &Packed)> {
+        let blocks = self.blocks.queue.iter();
+        blocks.flat_map(|block| block.requests.iter().map(move |packed| (block, packed))).skip(self.removed)
     }
 
     /// The requests of the entries after `after` through `through`.
@@ -226,8 +247,8 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         // Most requests are close to each other, but any timestamp may come.
-        let stamp = prop_oneof![20 => 1_000_000..1_010_000u64, 1 => any::<u64>()];
-        let after = prop_oneof![20 => 1..4u64, 1 => 1..1u64 << 40];
+        let stamp = prop_oneof![40 => 1_000_000..1_010_000u64, 1 => 0..2_000_000u64, 1 => any::<u64>()];
+        let after = prop_oneof![40 => 1..4u64, 1 => 1..4_000u64, 1 => 1..1u64 << 40];
         let push = (after, stamp, any::<bool>());
         let push = push.prop_map(|(after, stamp, replaced)| Step::Push { after, stamp, replaced });
         let step = prop_oneof![8 => push, 1 => (1..20usize).prop_map(Step::PopFirst), 1 => Just(Step::PopLast)];
@@ -271,7 +292,7 @@ mod tests {
             prop_assert!(list.index.as_ref().is_none_or(|index| index.len() == expected.len()));
             prop_assert!(list.between(Seq(0), Seq(u64::MAX)).eq(expected.iter().copied()));
             for (_, request) in &expected {
-                prop_assert_eq!(list.get(request.id), Some(*request));
+                prop_assert_eq!(list.get(request.id), Some((*request, None)));
             }
             let middle = expected.get(expected.len() / 2).map_or(Seq(0), |(seq, _)| *seq);
             let after_middle = expected.iter().copied().filter(|(seq, _)| *seq > middle);

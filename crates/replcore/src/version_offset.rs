@@ -48,7 +48,7 @@ impl VersionOffset {
             Answer::Found(record) => show(&mut record.seq),
             Answer::Page(page) => page.items.iter_mut().map(|item| &mut item.seq).chain([&mut page.at]).for_each(show),
             Answer::ConditionFailed { version } => version.iter_mut().for_each(show),
-            Answer::NotFound | Answer::Fenced { .. } | Answer::Cancelled(_) | Answer::Error(_) => {}
+            Answer::NotFound | Answer::Fenced { .. } | Answer::Cancelled(_) | Answer::ReusedId | Answer::Error(_) => {}
         }
     }
 

@@ -27,7 +27,13 @@ impl Primary {
     ) -> Result<(), StateDamaged> {
         // P28 (request IDs): a retry gets the first answer, once its entry is committed.
         if let Some(outcome) = local.data.requests.outcome(proposal.id) {
-            let answer = Answer::Written { outcome, durable_on: self.majority(), term: self.term };
+            let requests = &local.data.requests;
+            let is_another =
+                requests.has_other_digest(proposal.id, proposal.digest) || requests.transaction(proposal.id).is_some();
+            let answer = match is_another {
+                true => Answer::ReusedId,
+                false => Answer::Written { outcome, durable_on: self.majority(), term: self.term },
+            };
             self.answer_as_read(token, answer, outcome.version);
             return Ok(());
         }
@@ -102,6 +108,7 @@ impl Primary {
             transaction: None,
         };
         let seq = self.append(local, batch);
+        local.data.requests.set_last_digest(proposal.digest);
         self.await_commit(seq, token, Outcome::Write(outcome));
         Ok(())
     }

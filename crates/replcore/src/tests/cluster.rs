@@ -119,7 +119,8 @@ impl Cluster {
         let kind = value.map_or(MutationKind::Delete, |v| MutationKind::Put(Bytes::copy_from_slice(v.as_bytes())));
         let mutation = Mutation { key: Bytes::from_static(b"k"), kind, condition, fence: None };
         let id = RequestId { client: 1, counter: request };
-        let proposal = Proposal { id, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
+        let digest = crate::RequestDigest::of_mutation(&mutation);
+        let proposal = Proposal { id, digest, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
         self.step(NodeId(node), Event::Mutate { token, proposal });
         self.deliver();
         self.answers.remove(&token).unwrap()

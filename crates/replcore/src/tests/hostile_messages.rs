@@ -179,7 +179,8 @@ proptest! {
         cluster.view(2, &[1, 2]);
         let parts = (0..).map(PartitionId).zip(parts).collect();
         let id = RequestId { client: 9, counter: 1 };
-        let proposal = Box::new(TransactionProposal { id, stamp: Stamp(7), parts, on_failure: Default::default(), forget_before: Stamp(0) });
+        let digest = crate::RequestDigest::of_transaction(&Default::default(), Default::default());
+        let proposal = Box::new(TransactionProposal { id, digest, stamp: Stamp(7), parts, on_failure: Default::default(), forget_before: Stamp(0) });
         cluster.step(NodeId(1), Event::Transact { token: Token(99), proposal });
         for (to, message) in messages {
             cluster.step(NodeId(to), Event::FromPartition { message });

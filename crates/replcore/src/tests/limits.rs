@@ -56,6 +56,7 @@ impl SingleReplica {
     fn transact(&mut self, token: u64, parts: Vec<(PartitionId, TransactionPart)>) -> Event {
         let proposal = TransactionProposal {
             id: RequestId { client: 2, counter: token },
+            digest: crate::RequestDigest::of_transaction(&Default::default(), Default::default()),
             stamp: Stamp(100_000),
             parts,
             on_failure: Default::default(),
@@ -302,7 +303,8 @@ fn the_status_shows_requests_and_memory() {
             fence: None,
         };
         let id = RequestId { client: 1, counter: stamp };
-        let proposal = crate::Proposal { id, stamp: Stamp(stamp), mutation, forget_before: Stamp(0) };
+        let digest = crate::RequestDigest::of_mutation(&mutation);
+        let proposal = crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(0) };
         let answered = node.answers_to(Event::Mutate { token: Token(stamp), proposal });
         assert!(matches!(answered[..], [(_, Answer::Written { .. })]));
     }
@@ -332,7 +334,8 @@ fn writes_are_refused_when_remembered_requests_fill_their_memory() {
         let kind = types::MutationKind::Put("v".into());
         let mutation = types::Mutation { key: "k".into(), kind, condition: types::Condition::None, fence: None };
         let id = RequestId { client: 1, counter: id };
-        let proposal = crate::Proposal { id, stamp: Stamp(stamp), mutation, forget_before: Stamp(forget_before) };
+        let digest = crate::RequestDigest::of_mutation(&mutation);
+        let proposal = crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(forget_before) };
         match &node.answers_to(Event::Mutate { token: Token(token), proposal })[..] {
             [(_, Answer::Written { outcome, .. })] => Ok(outcome.version),
             [(_, Answer::Error(code))] => Err(*code),
@@ -355,7 +358,8 @@ fn writes_are_refused_when_remembered_requests_fill_their_memory() {
     let kind = types::MutationKind::Delete;
     let mutation = types::Mutation { key: "absent".into(), kind, condition: types::Condition::None, fence: None };
     let id = RequestId { client: 1, counter: 5 };
-    let proposal = crate::Proposal { id, stamp: Stamp(103_000), mutation, forget_before: Stamp(0) };
+    let digest = crate::RequestDigest::of_mutation(&mutation);
+        let proposal = crate::Proposal { id, digest, stamp: Stamp(103_000), mutation, forget_before: Stamp(0) };
     assert_eq!(node.answers_to(Event::Mutate { token: Token(101), proposal }), [(Token(101), Answer::NotFound)]);
 
     // Time makes room, whether the driver says so or the writes that are refused.

@@ -83,10 +83,12 @@ impl SingleReplica {
     }
 
     pub(super) fn put_key_value(&mut self, token: u64, key: Bytes, value: Bytes) -> Vec<Effect> {
+        let mutation = Mutation { key, kind: MutationKind::Put(value), condition: Condition::None, fence: None };
         let proposal = Proposal {
             id: RequestId { client: 1, counter: token },
+            digest: crate::RequestDigest::of_mutation(&mutation),
             stamp: Stamp(100_000),
-            mutation: Mutation { key, kind: MutationKind::Put(value), condition: Condition::None, fence: None },
+            mutation,
             forget_before: Stamp(40_000),
         };
         self.step(Event::Mutate { token: Token(token), proposal })

@@ -31,6 +31,7 @@ scripts![
     reads,
     restart,
     retries,
+    reused_ids,
     rule_02_durable_before_answered,
     rule_04_member_by_view_only,
     rule_04_slow_delete,

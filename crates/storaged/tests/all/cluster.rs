@@ -107,6 +107,34 @@ async fn a_retry_gets_the_first_answer() {
     assert!(matches!(refused, Outcome::ConditionFailed(v1::ConditionFailed { present: true, .. })), "{refused:?}");
 }
 
+/// Guards P28 (request IDs) against a write that is acknowledged and lost because another write had its ID, and against
+/// refusing a retry because it is forwarded, or because its TTL begins later.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_retry_may_repeat_an_id() {
+    let cluster = TestCluster::start(3, PARTITIONS).await;
+    let mut askers = [cluster.asker(1), cluster.asker(2), cluster.asker(3)];
+    let request = Some(askers[0].request_id());
+    let set = |value: &'static str| {
+        let lifetime = types::NewLifetime::Begins(types::Lifetime::Milliseconds(60_000));
+        let edit = types::Edit::Set { value: value.into(), lifetime };
+        let step = types::TransactionOperation::Edit { key: "k".into(), condition: types::Condition::None, edit };
+        let transaction = types::Transaction { then: vec![step], ..Default::default() };
+        Operation::Transact(v1::Transact { request, ..transaction.into() })
+    };
+    for asker in &mut askers {
+        let retried = asker.insist(set("1")).await;
+        assert!(matches!(retried, Outcome::Transacted(_)), "{retried:?}");
+        let put = v1::Put { key: "k".into(), value: "2".into(), request, ..Default::default() };
+        for another in [set("2"), Operation::Put(put)] {
+            let refused = asker.insist(another).await;
+            let is_explained = |error: &v1::Error| error.code == 7 && error.message.contains("request ID");
+            assert!(matches!(&refused, Outcome::Error(error) if is_explained(error)), "{refused:?}");
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    }
+    assert_eq!(askers[0].get("k").await.as_deref(), Some("1"));
+}
+
 /// Guards against a node that needs the viewleaders to serve what it serves.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_and_writes_go_on_without_viewleaders() {

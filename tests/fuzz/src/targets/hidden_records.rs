@@ -84,7 +84,8 @@ impl Node {
         ]) {
             let mutation = Mutation { key: key.clone(), kind, condition: Condition::None, fence: fence.clone() };
             let id = RequestId { client: 1, counter };
-            let proposal = Proposal { id, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
+            let digest = replcore::RequestDigest::of_mutation(&mutation);
+            let proposal = Proposal { id, digest, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
             let token = self.token();
             self.step(Event::Mutate { token, proposal });
         }
@@ -94,6 +95,7 @@ impl Node {
         let parts = vec![(PartitionId(0), part()), (PartitionId(1), part())];
         let proposal = TransactionProposal {
             id,
+            digest: replcore::RequestDigest::of_transaction(&Default::default(), Default::default()),
             stamp: Stamp(100_000),
             parts,
             on_failure: Default::default(),

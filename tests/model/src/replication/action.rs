@@ -283,10 +283,12 @@ fn deliver(state: &mut WorldState, envelope: &Envelope) {
 
 fn proposal(write: u8) -> Proposal {
     let value = Bytes::copy_from_slice(&[b'a' + write]);
+    let mutation = Mutation { key: KEY, kind: MutationKind::Put(value), condition: Condition::None, fence: None };
     Proposal {
         id: RequestId { client: 1, counter: write.into() },
+        digest: replcore::RequestDigest::of_mutation(&mutation),
         stamp: Stamp(1),
-        mutation: Mutation { key: KEY, kind: MutationKind::Put(value), condition: Condition::None, fence: None },
+        mutation,
         forget_before: Stamp(0),
     }
 }

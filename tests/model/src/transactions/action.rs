@@ -8,7 +8,7 @@ use crate::node::{EmptyState, Node};
 use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, RECOVERS};
 use bytes::Bytes;
-use replcore::{Answer, Effect, Event, Proposal, RoleSummary, Token, TransactionProposal};
+use replcore::{Answer, Effect, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use types::{
@@ -145,13 +145,15 @@ fn ask(state: &mut WorldState, number: u8, token: Token) {
         Request::WriteOne => {
             let key = KEYS[place(home)].clone();
             let mutation = Mutation { key, kind: MutationKind::Put(value), condition: Condition::None, fence: None };
-            let proposal = Proposal { id, stamp, mutation, forget_before: Stamp(0) };
+            let digest = RequestDigest::of_mutation(&mutation);
+            let proposal = Proposal { id, digest, stamp, mutation, forget_before: Stamp(0) };
             return step(state, home, vec![Event::Mutate { token, proposal }]);
         }
     };
-    let parts = Transaction { then: then.to_vec(), ..Transaction::default() }.split(count());
+    let (transaction, on_failure) = (Transaction { then: then.to_vec(), ..Transaction::default() }, Default::default());
+    let (parts, digest) = (transaction.split(count()), RequestDigest::of_transaction(&transaction, on_failure));
     let proposal =
-        Box::new(TransactionProposal { id, stamp, parts, on_failure: Default::default(), forget_before: Stamp(0) });
+        Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before: Stamp(0) });
     step(state, home, vec![Event::Transact { token, proposal }]);
 }
 

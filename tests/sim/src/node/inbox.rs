@@ -7,7 +7,7 @@ use crate::event_queue::MS;
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{
-    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, Token, TransactionProposal, Verdict, check_message,
+    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, Token, TransactionProposal, Verdict, check_message,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -228,13 +228,15 @@ impl Node {
             RequestBody::Page(query) => Event::ReadPage { token, query: query.clone() },
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
-                Event::Mutate { token, proposal: Proposal { id, stamp, mutation, forget_before } }
+                let digest = RequestDigest::of_mutation(&mutation);
+                Event::Mutate { token, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
             }
             RequestBody::Transact { id, stamp, transaction } => {
                 let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
                 let (id, stamp, parts) = (*id, *stamp, transaction.split(count));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
-                let proposal = Box::new(TransactionProposal { id, stamp, parts, on_failure, forget_before });
+                let digest = RequestDigest::of_transaction(transaction, on_failure);
+                let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before });
                 Event::Transact { token, proposal }
             }
             RequestBody::Collect(keys) => Event::ReadKeys { token, keys: keys.clone() },

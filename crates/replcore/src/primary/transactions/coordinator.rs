@@ -11,6 +11,7 @@ use crate::primary::expired_keys::Obstacle;
 use crate::primary::fencing::TokenCheck;
 use crate::primary::resend_timer::ResendTimer;
 use crate::primary::{Outcome, Primary};
+use crate::request_digest::RequestDigest;
 use crate::state::{State, StateDamaged};
 use crate::transaction_message::{PartResult, TransactionBody};
 use rustc_hash::FxHashSet;
@@ -48,7 +49,7 @@ impl Primary {
             return Ok(());
         }
         // P28 (request IDs): a retry gets the first answer.
-        if let Some((answer, seen)) = self.remembered_transaction(local, proposal.id) {
+        if let Some((answer, seen)) = self.remembered_transaction(local, proposal.id, proposal.digest) {
             self.answer_as_read(token, answer, seen);
             return Ok(());
         }
@@ -59,7 +60,10 @@ impl Primary {
         if let Some(counter) = self.transactions.by_request.get(&proposal.id)
             && let Some(attempt) = self.transactions.attempts.get_mut(counter)
         {
-            attempt.tokens.push(token);
+            match attempt.digest == proposal.digest {
+                true => attempt.tokens.push(token),
+                false => local.outbox.reply(token, Answer::ReusedId),
+            }
             return Ok(());
         }
         if self.is_overloaded(local) {
@@ -124,12 +128,12 @@ impl Primary {
             let answer = failed.map_or_else(|| self.transacted(outcome), Answer::Cancelled);
             return self.answer_as_read(token, answer, seen);
         }
-        let TransactionProposal { id, stamp, forget_before, .. } = proposal;
+        let TransactionProposal { id, digest, stamp, forget_before, .. } = proposal;
         if !self.can_remember(local, *forget_before) {
             return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
         }
         changes.extend(new_token);
-        match self.append_outcome(local, changes, &outcome, (*id, *stamp, *forget_before)) {
+        match self.append_outcome(local, changes, &outcome, (*id, *digest, *stamp, *forget_before)) {
             Some(seq) => self.await_commit(seq, token, Outcome::Transaction(outcome)),
             None => local.outbox.reply(token, Answer::Error(ErrorCode::Invalid)),
         }
@@ -153,7 +157,7 @@ impl Primary {
             return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
         }
         own.seen = self.keep_token(local, new_token).unwrap_or(own.seen);
-        let TransactionProposal { id: request, stamp, parts, on_failure, forget_before } = proposal;
+        let TransactionProposal { id: request, digest, stamp, parts, on_failure, forget_before } = proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
         let time_factor = time_factor(&parts);
@@ -170,6 +174,7 @@ impl Primary {
         let begun = Attempt {
             tokens,
             request,
+            digest,
             stamp,
             forget_before,
             own,
@@ -277,7 +282,7 @@ impl Primary {
         let parts = attempt.participants.values().map(|participant| &*participant.part).chain([&attempt.part]);
         let failed = evaluation::cancelling_step(attempt.on_failure, &outcome, parts);
         // Perhaps there is nothing to decide: then the answer, and the last entry that it depends on.
-        let settled = match self.remembered_transaction(local, attempt.request) {
+        let settled = match self.remembered_transaction(local, attempt.request, attempt.digest) {
             // P28 (request IDs): another attempt of the same request was committed in the meantime.
             Some((answer, seen)) => Some((answer, Some(seen))),
             None if attempt.stamp < local.data.requests.refused_before() => {
@@ -321,7 +326,7 @@ impl Primary {
             let key = RecordKey { kind: RecordKind::Decision, name: id.to_name() };
             changes.push(Change { key, value: Some(decision.encode()) });
         }
-        let request = (attempt.request, attempt.stamp, attempt.forget_before);
+        let request = (attempt.request, attempt.digest, attempt.stamp, attempt.forget_before);
         let Some(seq) = self.append_outcome(local, changes, &outcome, request) else {
             for token in &attempt.tokens {
                 local.outbox.reply(*token, Answer::Error(ErrorCode::Invalid));
@@ -343,7 +348,7 @@ impl Primary {
         local: &mut LocalReplica,
         changes: Vec<Change>,
         outcome: &TransactionOutcome,
-        (id, stamp, forget_before): (RequestId, Stamp, Stamp),
+        (id, digest, stamp, forget_before): (RequestId, RequestDigest, Stamp, Stamp),
     ) -> Option<Seq> {
         let encoded = outcome.encode();
         if encoded.len() > TRANSACTION_RESULT_BYTES_MAX + NUMBER_BYTES * outcome.results.len() {
@@ -356,7 +361,9 @@ impl Primary {
             forgotten_before: Primary::due_to_forget(local, forget_before),
             transaction: Some(encoded),
         };
-        Some(self.append_transaction(local, batch))
+        let seq = self.append_transaction(local, batch);
+        local.data.requests.set_last_digest(digest);
+        Some(seq)
     }
 
     fn transacted(&self, outcome: TransactionOutcome) -> Answer {
@@ -364,12 +371,15 @@ impl Primary {
     }
 
     /// The first answer to a remembered request, and the entry that carried it out.
-    fn remembered_transaction(&self, local: &LocalReplica, id: RequestId) -> Option<(Answer, Seq)> {
+    fn remembered_transaction(&self, local: &LocalReplica, id: RequestId, digest: RequestDigest) -> Option<(Answer, Seq)> {
         let requests = &local.data.requests;
         let written = requests.outcome(id)?;
-        // If the ID belongs to another kind of request, the client has made a mistake.
-        let outcome = requests.transaction(id).and_then(|bytes| TransactionOutcome::decode(bytes).ok());
-        let answer = outcome.map_or(Answer::Error(ErrorCode::Invalid), |outcome| self.transacted(outcome));
+        let answer = match requests.transaction(id).filter(|_| !requests.has_other_digest(id, digest)) {
+            Some(bytes) => TransactionOutcome::decode(bytes)
+                .map_or(Answer::Error(ErrorCode::Invalid), |outcome| self.transacted(outcome)),
+            // The ID belongs to a put, a delete or another transaction.
+            None => Answer::ReusedId,
+        };
         Some((answer, written.version))
     }
 

@@ -8,6 +8,7 @@ use crate::effect::{Answer, Token};
 use crate::event::{Proposal, TransactionProposal};
 use crate::outbox::Outbox;
 use crate::primary::resend_timer::ResendTimer;
+use crate::request_digest::RequestDigest;
 use crate::transaction_message::{Age, PartResult, TransactionBody};
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -44,6 +45,7 @@ pub(super) struct Attempt {
     /// The clients to answer. A retry of the same request joins the attempt.
     pub(super) tokens: Vec<Token>,
     pub(super) request: RequestId,
+    pub(super) digest: RequestDigest,
     pub(super) stamp: Stamp,
     pub(super) forget_before: Stamp,
     /// The home's own part. Its keys, and the name of its fencing token, are locked since.

@@ -4,7 +4,7 @@ use super::display::YEAR_2020_MS;
 use super::{Outcome, ScriptedCluster};
 use bytes::Bytes;
 use goldenscript::Context;
-use replcore::{Event, Proposal, TransactionProposal};
+use replcore::{Event, Proposal, RequestDigest, TransactionProposal};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::{
@@ -367,11 +367,13 @@ impl goldenscript::Runner for ScriptedCluster {
                     otherwise: otherwise.collect(),
                     fence: fence(with.as_deref())?,
                 };
+                let on_failure = if *cancels == Some(true) { OnFailure::Cancel } else { OnFailure::Continue };
                 let proposal = TransactionProposal {
                     id: RequestId { client: 1, counter: *id },
+                    digest: RequestDigest::of_transaction(&transaction, on_failure),
                     stamp: Stamp(stamp.unwrap_or(100_000)),
                     parts: by_first_letter(&transaction),
-                    on_failure: if *cancels == Some(true) { OnFailure::Cancel } else { OnFailure::Continue },
+                    on_failure,
                     forget_before: Stamp(0),
                 };
                 self.transact(*node, proposal, &mut out)?;
@@ -578,6 +580,7 @@ fn fence(text: Option<&str>) -> Result<Option<Fence>, Box<dyn std::error::Error>
 fn proposal(id: u64, mutation: Mutation, stamp_ms: Option<u64>, forget_ms: Option<u64>) -> Proposal {
     Proposal {
         id: RequestId { client: 1, counter: id },
+        digest: RequestDigest::of_mutation(&mutation),
         stamp: Stamp(stamp_ms.unwrap_or(100_000)),
         mutation,
         forget_before: Stamp(forget_ms.unwrap_or(0)),

@@ -229,6 +229,7 @@ fn answer(answer: &Answer) -> String {
         Answer::NotFound => "not found".into(),
         Answer::ConditionFailed { version: Some(version) } => format!("condition failed at version {version}"),
         Answer::ConditionFailed { version: None } => "condition failed, there is no value".into(),
+        Answer::ReusedId => "another request has this ID".into(),
         Answer::Cancelled(step) => step.to_string(),
         Answer::Fenced { newest } => format!("fenced, the newest token is {newest}"),
         Answer::Error(code) => format!("{code:?}"),

@@ -8,6 +8,9 @@ use wire::v1;
 use wire::v1::collected_key::Found as WireKey;
 use wire::v1::response::Result as Wire;
 
+/// P28 (request IDs).
+pub(crate) const REUSED_ID: &str = "another request has used this request ID; nothing was done, give each write an ID of its own, also after a fork";
+
 /// The response to the client's request `number`.
 pub(crate) fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {
     let response = v1::Response { number, node: node.0, ..Default::default() };
@@ -49,6 +52,7 @@ fn answer_to_wire(answer: Answer) -> Wire {
         }),
         Answer::Fenced { newest } => Wire::Fenced(v1::WriteFenced { newest: newest.0 }),
         Answer::Cancelled(step) => Wire::Error(error(ErrorCode::Invalid, step.to_string())),
+        Answer::ReusedId => Wire::Error(error(ErrorCode::Invalid, REUSED_ID.to_owned())),
         Answer::Error(code) => Wire::Error(error(code, String::new())),
     }
 }

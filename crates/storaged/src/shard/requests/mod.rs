@@ -7,6 +7,7 @@ use super::pending_requests::{PendingRequest, ReadKeys};
 use super::waiting_room::{News, Parked, Reason};
 use super::worker::{BURST_BYTES_MAX, Shard};
 use crate::mail::client_request::ClientRequest;
+use crate::mail::outbox::responses::REUSED_ID;
 use crate::mail::reply_to::{ReplyTo, refusal};
 use crate::mail::reports::request_counts::Answered;
 use crate::mail::shard_inbox::{HeldPartition, HeldWrites};
@@ -14,7 +15,7 @@ use crate::store::engine_threads::prefetcher::Prefetch;
 use door::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
-use replcore::{Answer, Event, Proposal, RoleSummary, Token, TransactionProposal};
+use replcore::{Answer, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::ClientOperation;
@@ -25,8 +26,8 @@ const DIRECTORY_LOST: &str =
 const NEVER_ISSUED: &str = "this fencing token was never issued by this cluster; acquire the lock, and use its token";
 
 enum Verdict {
-    /// With how far `forgotten_before` may advance.
-    Go(Stamp),
+    /// With how far `forgotten_before` may advance, and the digest of a request that has an ID.
+    Go(Stamp, Option<RequestDigest>),
     Wait(Reason),
     Prefetch(Prefetch),
     /// With an explanation, unless the code says enough.
@@ -37,7 +38,7 @@ impl Shard {
     /// A request has arrived, or has left the waiting room.
     pub(super) fn admit(&mut self, reply_to: ReplyTo, mut request: ClientRequest, waited_for: Option<Reason>) {
         match self.check(&mut request, waited_for) {
-            Verdict::Go(forget_before) => self.pass_to_replica(reply_to, request, forget_before),
+            Verdict::Go(forget_before, digest) => self.pass_to_replica(reply_to, request, forget_before, digest),
             Verdict::Wait(reason) => self.requests.waiting.park(reason, reply_to, request, self.now),
             Verdict::Prefetch(records) => self.requests.waiting.prefetch(records, reply_to, request, self.now),
             Verdict::Refuse(code, detail) => self.refuse(reply_to, request.partition, code, detail),
@@ -100,8 +101,16 @@ impl Shard {
         if let Some(code) = self.disk.refusal(&self.context.view, hosted, &request.operation) {
             return Verdict::Refuse(code, self.disk.is_lost().then_some(DIRECTORY_LOST));
         }
+        // P28 (request IDs): the digest is taken before TTLs become times, which differ for each attempt.
+        let digest = match &request.operation {
+            ClientOperation::Mutate(mutation, ..) => Some(RequestDigest::of_mutation(mutation)),
+            ClientOperation::Transact(transaction, on_failure, ..) => {
+                Some(RequestDigest::of_transaction(transaction, *on_failure))
+            }
+            ClientOperation::Get(_) | ClientOperation::Collect(_) | ClientOperation::Scan(..) => None,
+        };
         match hosted.place_in_time(&mut request.operation, &self.context.clock, self.now) {
-            Ok(forget_before) => Verdict::Go(forget_before),
+            Ok(forget_before) => Verdict::Go(forget_before, digest),
             Err(code) => Verdict::Refuse(code, None),
         }
     }
@@ -194,7 +203,7 @@ impl Shard {
         reply
     }
 
-    fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp) {
+    fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp, digest: Option<RequestDigest>) {
         let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
         let token = self.requests.pending.insert(PendingRequest {
             reply_to,
@@ -205,6 +214,7 @@ impl Shard {
             no_room: Cell::new(false),
         });
         let offset = self.context.standing.version_offset();
+        let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
             ClientOperation::Get(key) => Event::read(token, key, vouched_term),
             ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
@@ -212,13 +222,13 @@ impl Shard {
             ClientOperation::Transact(mut transaction, on_failure, id, stamp) => {
                 offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
-                let proposal = TransactionProposal { id, stamp, parts, on_failure, forget_before };
+                let proposal = TransactionProposal { id, digest: digest(), stamp, parts, on_failure, forget_before };
                 Event::Transact { token, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mut mutation, id, stamp) => {
                 offset.take_condition(&mut mutation.condition);
                 self.output.bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
-                Event::Mutate { token, proposal: Proposal { id, stamp, mutation, forget_before } }
+                Event::Mutate { token, proposal: Proposal { id, digest: digest(), stamp, mutation, forget_before } }
             }
         };
         self.step(self.slot_of(partition), event);
@@ -230,6 +240,9 @@ impl Shard {
         let Some(request) = self.requests.pending.take(token).and_then(PendingRequest::give_back) else { return };
         match &mut answer {
             Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
+            Answer::ReusedId => {
+                return self.refuse(request.reply_to, request.partition, ErrorCode::Invalid, Some(REUSED_ID));
+            }
             Answer::Cancelled(step) => {
                 let result = Err(Failure::new(ErrorCode::Invalid, step.to_string()));
                 return self.output.answer(request.reply_to, Response { node: self.context.identity.node, result });
