@@ -197,7 +197,8 @@ pub enum Event {
 impl Event {
     /// The [`Event::NewPrimaries`] for a change of the view. `None` if no partition has begun a new term.
     pub fn new_primaries(before: &View, now: &View) -> Option<Event> {
-        let new_terms = now.changes_since(before).filter(|it| it.before.is_none_or(|before| before.term != it.now.term));
+        let new_terms =
+            now.changes_since(before).filter(|it| it.before.is_none_or(|before| before.term != it.now.term));
         let partitions: BTreeSet<_> = new_terms.map(|change| change.partition).collect();
         (!partitions.is_empty()).then(|| Event::NewPrimaries { partitions: Arc::new(partitions) })
     }

@@ -348,7 +348,9 @@ impl Client {
                 assert!(may_fail || !has_failed, "P26 (the decision): half of a transaction was carried out");
                 Response::Transacted(outcome)
             }
-            Answer::ReusedId => return ctx.invariants.violated("retry", format!("a retry of request {number} was refused")),
+            Answer::ReusedId => {
+                return ctx.invariants.violated("retry", format!("a retry of request {number} was refused"));
+            }
             Answer::Cancelled(_) => {
                 ctx.counts.answered += 1;
                 return self.hear_error(ctx, attempt, ErrorCode::Invalid);

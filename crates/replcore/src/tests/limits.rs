@@ -335,7 +335,8 @@ fn writes_are_refused_when_remembered_requests_fill_their_memory() {
         let mutation = types::Mutation { key: "k".into(), kind, condition: types::Condition::None, fence: None };
         let id = RequestId { client: 1, counter: id };
         let digest = crate::RequestDigest::of_mutation(&mutation);
-        let proposal = crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(forget_before) };
+        let proposal =
+            crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(forget_before) };
         match &node.answers_to(Event::Mutate { token: Token(token), proposal })[..] {
             [(_, Answer::Written { outcome, .. })] => Ok(outcome.version),
             [(_, Answer::Error(code))] => Err(*code),
@@ -359,7 +360,7 @@ fn writes_are_refused_when_remembered_requests_fill_their_memory() {
     let mutation = types::Mutation { key: "absent".into(), kind, condition: types::Condition::None, fence: None };
     let id = RequestId { client: 1, counter: 5 };
     let digest = crate::RequestDigest::of_mutation(&mutation);
-        let proposal = crate::Proposal { id, digest, stamp: Stamp(103_000), mutation, forget_before: Stamp(0) };
+    let proposal = crate::Proposal { id, digest, stamp: Stamp(103_000), mutation, forget_before: Stamp(0) };
     assert_eq!(node.answers_to(Event::Mutate { token: Token(101), proposal }), [(Token(101), Answer::NotFound)]);
 
     // Time makes room, whether the driver says so or the writes that are refused.

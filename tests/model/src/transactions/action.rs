@@ -152,8 +152,7 @@ fn ask(state: &mut WorldState, number: u8, token: Token) {
     };
     let (transaction, on_failure) = (Transaction { then: then.to_vec(), ..Transaction::default() }, Default::default());
     let (parts, digest) = (transaction.split(count()), RequestDigest::of_transaction(&transaction, on_failure));
-    let proposal =
-        Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before: Stamp(0) });
+    let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before: Stamp(0) });
     step(state, home, vec![Event::Transact { token, proposal }]);
 }
 

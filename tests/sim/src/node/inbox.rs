@@ -7,7 +7,8 @@ use crate::event_queue::MS;
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{
-    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, Token, TransactionProposal, Verdict, check_message,
+    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, Token, TransactionProposal, Verdict,
+    check_message,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -371,7 +371,12 @@ impl Primary {
     }
 
     /// The first answer to a remembered request, and the entry that carried it out.
-    fn remembered_transaction(&self, local: &LocalReplica, id: RequestId, digest: RequestDigest) -> Option<(Answer, Seq)> {
+    fn remembered_transaction(
+        &self,
+        local: &LocalReplica,
+        id: RequestId,
+        digest: RequestDigest,
+    ) -> Option<(Answer, Seq)> {
         let requests = &local.data.requests;
         let written = requests.outcome(id)?;
         let answer = match requests.transaction(id).filter(|_| !requests.has_other_digest(id, digest)) {

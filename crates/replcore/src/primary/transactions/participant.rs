@@ -74,7 +74,9 @@ impl Primary {
                 return Ok(());
             }
         }
-        let Some(evaluated) = evaluate(&local.data, state, &part)? else { return refuse(self, local, ErrorCode::Invalid) };
+        let Some(evaluated) = evaluate(&local.data, state, &part)? else {
+            return refuse(self, local, ErrorCode::Invalid);
+        };
         self.prepare(local, id, age, *part, evaluated, new_token);
         Ok(())
     }

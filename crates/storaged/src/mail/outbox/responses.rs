@@ -9,7 +9,8 @@ use wire::v1::collected_key::Found as WireKey;
 use wire::v1::response::Result as Wire;
 
 /// P28 (request IDs).
-pub(crate) const REUSED_ID: &str = "another request has used this request ID; nothing was done, give each write an ID of its own, also after a fork";
+pub(crate) const REUSED_ID: &str =
+    "another request has used this request ID; nothing was done, give each write an ID of its own, also after a fork";
 
 /// The response to the client's request `number`.
 pub(crate) fn to_wire(number: u64, Response { node, result }: Response) -> v1::Response {

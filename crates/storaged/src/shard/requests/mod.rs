@@ -203,7 +203,13 @@ impl Shard {
         reply
     }
 
-    fn pass_to_replica(&mut self, reply_to: ReplyTo, request: ClientRequest, forget_before: Stamp, digest: Option<RequestDigest>) {
+    fn pass_to_replica(
+        &mut self,
+        reply_to: ReplyTo,
+        request: ClientRequest,
+        forget_before: Stamp,
+        digest: Option<RequestDigest>,
+    ) {
         let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
         let token = self.requests.pending.insert(PendingRequest {
             reply_to,
