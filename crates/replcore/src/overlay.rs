@@ -11,6 +11,9 @@ use std::collections::hash_map::Entry;
 use std::hash::{Hash, Hasher};
 use types::{Batch, Change, Record, RecordKey, RecordKind, Seq};
 
+/// Records with their new values and the entries that wrote them, ordered by record.
+type Changes = Vec<(RecordKey, Option<Bytes>, Seq)>;
+
 /// What an entry wrote to a record.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Version {
@@ -160,7 +163,7 @@ impl Overlay {
     }
 
     /// The last change of each record up to entry `through`, ordered by record.
-    pub(crate) fn last_changes(&self, through: Seq) -> Vec<(RecordKey, Option<Bytes>, Seq)> {
+    pub(crate) fn last_changes(&self, through: Seq) -> Changes {
         let mut merged: Vec<_> = self
             .records
             .iter()
@@ -171,6 +174,36 @@ impl Overlay {
             .collect();
         merged.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         merged
+    }
+
+    /// P61 (large partitions): the changes up to entry `through`, in runs of whole entries. A run ends with the entry that brings
+    /// it to `records_max` records. Returns the last entry of each run, and the last change of each record within the run.
+    ///
+    /// P1 (committed state only): a crash may come after any run. So a run also has the changes that a later run replaces.
+    pub(crate) fn runs(&self, through: Seq, records_max: usize) -> Vec<(Seq, Changes)> {
+        if self.records.len() <= records_max {
+            return vec![(through, self.last_changes(through))];
+        }
+        let mut all = Vec::with_capacity(self.records.len());
+        for (key, Versions { newest, older }) in &self.records {
+            let versions = older.iter().chain([newest]).filter(|version| version.seq <= through);
+            all.extend(versions.map(|version| (version.seq, key, &version.value)));
+        }
+        // A stable sort, because an entry may change a record twice.
+        all.sort_by_key(|(seq, ..)| *seq);
+        let (mut runs, mut run) = (Vec::new(), BTreeMap::new());
+        let finish = |run: BTreeMap<&RecordKey, (&Option<Bytes>, Seq)>| -> Changes {
+            run.into_iter().map(|(key, (value, seq))| (key.clone(), value.clone(), seq)).collect()
+        };
+        for entry in all.chunk_by(|a, b| a.0 == b.0) {
+            let seq = entry[0].0;
+            run.extend(entry.iter().map(|(_, key, value)| (*key, (*value, seq))));
+            if run.len() >= records_max && seq < through {
+                runs.push((seq, finish(std::mem::take(&mut run))));
+            }
+        }
+        runs.push((through, finish(run)));
+        runs
     }
 
     /// The memory in use, roughly.
@@ -205,5 +238,28 @@ mod tests {
         assert_eq!(overlay.bytes(), VERSION_BYTES + 9);
         overlay.remove(Seq(2), &batch(&[second]));
         assert_eq!(overlay.bytes(), 0);
+    }
+
+    /// P61 (large partitions). Guards against a run that grows with the backlog, and against a state that differs from the log
+    /// if a crash comes between two runs.
+    #[test]
+    fn each_run_is_short_and_leads_to_the_state_of_its_last_entry() {
+        let change = |name: u64, value: Option<u64>| Change {
+            key: RecordKey::user(Bytes::from(name.to_string())),
+            value: value.map(|value| Bytes::from(value.to_string())),
+        };
+        let mut overlay = Overlay::default();
+        for seq in 1..=100 {
+            let changes = [change(seq % 31, Some(0)), change(seq % 31, Some(seq)), change(seq * 7 % 41, None)];
+            overlay.append(Seq(seq), changes.to_vec());
+        }
+        let (runs, mut state) = (overlay.runs(Seq(90), 8), BTreeMap::new());
+        assert_eq!(runs.last().map(|(last, _)| *last), Some(Seq(90)));
+        for (last, changes) in runs {
+            assert!(changes.len() <= 9 && changes.is_sorted(), "{changes:?}");
+            state.extend(changes.into_iter().map(|change| (change.0.clone(), change)));
+            assert_eq!(Vec::from_iter(state.values().cloned()), overlay.last_changes(last));
+        }
+        assert_eq!(overlay.runs(Seq(90), 41).len(), 1, "rewrites of a few records still merge");
     }
 }

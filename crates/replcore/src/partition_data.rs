@@ -169,20 +169,25 @@ impl PartitionData {
 
     // ------------------------------------------------------------------------------------------ the state
 
-    /// The next committed changes for the state. `None` if there are none or the last ones are still being applied.
-    pub(crate) fn take_apply(&mut self, durable: Seq) -> Option<Apply> {
+    /// The next committed changes for the state, in [runs](Overlay::runs) of about `records_max` records. Empty if there are none
+    /// or the last ones are still being applied.
+    pub(crate) fn take_apply(&mut self, durable: Seq, records_max: usize) -> Vec<Apply> {
         // P9 (commit by majority): an entry is applied only when it is in this node's own log on disk.
-        let through = self.log.id_at(self.committed.min(durable))?;
+        let Some(through) = self.log.id_at(self.committed.min(durable)) else { return Vec::new() };
         if self.applying.is_some() || through.seq <= self.applied.seq {
-            return None;
+            return Vec::new();
         }
-        let mut changes: Vec<(RecordKey, Option<Bytes>, Seq)> = self.overlay.last_changes(through.seq);
-        self.requests.store(self.applied.seq, through.seq, &mut changes);
         self.applying = Some(through);
-        Some(Apply { generation: self.generation, through, changes })
+        let mut after = self.applied.seq;
+        let runs = self.overlay.runs(through.seq, records_max).into_iter().map(|(last, mut changes)| {
+            self.requests.store(std::mem::replace(&mut after, last), last, &mut changes);
+            let through = self.log.id_at(last).expect("the log has every entry that is not applied");
+            Apply { generation: self.generation, through, changes }
+        });
+        runs.collect()
     }
 
-    /// The state contains the changes up to `through`. Ignored if they belong to an older generation.
+    /// The state contains the changes up to `through`. Ignored if they belong to an older generation, or if more runs follow.
     pub(crate) fn on_applied(&mut self, generation: Generation, through: EntryId) {
         if generation == self.generation && self.applying == Some(through) {
             self.applying = None;

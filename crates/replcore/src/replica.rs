@@ -299,8 +299,14 @@ impl Replica {
 
     /// The next committed changes for the state. `None` if there are none, or if the last ones are still being applied.
     pub fn take_apply(&mut self) -> Option<Apply> {
-        let durable = self.local.outbox.durable();
-        if self.local.membership == Membership::Member { self.local.data.take_apply(durable) } else { None }
+        self.take_apply_in_runs(usize::MAX).pop()
+    }
+
+    /// P61 (large partitions): the same changes, in runs of whole entries that change about `records_max` records each. The state
+    /// must get them in order. [`Event::Applied`] is needed only for the last one.
+    pub fn take_apply_in_runs(&mut self, records_max: usize) -> Vec<Apply> {
+        let (durable, is_member) = (self.local.outbox.durable(), self.local.membership == Membership::Member);
+        if is_member { self.local.data.take_apply(durable, records_max) } else { Vec::new() }
     }
 
     fn on_tick(&mut self) {

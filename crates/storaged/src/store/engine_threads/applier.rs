@@ -245,15 +245,18 @@ impl InstalledSnapshots {
     }
 }
 
-/// Applies the batches in calls of about [`CHANGES_PER_CALL`], unless one partition brings more. P1 (committed state only):
-/// those must be applied at once.
+/// Applies the batches in calls of about [`CHANGES_PER_CALL`], unless one batch has more. P1 (committed state only):
+/// a batch must be applied at once. P61 (large partitions): a partition with many changes brings several batches.
 fn apply(store: &Store<'_>, batches: Vec<(PartitionId, Apply)>, reply_to: &ReplyTo) -> Result<(), EngineError> {
     let mut applied: Vec<(Keyspace, EntryId)> = Vec::with_capacity(batches.len());
+    let mut damaged = Vec::new();
     let batches = batches.into_iter().map(|(partition, apply)| to_batch(partition, apply));
     for stretch in groups(batches, CHANGES_PER_READ_AHEAD, usize::MAX) {
         store.read_ahead(&stretch);
         for mut group in groups(stretch.into_iter(), CHANGES_PER_CALL, BYTES_PER_CALL) {
-            apply_group(store, &mut group, &mut applied, reply_to)?;
+            // The state of a partition must not move past a batch that it lacks.
+            group.retain(|batch| !damaged.contains(&batch.keyspace));
+            damaged.extend(apply_group(store, &mut group, &mut applied, reply_to)?);
         }
     }
     reply(reply_to, Completion::Applied(applied));
@@ -282,12 +285,14 @@ fn groups(
 }
 
 /// Applies the group in one call. P3 (damage): leaves out a partition whose data is damaged, and tells its replica.
+/// Returns those that it has left out.
 fn apply_group(
     store: &Store<'_>,
     group: &mut Vec<ApplyBatch>,
     applied: &mut Vec<(Keyspace, EntryId)>,
     reply_to: &ReplyTo,
-) -> Result<(), EngineError> {
+) -> Result<Vec<Keyspace>, EngineError> {
+    let mut left_out = Vec::new();
     while !group.is_empty() {
         match store.apply(group) {
             Ok(()) => applied.extend(group.drain(..).map(|batch| (batch.keyspace, batch.through))),
@@ -296,11 +301,12 @@ fn apply_group(
             {
                 group.retain(|batch| batch.keyspace != damaged);
                 report_damage(reply_to, damaged, &what);
+                left_out.push(damaged);
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(())
+    Ok(left_out)
 }
 
 fn to_batch(partition: PartitionId, apply: Apply) -> ApplyBatch {
@@ -431,5 +437,21 @@ mod tests {
         let (told, ended) = installed(engine.inner(), vec![part(0, 200, Some(start))]);
         assert_eq!((told, ended.is_ok()), (vec![0], true));
         assert_eq!(engine.inner().applied(KEYSPACE).expect("memory reads"), start);
+    }
+
+    /// P1 (committed state only). Guards against a state that moves past a batch which it has refused as damaged.
+    #[test]
+    fn no_batch_of_a_partition_follows_one_that_has_met_damage() {
+        let engine = FaultyEngine::new(MemoryEngine::default());
+        engine.corrupt(KEYSPACE);
+        let batch = |seq| {
+            let changes = (0..=u8::MAX).map(|name| (RecordKey::user(Bytes::from(vec![name])), None, Seq(seq)));
+            let through = EntryId { term: Term(1), seq: Seq(seq) };
+            (KEYSPACE.partition, Apply { generation: KEYSPACE.generation, through, changes: changes.collect() })
+        };
+        let (store, (reply_to, replies)) =
+            (Store { engine: &engine, progress: StoreProgress::default() }, unbounded_channel());
+        apply(&store, vec![batch(1), batch(2)], &reply_to).unwrap();
+        assert_eq!(replies.len(), 2, "one report of damage, and the end of the job");
     }
 }
