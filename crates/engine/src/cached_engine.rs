@@ -197,6 +197,14 @@ impl<E: Engine> Engine for CachedEngine<E> {
         self.inner.reclaim(disk)
     }
 
+    fn setback(&self) -> Option<String> {
+        self.inner.setback()
+    }
+
+    fn remove_replaced(&self) -> Result<(), EngineError> {
+        self.inner.remove_replaced()
+    }
+
     fn take_damage(&self) -> Option<String> {
         self.inner.take_damage()
     }

@@ -36,6 +36,8 @@ pub(crate) struct Compactable<E> {
     options: EngineOptions,
     open: Open<E>,
     damage: UnreportedDamage,
+    /// See [`Engine::setback`].
+    setback: Option<String>,
 }
 
 struct StoreCopy<E> {
@@ -71,12 +73,13 @@ impl<'a, E> Turn<'a, E> {
 
 impl<E: Engine> Compactable<E> {
     pub(crate) fn open(directory: &Path, options: EngineOptions, open: Open<E>) -> Result<Compactable<E>, EngineError> {
-        let store = RwLock::new(Some(replacement::open(directory, || open(directory, &options))?.store));
+        let Opened { store, setback } = replacement::open(directory, || open(directory, &options))?;
         replacement::clean_up(directory);
         Ok(Compactable {
             upkeep: Mutex::default(),
             copy: RwLock::default(),
-            store,
+            store: RwLock::new(Some(store)),
+            setback: setback.map(|error| error.to_string()),
             directory: directory.to_owned(),
             options,
             open,
@@ -206,8 +209,11 @@ fn exclusive<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
 impl<E: Engine> Engine for Compactable<E> {
     fn compact(&self, go_on: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
         let _alone = self.upkeep.lock();
-        if let Some(entry) = replacement::entry_elsewhere(&self.directory) {
-            return Err(format!("{} is a link or a mount point; put the whole store on one volume", entry.display()));
+        if let Some(entry) = replacement::file_elsewhere(&self.directory) {
+            return Err(format!(
+                "{} is a link or a mount point; put only whole folders of the store on other volumes",
+                entry.display()
+            ));
         }
         let outcome = self.copy_all(go_on).and_then(|mut pause| {
             *pause.copy = None;
@@ -256,6 +262,15 @@ impl<E: Engine> Engine for Compactable<E> {
     fn rebuild(&self) -> Result<Vec<Keyspace>, EngineError> {
         let _alone = self.upkeep.lock();
         self.with(E::rebuild)
+    }
+
+    fn setback(&self) -> Option<String> {
+        self.setback.clone()
+    }
+
+    fn remove_replaced(&self) -> Result<(), EngineError> {
+        let _alone = self.upkeep.lock();
+        replacement::remove_replaced(&self.directory)
     }
 
     fn get(&self, keyspace: Keyspace, key: &RecordKey) -> Result<Option<Record>, EngineError> {

@@ -23,6 +23,7 @@
 //! - Transactions. A keyspace has one writer, which applies changes in the order of the log.
 //! - Clocks and random numbers.
 
+mod aside;
 mod cached_engine;
 mod compactable;
 mod engine_kind;
@@ -31,6 +32,7 @@ mod error;
 mod keyspace;
 mod keyspace_header;
 mod open;
+mod own_volume;
 mod prefix_range;
 mod read_speed;
 mod rebuild;
@@ -47,8 +49,9 @@ pub use crate::engine_kind::EngineKind;
 pub use crate::engine_options::EngineOptions;
 pub use crate::error::EngineError;
 pub use crate::open::{open, stored_engine};
+pub use crate::own_volume::StoreVolumes;
 pub use crate::redb::RedbEngine;
-pub use crate::replacement::{copy_files, quarantine};
+pub use crate::replacement::{copy_files, quarantine, was_rebuilt};
 pub use crate::sled::SledEngine;
 pub use crate::store_directory::is_given_up;
 pub use keyspace::{Keyspace, NAME_BYTES_MAX, VALUE_BYTES_MAX};
@@ -239,6 +242,19 @@ pub trait Engine: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Why [`open`] has kept this store, although a copy was complete.
+    fn setback(&self) -> Option<String> {
+        None
+    }
+
+    /// Deletes the damaged store that the last [rebuild](Engine::rebuild) has left for inspection. The next one would do that too.
+    ///
+    /// # Errors
+    /// [`EngineError::Io`], after which the store can still be used.
+    fn remove_replaced(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Gives the disk space of deleted records back, while all other calls go on. It needs room for a copy of the rest. Only the
     /// engines of [`open`] can do that. `go_on` is asked many times a second.
     ///
@@ -298,6 +314,8 @@ pub struct Statistics {
     pub keyspaces: BTreeMap<Keyspace, KeyspaceStatistics>,
     /// Disk space used. 0 for an engine in memory.
     pub disk_bytes: u64,
+    /// The size of the present values that are stored outside the engine's tree.
+    pub long_value_bytes: u64,
     /// About how much memory the engine uses. 0 for an engine in memory.
     pub memory_bytes: u64,
     /// The part of that which grows with the data, whatever the size of the cache.

@@ -25,9 +25,9 @@ pub(crate) fn rebuild<E: Engine>(
     open: fn(&Path, &EngineOptions) -> Result<E, EngineError>,
     mut scan: impl FnMut(Keyspace, RecordKind, Option<&[u8]>) -> Result<Page, EngineError>,
 ) -> Result<Vec<Keyspace>, EngineError> {
-    let unfinished = replacement::begin_copy(directory)?;
-    replacement::keep_original(directory)?;
     let copy_all = || {
+        let unfinished = replacement::begin_copy(directory)?;
+        replacement::keep_original(directory)?;
         let target = open(&unfinished, &EngineOptions { cache_bytes: CACHE_BYTES })?;
         let mut lost = Vec::new();
         for (keyspace, header) in headers {

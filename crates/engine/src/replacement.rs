@@ -10,13 +10,15 @@
 //! | `arriving` | what has not arrived of the copy; it exists until the copy has opened | the rest of the copy |
 //! | `previous` | the original | |
 //!
+//! A folder of the store may be on a volume of its own, too. Then only its files move: see [`aside`].
+//!
 //! If the copy can't be moved or opened, the original returns. Version 0.4 has written its copies beside the directory.
 
-use crate::EngineError;
+use crate::own_volume::{FOLDERS, is_own_volume, remove, store_files};
 use crate::store_directory::{lock, parent, sync_file};
+use crate::{EngineError, aside};
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const UNFINISHED: &str = "rebuilding";
@@ -40,7 +42,9 @@ pub(crate) struct Opened<E> {
 /// Returns the place for a new copy.
 pub(crate) fn begin_copy(directory: &Path) -> Result<PathBuf, EngineError> {
     tidy(directory)?;
-    Ok(directory.join(UNFINISHED))
+    let copy = directory.join(UNFINISHED);
+    aside::prepare_copy(directory, &copy)?;
+    Ok(copy)
 }
 
 /// Removes an unfinished copy, and what the store has replaced. That store must be open. This takes long if they are large.
@@ -63,11 +67,18 @@ pub(crate) fn keep_original(directory: &Path) -> Result<(), EngineError> {
     sync_file(directory)
 }
 
-/// A part of the store that an operator has put on another volume. A copy would silently take it away from there.
-pub(crate) fn entry_elsewhere(directory: &Path) -> Option<PathBuf> {
-    let device = fs::metadata(directory).ok()?.dev();
-    let is_elsewhere = |path: &PathBuf| path.symlink_metadata().is_ok_and(|it| it.is_symlink() || it.dev() != device);
-    ENTRIES.iter().map(|entry| directory.join(entry)).find(is_elsewhere)
+/// P63 (honest repairs): whether the copy of the last [rebuild](crate::Engine::rebuild) has replaced the store in `directory`.
+/// Call this after the store was opened.
+pub fn was_rebuilt(directory: &Path) -> bool {
+    // A rebuild begins by removing these.
+    let originals = [beside(directory, REPLACED), directory.join(REPLACED), directory.join(PREVIOUS).join(KEEP)];
+    originals.iter().any(|original| original.exists())
+}
+
+/// A single file of the store that an operator has put on another volume. A copy would silently take it away from there.
+pub(crate) fn file_elsewhere(directory: &Path) -> Option<PathBuf> {
+    let files = ENTRIES.iter().filter(|entry| !FOLDERS.contains(entry));
+    files.map(|entry| directory.join(entry)).find(|path| is_own_volume(path))
 }
 
 /// The places in which the store's `format` may be.
@@ -110,11 +121,11 @@ fn exchange_entries(directory: &Path) -> Result<(), EngineError> {
     sync_file(directory)?;
     if complete.exists() {
         remove(&arriving)?;
-        move_entries(directory, &previous)?;
+        move_entries(directory, directory, &previous)?;
         rename(&complete, &arriving)?;
     }
     if arriving.exists() {
-        move_entries(&arriving, directory)?;
+        move_entries(directory, &arriving, directory)?;
     }
     Ok(())
 }
@@ -128,7 +139,7 @@ fn go_back(directory: &Path) -> Result<bool, EngineError> {
     }
     if complete.exists() {
         if previous.is_dir() {
-            move_entries(&previous, directory)?;
+            move_entries(directory, &previous, directory)?;
         }
         remove(&directory.join(UNFINISHED))?;
         rename(&complete, &directory.join(UNFINISHED))?;
@@ -149,12 +160,15 @@ fn tidy(directory: &Path) -> Result<(), EngineError> {
     }
     [previous, directory.join(UNFINISHED), beside(directory, UNFINISHED), directory.join(KEEP)]
         .iter()
-        .try_for_each(|path| remove(path))
+        .try_for_each(|path| remove(path))?;
+    aside::remove_unused(directory)
 }
 
-fn remove_replaced(directory: &Path) -> Result<(), EngineError> {
+/// Deletes the damaged store that the last repair has left.
+pub(crate) fn remove_replaced(directory: &Path) -> Result<(), EngineError> {
     remove(&beside(directory, REPLACED))?;
-    remove(&directory.join(REPLACED))
+    remove(&directory.join(REPLACED))?;
+    aside::remove_unused(directory)
 }
 
 /// Moves a folder out of `directory`, or only renames it if that is a volume of its own. Returns its new path.
@@ -202,7 +216,7 @@ pub fn quarantine(directory: &Path) -> Result<PathBuf, EngineError> {
     let _locked = lock(directory)?;
     let is_free = |name: &String| !beside(directory, name).exists() && !directory.join(name).exists();
     let name = (1..=u64::MAX).map(|number| format!("quarantine-{number}")).find(is_free).unwrap_or_default();
-    move_entries(directory, &directory.join(&name))?;
+    move_entries(directory, directory, &directory.join(&name))?;
     put_aside(&directory.join(&name), directory, &name)
 }
 
@@ -215,8 +229,16 @@ pub fn copy_files(directory: &Path, target: &Path) -> Result<(), EngineError> {
         return Ok(());
     };
     fs::create_dir(target).map_err(EngineError::io("create", target))?;
-    let mut present = ENTRIES.into_iter().chain([COMPLETE, ARRIVING]).filter(|entry| store.join(entry).exists());
-    present.try_for_each(|entry| copy_tree(&store.join(entry), &target.join(entry)))
+    for entry in ENTRIES.into_iter().chain([COMPLETE, ARRIVING]).filter(|entry| store.join(entry).exists()) {
+        let (from, to) = (store.join(entry), target.join(entry));
+        if FOLDERS.contains(&entry) && is_own_volume(&from) {
+            fs::create_dir(&to).map_err(EngineError::io("create", &to))?;
+            store_files(&from, entry)?.iter().try_for_each(|name| copy_tree(&from.join(name), &to.join(name)))?;
+        } else {
+            copy_tree(&from, &to)?;
+        }
+    }
+    Ok(())
 }
 
 fn copy_tree(from: &Path, to: &Path) -> Result<(), EngineError> {
@@ -233,10 +255,14 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), EngineError> {
     Ok(())
 }
 
-fn move_entries(from: &Path, to: &Path) -> Result<(), EngineError> {
+/// `directory` is the store's own, and either `from` or `to`.
+fn move_entries(directory: &Path, from: &Path, to: &Path) -> Result<(), EngineError> {
     fs::create_dir_all(to).map_err(EngineError::io("create", to))?;
     sync_file(parent(to))?;
     for entry in ENTRIES {
+        if aside::move_files(directory, from, to, entry)? {
+            continue;
+        }
         match fs::rename(from.join(entry), to.join(entry)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             moved => moved.map_err(EngineError::io("move", from.join(entry)))?,
@@ -253,15 +279,4 @@ fn beside(directory: &Path, suffix: &str) -> PathBuf {
 fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
     fs::rename(from, to).map_err(EngineError::io("rename", from))?;
     sync_file(parent(to))
-}
-
-/// A file or a folder, if it exists.
-fn remove(path: &Path) -> Result<(), EngineError> {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
-    .map_err(EngineError::io("remove", path))
 }

@@ -9,6 +9,7 @@
 //!
 //! An engine may keep more files beside these.
 
+use crate::own_volume::{has_folder, remove_folder};
 use crate::uncached_file::evict_file;
 use crate::{EngineError, EngineKind};
 use rustix::fs::{FlockOperation, flock};
@@ -89,7 +90,7 @@ impl StoreDirectory {
                 }),
             },
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                if EngineKind::ALL.iter().any(|engine| self.path.join(engine.name()).exists()) {
+                if EngineKind::ALL.iter().any(|engine| has_folder(&self.path, engine.name())) {
                     // Every store starts with a format file, so it was lost here, and the format is unknown.
                     return Err(EngineError::corrupt(format!("{} is missing", path.display())));
                 }
@@ -157,10 +158,8 @@ impl StoreDirectory {
 
     fn make_room(&self) -> Result<(), EngineError> {
         let folder = self.folder();
-        match fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(EngineError::io("remove", &folder)(error)),
-            _ => fs::create_dir(&folder).map_err(EngineError::io("create", folder))?,
-        }
+        remove_folder(&self.path, self.format.engine.name())?;
+        fs::create_dir_all(&folder).map_err(EngineError::io("create", folder))?;
         sync_file(&self.path)
     }
 
@@ -191,7 +190,7 @@ pub fn is_given_up(directory: &Path) -> bool {
 pub(crate) fn engine_in(directory: &Path) -> Option<EngineKind> {
     let format = fs::read_to_string(directory.join("format")).ok();
     let named = format.and_then(|format| engine_of(&format));
-    named.or_else(|| EngineKind::ALL.into_iter().find(|engine| directory.join(engine.name()).exists()))
+    named.or_else(|| EngineKind::ALL.into_iter().find(|engine| has_folder(directory, engine.name())))
 }
 
 fn engine_of(format: &str) -> Option<EngineKind> {

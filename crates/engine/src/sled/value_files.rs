@@ -170,6 +170,10 @@ impl ValueFiles {
         self.lock().all.values().map(|file| file.bytes).sum()
     }
 
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.lock().live_bytes()
+    }
+
     /// Stores values durably. They count as live from now on. Only one thread may call this at a time.
     pub(super) fn append<'a>(&self, values: impl Iterator<Item = &'a Bytes>) -> Result<Vec<Place>, EngineError> {
         let (file, handle, begin) = self.file_with_room()?;

@@ -15,3 +15,4 @@ mod model;
 mod opening;
 mod sled_files;
 mod verification;
+mod volumes;
