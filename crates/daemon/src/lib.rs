@@ -44,5 +44,6 @@ pub use process::known_marks::KnownMarks;
 pub use process::main_function::{main_on, main_with};
 pub use process::settings::CommonFlags;
 pub use process::started_by::{flags_to_repeat, started_by};
+pub use process::volume_space::VolumeSpace;
 pub use process::{calendar, data_directory, environment, health, settings, shutdown};
 pub use security::{gate, grpc_requests, identity_directory, new_authority};

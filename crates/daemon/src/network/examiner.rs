@@ -1,6 +1,7 @@
 //! Tells `dhtctl doctor` how this server's machine is.
 
 use crate::Environment;
+use crate::process::volume_space::VolumeSpace;
 use rustix::process::{Resource, getrlimit};
 use std::fs::File;
 use std::io::Write;
@@ -26,6 +27,8 @@ pub struct Examiner {
     program: &'static str,
     version: &'static str,
     data_dir: PathBuf,
+    /// The data directory, and the folders in it that may be on other volumes.
+    folders: Vec<PathBuf>,
     environment: Environment,
     routes: Routes,
     last: Arc<Mutex<Option<(Instant, v1::Examination)>>>,
@@ -33,8 +36,15 @@ pub struct Examiner {
 
 impl Examiner {
     pub fn new(program: &'static str, version: &'static str, data_dir: &Path, environment: Environment) -> Examiner {
-        let data_dir = data_dir.to_owned();
-        Examiner { program, version, data_dir, environment, routes: Routes::default(), last: Arc::default() }
+        let (data_dir, folders) = (data_dir.to_owned(), vec![data_dir.to_owned()]);
+        Examiner { program, version, data_dir, folders, environment, routes: Routes::default(), last: Arc::default() }
+    }
+
+    /// Also measures the free space for these folders, and reports the fullest volume.
+    #[must_use]
+    pub fn with_folders(mut self, folders: impl IntoIterator<Item = PathBuf>) -> Examiner {
+        self.folders.extend(folders);
+        self
     }
 
     /// Also reports the detours in this table.
@@ -53,14 +63,16 @@ impl Examiner {
             Ok(time) => (u32::try_from(time.as_micros()).unwrap_or(u32::MAX).max(1), String::new()),
             Err(error) => (0, error.to_string()),
         };
-        let disk = rustix::fs::statvfs(&self.data_dir).ok();
+        let volumes = self.folders.iter().filter_map(|folder| VolumeSpace::of(folder).ok());
+        let free_share = |volume: &VolumeSpace| (u128::from(volume.free_bytes) << 32) / u128::from(volume.disk_bytes);
+        let fullest = volumes.filter(|volume| volume.disk_bytes > 0).min_by_key(free_share).unwrap_or_default();
         let certificate = self.environment.credentials.certificate();
         v1::Examination {
             program: self.program.to_owned(),
             version: self.version.to_owned(),
             data_dir: self.data_dir.display().to_string(),
-            disk_free_bytes: disk.as_ref().map_or(0, |disk| disk.f_bavail * disk.f_frsize),
-            disk_bytes: disk.as_ref().map_or(0, |disk| disk.f_blocks * disk.f_frsize),
+            disk_free_bytes: fullest.free_bytes,
+            disk_bytes: fullest.disk_bytes,
             fsync_us,
             fsync_error,
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),

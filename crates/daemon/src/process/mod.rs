@@ -9,3 +9,4 @@ pub(crate) mod main_function;
 pub mod settings;
 pub mod shutdown;
 pub(crate) mod started_by;
+pub(crate) mod volume_space;

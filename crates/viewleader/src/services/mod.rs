@@ -126,7 +126,8 @@ impl LeadersService {
                 env!("CARGO_PKG_VERSION"),
                 &config.data_dir,
                 config.environment.clone(),
-            ),
+            )
+            .with_folders([config.data_dir.join(crate::raft::LOG_DIRECTORY)]),
             history,
             introductions,
             generations: TrustGenerations::default(),

@@ -4,6 +4,7 @@
 //! a thread looks at the directory several times a second, and now and then syncs a page of a file that has no name.
 
 use crate::Error;
+use crate::process::volume_space::VolumeSpace;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -123,8 +124,8 @@ impl Checker {
             });
             if round == 0 && misses == 0 {
                 state.trouble = self.probe_disk();
-                let disk = rustix::fs::statvfs(&self.directory).ok();
-                state.free_bytes = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+                let volumes = [&self.directory, &self.log].map(|folder| VolumeSpace::of(folder));
+                state.free_bytes = volumes.iter().flatten().map(|volume| volume.free_bytes).min();
             }
             *lock(&shared) = Shared { round_began: None, state: state.clone() };
         }

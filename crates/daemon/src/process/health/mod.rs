@@ -32,6 +32,8 @@ pub enum Source {
     Directory,
     Disk,
     StateStore,
+    /// A storage node can't repair its damaged store.
+    Repair,
     FreeSpace,
     OpenFiles,
     Time,

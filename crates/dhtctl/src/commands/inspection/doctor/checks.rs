@@ -213,7 +213,8 @@ fn free_percent(examination: &Examination) -> Option<u64> {
 fn disk_space(server: &Server, examination: &Examination) -> Option<Finding> {
     let percent = free_percent(examination).filter(|percent| *percent < DISK_FREE_LOW)?;
     let free = ByteSize(examination.disk_free_bytes);
-    let what = format!("{}: {percent} % of the disk with {} is free, {free}", server.name, examination.data_dir);
+    let what =
+        format!("{}: {percent} % of the fullest disk under {} is free, {free}", server.name, examination.data_dir);
     let advice = "free some space there, or add a storage node: dhtctl add_server. A full node takes no new values";
     Some(if percent < DISK_FREE_MIN { wrong(what, advice) } else { note(what, advice) })
 }
