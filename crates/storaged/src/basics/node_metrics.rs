@@ -21,7 +21,7 @@ pub(crate) fn show_all(config: &Config) {
     show_counter("storaged_log_syncs_total", "Syncs of the write-ahead log; one serves all that wait");
     show_counter("storaged_log_bytes_total", "Bytes written to the write-ahead log");
     show_gauge("storaged_log_retained_bytes", "Bytes of the write-ahead log that are still needed");
-    show_gauge("storaged_disk_free_bytes", "Free space of the file system with the data directory");
+    show_gauge("storaged_disk_free_bytes", "Free space of the fullest volume that the node writes to");
     show_gauge("storaged_disk_reserve_bytes", "With less free space than this, the node takes no new values");
     show_gauge("storaged_verified_timestamp_seconds", "When the last verification of the data ended; 0: never");
     show_counter("storaged_verified_bytes_total", "Bytes read from the disk to verify them");

@@ -15,13 +15,15 @@ const LEARNED_MAX: usize = 16;
 pub(crate) struct ViewleaderAddresses {
     /// The addresses given at the start stay, whichever viewleaders join or leave.
     given: Vec<String>,
-    /// Those, and the ones that the viewleaders last named.
+    /// The ones that the viewleaders last named, perhaps before this start.
+    members: watch::Sender<Vec<String>>,
+    /// Both together.
     known: watch::Sender<Vec<String>>,
     /// Where the leader was last said to be.
     leader_hint: Option<String>,
     /// Addresses that accepted a connection and then did not answer, and when.
     silent: BTreeMap<String, Instant>,
-    /// Given addresses at which a server of another cluster has answered.
+    /// Known addresses at which a server of another cluster has answered.
     strangers: BTreeSet<String>,
     next: usize,
 }
@@ -31,6 +33,7 @@ impl ViewleaderAddresses {
         let known = watch::Sender::new(given.clone());
         ViewleaderAddresses {
             given,
+            members: watch::Sender::default(),
             known,
             leader_hint: None,
             silent: BTreeMap::new(),
@@ -44,17 +47,27 @@ impl ViewleaderAddresses {
         self.known.subscribe()
     }
 
+    /// The ones that the viewleaders last named, and any change of them.
+    pub(crate) fn subscribe_to_members(&self) -> watch::Receiver<Vec<String>> {
+        self.members.subscribe()
+    }
+
     pub(super) fn given(&self) -> &[String] {
         &self.given
     }
 
-    /// P39 (an address is no identity): notes a stranger. Returns whether most of the given addresses have one.
+    /// P39 (an address is no identity): notes a stranger. Returns whether most of the given addresses have one, and most of
+    /// the members' addresses too. The addresses of members that were replaced may have been given away.
     pub(super) fn is_stranger(&mut self, address: &str) -> bool {
         self.is_silent(address);
-        if self.given.iter().any(|given| given == address) && self.strangers.insert(address.to_owned()) {
+        if self.known.borrow().iter().any(|known| known == address) && self.strangers.insert(address.to_owned()) {
             tracing::warn!(address, "a server of another cluster answers at the address of a viewleader");
         }
-        self.strangers.len() > self.given.len() / 2
+        let is_taken = |addresses: &[String]| {
+            addresses.is_empty()
+                || addresses.iter().filter(|it| self.strangers.contains(*it)).count() > addresses.len() / 2
+        };
+        is_taken(&self.given) && is_taken(&self.members.borrow())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -62,13 +75,15 @@ impl ViewleaderAddresses {
     }
 
     /// The viewleaders have told where they are.
-    pub(super) fn learn(&mut self, told: &[String]) {
+    pub(crate) fn learn(&mut self, told: &[String]) {
         if told.is_empty() {
             return;
         }
-        let news =
-            told.iter().filter(|address| connection::check_address(address).is_ok() && !self.given.contains(address));
-        let known: Vec<String> = self.given.iter().chain(news.take(LEARNED_MAX)).cloned().collect();
+        let valid = told.iter().filter(|address| connection::check_address(address).is_ok());
+        let members: Vec<String> = valid.take(LEARNED_MAX).cloned().collect();
+        let news = members.iter().filter(|address| !self.given.contains(address));
+        let known: Vec<String> = self.given.iter().chain(news).cloned().collect();
+        self.members.send_replace(members);
         if known != *self.known.borrow() {
             tracing::info!(viewleaders = ?known, "the viewleaders have changed");
             self.known.send_replace(known);
@@ -121,5 +136,16 @@ mod tests {
             addresses.set_leader("a:1");
             assert_eq!(addresses.next(), next);
         }
+    }
+
+    /// P62 (lasting knowledge). Guards against a node that ends because the addresses of replaced viewleaders were given away.
+    #[test]
+    fn strangers_at_old_addresses_do_not_end_a_node_that_knows_newer_ones() {
+        let mut addresses = ViewleaderAddresses::new(vec!["old:1".to_owned()]);
+        assert!(addresses.is_stranger("old:1"));
+        addresses.learn(&["new:1".to_owned()]);
+        assert!(!addresses.is_stranger("old:1"));
+        assert_eq!(addresses.next(), "new:1");
+        assert!(addresses.is_stranger("new:1"));
     }
 }

@@ -1,6 +1,6 @@
 //! The node's side of its session with the viewleaders.
 //!
-//! - [`addresses`] chooses the viewleader to try next.
+//! - [`addresses`] chooses the viewleader to try next, and [`met_viewleaders`] keeps their addresses on the disk.
 //! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
 //! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
 //! - [`clock_exchange`] compares the clocks.
@@ -13,6 +13,7 @@ pub(crate) mod addresses;
 pub(crate) mod clock_exchange;
 pub(crate) mod first_numbers;
 pub(crate) mod inquiry;
+pub(crate) mod met_viewleaders;
 pub(crate) mod node_certificate;
 pub(crate) mod session;
 mod silence;

@@ -16,6 +16,7 @@ use crate::control::addresses::ViewleaderAddresses;
 use crate::control::clock_exchange::ClockExchange;
 use crate::control::first_numbers::FirstNumbersFile;
 use crate::control::inquiry::Inquiry;
+use crate::control::met_viewleaders::MetViewleaders;
 use crate::control::node_certificate::{NodeCertificate, replace_when_expired};
 use crate::control::session::{NodeDescription, Session};
 use crate::control::storage_report::StorageReport;
@@ -31,6 +32,7 @@ use crate::routing::admission::Admission;
 use crate::store::disk::{NodeDisk, blocking};
 use crate::store::disk_space::DiskSpace;
 use crate::store::disk_space::monitor::DiskMonitor;
+use crate::store::disk_space::volumes::Layout;
 use crate::store::scrub::{Scrub, repair};
 use daemon::gate::{AuditLog, Gate};
 use daemon::health::{Health, Watched};
@@ -128,13 +130,17 @@ async fn live(
     gate.belongs_to(disk.identity.cluster);
     let known = disk.replayed.view.newest().cloned().filter(|_| disk.identity.has_joined());
     let view = watch::Sender::new(known.clone().unwrap_or_else(no_view));
-    let viewleaders = ViewleaderAddresses::new(config.leaders.clone());
     let health = Health::default();
     let watched = Watched { data_dir, log: "wal", others: &["identity", "state"], manages_space: true };
     let _health = AbortOnDropHandle::new(tokio::spawn(health.watch(watched, &config.environment)?));
     let address = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
+    let met = MetViewleaders::open(directory.clone(), &address, &config.leaders);
+    let mut viewleaders = ViewleaderAddresses::new(config.leaders.clone());
+    viewleaders.learn(met.members());
+    let _met = AbortOnDropHandle::new(tokio::spawn(met.keep(viewleaders.subscribe_to_members())));
+    let layout = Arc::new(Layout::new(config));
     let disk_space = Arc::new(watch::Sender::new(DiskSpace::default()));
-    let disk_monitor = DiskMonitor::begin(config, disk_space.clone()).await?;
+    let disk_monitor = DiskMonitor::begin(layout.clone(), disk_space.clone()).await?;
     let (admission, reports) = (Arc::new(Admission::closed()), Arc::new(Reports::new()));
     let known_view = KnownView {
         view: view.subscribe(),
@@ -146,7 +152,7 @@ async fn live(
     let version = env!("CARGO_PKG_VERSION");
     let routes = Routes::default();
     let examiner = Examiner::new("storaged", version, &config.data_dir, config.environment.clone());
-    let examiner = examiner.with_routes(routes.clone());
+    let examiner = examiner.with_routes(routes.clone()).with_folders(layout.folders.clone());
     let redis_port = redis.as_ref().map(RedisPort::number);
     let ports = Ports { grpc, http, host_names: config.host_names(), redis };
     let mut servers =

@@ -149,7 +149,7 @@ impl NodeRuntime {
         });
         let streams = NodeStreams::through(connector);
         streams.set_cluster(identity.cluster);
-        let scrub = Arc::new(Scrub::open(config, engine.clone(), log.clone()));
+        let scrub = Arc::new(Scrub::open(config, disk_monitor.layout(), engine.clone(), log.clone()));
         let trim_all = Arc::new(Notify::new());
         let scrub_worker = ScrubWorker::new(
             config,

@@ -39,6 +39,11 @@ impl DiskRoom {
         self.space.here
     }
 
+    /// Whether no room is left for the log, but the store has some on a volume of its own.
+    pub(super) fn is_only_log_full(&self) -> bool {
+        self.space.is_only_log_full && !self.space.is_lost
+    }
+
     pub(super) fn is_lost(&self) -> bool {
         self.space.is_lost
     }

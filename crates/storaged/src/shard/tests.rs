@@ -317,6 +317,35 @@ async fn a_nearly_full_disk_takes_no_values() {
     assert!(matches!(bench.ask(put(7, 1, "d", "value")).await, Answer::Written { .. }));
 }
 
+/// P61 (large partitions). Guards against one call of the engine that has the whole backlog of a partition.
+#[tokio::test]
+async fn a_large_backlog_reaches_the_engine_in_several_calls() {
+    let bench = Bench::serving().await;
+    bench.apply_committed().await;
+    bench.engine.fail(Call::Apply, 1, EngineFault::Io(ErrorKind::Other));
+    bench.send((0..600).map(|number| put(number, 1, &format!("key {number}"), "value")).collect()).await;
+    let mut answered = 0;
+    while answered < 600 {
+        answered += bench.answers().await.len();
+    }
+    tokio::select! {
+        _ = bench.apply_committed() => panic!("one call had all changes"),
+        _ = bench.failure.reported() => {}
+    }
+    let keys: u64 = bench.engine.inner().statistics().keyspaces.values().map(|counts| counts.user_records).sum();
+    assert!((1..600).contains(&keys), "{keys}");
+}
+
+/// P63 (honest repairs). Guards against a log that can never be trimmed once it has filled a volume of its own.
+#[tokio::test]
+async fn the_store_gets_changes_while_only_the_log_has_no_room() {
+    let bench = Bench::serving().await;
+    bench.ask(put(1, 1, "key", "value")).await;
+    bench.disk_space.send_modify(|space| (space.here, space.is_only_log_full) = (Room::NoneLeft, true));
+    assert_eq!(bench.ask(put(2, 1, "key", "value")).await, Answer::Error(ErrorCode::DiskFull));
+    assert!(tokio::time::timeout(Duration::from_secs(10), bench.apply_committed()).await.is_ok());
+}
+
 /// Guards against transaction messages that are lost between partitions of one node.
 #[tokio::test]
 async fn a_transaction_spans_partitions_of_one_shard() {

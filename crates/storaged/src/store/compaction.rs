@@ -6,6 +6,7 @@
 use crate::basics::failure::NodeFailure;
 use crate::mail::portion::Portion;
 use crate::mail::shard_inbox::Shards;
+use crate::store::disk_space::volumes::{Volume, fresh_bytes};
 use crate::store::disk_space::{DiskSpace, Room};
 use crate::store::engine_threads::applier::Applier;
 use crate::store::memory_account::MemoryAccount;
@@ -24,12 +25,9 @@ const PAYING_LOOKS_MIN: u32 = 4;
 const DOUBLINGS_MAX: u32 = 10;
 /// A store that takes this many times what its contents need is compacted even if those have never been larger.
 const WASTE_FACTOR: u64 = 3;
-/// What a key takes in a fresh store besides its bytes.
-const KEY_OVERHEAD_BYTES: u64 = 256;
 const UNUSED_BYTES_MIN: u64 = 64 << 20;
 /// The pause between two pages of the copy while the engine is busy for clients.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-const NO_ROOM: &str = "the disk has no room for a copy of the store besides its reserve; make some";
 
 /// The last compaction since the node's start.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +87,7 @@ impl Compactor {
             if tokio::time::timeout(LOOK_EVERY, requests.wait_for(|last| last.is_running)).await.is_err() {
                 store.reclaim(|| self.last().is_running).await;
                 let sizes = Sizes::of(&store.engine.statistics());
-                let is_wanted = judge.look(sizes) && store.has_room_for(sizes) && !store.scrub.record().is_damaged();
+                let is_wanted = judge.look(sizes) && store.check_room().is_ok() && !store.scrub.record().is_damaged();
                 store.reusable_bytes.store(judge.reusable_bytes(sizes), Ordering::Relaxed);
                 self.0.send_modify(|last| last.is_wanted = is_wanted && !last.is_running);
                 if judge.paying_looks == 1 {
@@ -111,15 +109,17 @@ impl Compactor {
 }
 
 impl Store {
-    fn has_room_for(&self, sizes: Sizes) -> bool {
-        sizes.needed <= self.disk.borrow().spare_bytes
+    /// P63 (honest repairs): only the volumes that get the copy count.
+    fn check_room(&self) -> Result<(), String> {
+        let statistics = self.engine.statistics();
+        self.disk.borrow().volumes.check_copy(&statistics, Volume::spare_bytes)
     }
 
     /// Takes at most half of the engine's time, unless the disk is nearly full.
     async fn reclaim(&self, is_interrupted: impl Fn() -> bool) {
         while !is_interrupted() && !self.disk.borrow().is_lost {
-            let DiskSpace { free_bytes, measured, .. } = *self.disk.borrow();
-            let disk = engine::Disk { free_bytes, is_nearly_full: measured != Room::Enough };
+            let Volume { free_bytes, room, .. } = self.disk.borrow().volumes.long_values;
+            let disk = engine::Disk { free_bytes, is_nearly_full: room != Room::Enough };
             let (engine, began) = (self.engine.clone(), Instant::now());
             match tokio::task::spawn_blocking(move || engine.reclaim(disk)).await {
                 Ok(Ok(true)) if disk.is_nearly_full => {}
@@ -134,22 +134,22 @@ impl Store {
     async fn compact(&self, ended: CancellationToken) -> Result<(), String> {
         // Otherwise the copy would contain keys whose deletion is only in the log.
         self.shards.apply_committed(Portion::All).await;
-        if !self.has_room_for(Sizes::of(&self.engine.statistics())) {
-            return Err(NO_ROOM.to_owned());
-        }
+        self.check_room()?;
         tracing::info!("copying the store to compact it");
         let (engine, disk, memory) = (self.engine.clone(), self.disk.clone(), self.memory.clone());
-        let room_before = disk.borrow().measured;
+        let rooms_before = disk.borrow().volumes.of_store().map(|volume| volume.room);
         let go_on = move || {
             if memory.is_busy() {
                 std::thread::sleep(BUSY_PAUSE);
             }
-            match (ended.is_cancelled(), &*disk.borrow()) {
-                (true, _) => Err("the node is stopping; try again".to_owned()),
-                (_, space) if space.is_lost || space.measured > room_before || space.spare_bytes == 0 => {
-                    Err(NO_ROOM.to_owned())
-                }
-                _ => Ok(()),
+            if ended.is_cancelled() {
+                return Err("the node is stopping; try again".to_owned());
+            }
+            let space = disk.borrow();
+            let mut volumes = space.volumes.of_store().into_iter().zip(rooms_before);
+            match volumes.find(|(volume, before)| space.is_lost || volume.room > *before || volume.spare_bytes() == 0) {
+                Some((volume, _)) => Err(format!("{}; make some", volume.no_room_for_copy())),
+                None => Ok(()),
             }
         };
         tokio::task::spawn_blocking(move || engine.compact(&go_on)).await.map_err(|error| error.to_string())?
@@ -166,9 +166,7 @@ struct Sizes {
 
 impl Sizes {
     fn of(statistics: &Statistics) -> Sizes {
-        let needed =
-            statistics.keyspaces.values().map(|it| it.user_bytes / 2 * 3 + it.user_records * KEY_OVERHEAD_BYTES);
-        Sizes { store: statistics.disk_bytes, needed: needed.sum() }
+        Sizes { store: statistics.disk_bytes, needed: fresh_bytes(statistics) }
     }
 }
 

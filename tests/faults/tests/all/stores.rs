@@ -7,6 +7,12 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Layout {
+    OneVolume,
+    LinkedValues,
+}
+
 fn script(directory: &Path, engine: &str, steps: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_store-script"));
     command.arg(engine).args(steps.split(' ')).current_dir(directory).stderr(Stdio::null());
@@ -40,9 +46,14 @@ fn assert_no_copy_is_left(directory: &Path, work: &str, context: &str) {
 }
 
 /// Returns `false` if the work has fewer steps.
-fn try_step(engine: &str, work: &str, step: usize, mishap: Mishap) -> bool {
+fn try_step((engine, work, layout): (&str, &str, Layout), step: usize, mishap: Mishap) -> bool {
     let root = tempfile::tempdir().unwrap();
     let directory = &root.path().canonicalize().unwrap();
+    let link = directory.join("state/values");
+    if layout == Layout::LinkedValues {
+        ["state", "volume"].iter().for_each(|name| std::fs::create_dir(directory.join(name)).unwrap());
+        std::os::unix::fs::symlink(directory.join("volume"), &link).unwrap();
+    }
     let (disk, (sender, ended)) = (Disk::new(directory).unwrap(), mpsc::channel());
     let command = script(directory, engine, &format!("traced fill pause {work} read"));
     let process = disk.spawn(command, move |status| _ = sender.send(status)).unwrap();
@@ -53,7 +64,7 @@ fn try_step(engine: &str, work: &str, step: usize, mishap: Mishap) -> bool {
         assert_eq!(directory.join("state.replaced/format").exists(), work == "repair");
         return false;
     };
-    let context = format!("{engine}, {work}, step {step} {mishap:?} at {}: {status}", path.display());
+    let context = format!("{engine}, {work}, {layout:?}, step {step} {mishap:?} at {}: {status}", path.display());
     if mishap == Mishap::Fails && status.success() {
         assert_no_copy_is_left(directory, work, &context);
     } else if mishap == Mishap::Fails {
@@ -67,12 +78,23 @@ fn try_step(engine: &str, work: &str, step: usize, mishap: Mishap) -> bool {
     disk.cut_power(&mut |bound| random.u64(..bound)).unwrap();
     assert!(script(directory, engine, "read").status().unwrap().success(), "{context}");
     assert_no_copy_is_left(directory, work, &context);
+    if layout == Layout::LinkedValues {
+        // P63 (honest repairs): only the damaged original may have left files there.
+        let asides = link.read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir()).count();
+        assert!(link.is_symlink() && asides == stores(directory).len() - 1, "{context}");
+    }
     true
 }
 
 fn try_all_steps(mishap: Mishap) {
-    for (engine, work) in [("sled", "compact"), ("sled", "repair"), ("redb", "compact"), ("redb", "repair")] {
-        assert!((0..1_000).any(|step| !try_step(engine, work, step, mishap)), "{engine}, {work} has no end");
+    for case in [
+        ("sled", "compact", Layout::OneVolume),
+        ("sled", "repair", Layout::LinkedValues),
+        ("sled", "repair", Layout::OneVolume),
+        ("redb", "compact", Layout::OneVolume),
+        ("redb", "repair", Layout::OneVolume),
+    ] {
+        assert!((0..1_000).any(|step| !try_step(case, step, mishap)), "{case:?} has no end");
     }
 }
 

@@ -14,6 +14,10 @@ use state::{Checkpoints, Trimmer, Waiter};
 use types::EntryId;
 use wal::SegmentNumber;
 
+/// P61 (large partitions): about how many records of one partition the engine changes in one call. Sled keeps some KiB for each
+/// change until the call ends, and its readers wait. With fewer, rewrites of a key would merge less often.
+const RECORDS_PER_RUN: usize = 4 * engine::CHANGES_PER_CALL;
+
 impl Shard {
     pub(super) fn apply_committed(&mut self, portion: Portion, done: Waiter) {
         // Records that wait belong to the next submission, and their entries may be committed already.
@@ -53,7 +57,8 @@ impl Shard {
             Room::Enough => is_due,
             // At once: what waits here can't be measured, and even deletes make the engine's file longer at first.
             Room::Low => is_due || self.checkpoints.backlog.is_ready(),
-            Room::NoneLeft => false,
+            // P63 (honest repairs): the log can be trimmed only after a hand-over.
+            Room::NoneLeft => self.disk.is_only_log_full() && (is_due || self.checkpoints.backlog.is_ready()),
         }
     }
 
@@ -66,7 +71,8 @@ impl Shard {
         let mut take = |hosted: &mut HostedReplica| {
             let partition = hosted.replica.partition();
             if portion.includes(partition) {
-                batches.extend(hosted.replica.take_apply().map(|apply| (partition, apply)));
+                let runs = hosted.replica.take_apply_in_runs(RECORDS_PER_RUN);
+                batches.extend(runs.into_iter().map(|apply| (partition, apply)));
             }
         };
         self.checkpoints.backlog.slots.retain(|slot| {

@@ -5,6 +5,7 @@
 //! identity       cluster, node id, number of starts
 //! starts         where the log ended at the latest starts
 //! marks          how far the other nodes have confirmed their logs
+//! viewleaders    the addresses of the viewleaders that the node has last met
 //! wal/           the write-ahead log
 //! state/         the engine
 //! users          the cluster's users

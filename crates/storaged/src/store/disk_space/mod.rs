@@ -1,6 +1,6 @@
 //! Keeps a full disk from ending the node: it stops taking new values before the space runs out.
 //!
-//! [`monitor`] measures the file systems of the data directory and the store, and [`marks`] says how much [`Room`] that is. The
+//! [`monitor`] measures all [`volumes`] that the node writes to, and [`marks`] says how much [`Room`] that is. The
 //! viewleaders hear of it with the heartbeats, and tell all nodes which of them have little room. [`policy`] decides what
 //! follows. A node may always do less than it could, so safety depends on none of this.
 //!
@@ -12,7 +12,7 @@
 //! | entries from the primaries of other nodes | yes | only if needed for a majority | no |
 //! | snapshots from other nodes | yes | no | no |
 //! | everything that ends what has begun | yes | yes | yes |
-//! | committed changes go to the state store | in batches | at once | no |
+//! | committed changes go to the state store | in batches | at once | only if its own volumes have room |
 //!
 //! # Why
 //!
@@ -26,7 +26,7 @@
 //!   has room. The viewleaders also begin no fill there.
 //! - *What ends something that has begun* is never refused: prepared transactions, expired keys, new terms, views. Holding
 //!   them back would block others, and each needs only a few bytes.
-//! - *A compaction* begins only if its copy leaves the disk in the same column, and is given up otherwise.
+//! - *A compaction* begins only if its copy leaves the store's volumes in the same column, and is given up otherwise.
 //! - *After deletes,* engines reuse the space in their files, and often don't give it back. So once the contents have shrunk by half
 //!   of the reserve, only half of the reserve has to be free.
 //! - *Trimming the log and checkpoints* make room. A node with little room keeps no log for nodes that lack it.
@@ -45,9 +45,11 @@
 pub(crate) mod marks;
 pub(crate) mod monitor;
 pub(crate) mod policy;
+pub(crate) mod volumes;
 
 use std::collections::BTreeSet;
 use types::NodeId;
+use volumes::Volumes;
 
 /// How much free space a disk has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -63,13 +65,12 @@ pub(crate) enum Room {
 /// What this node knows about free space in the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DiskSpace {
-    /// On this node's own disk.
+    /// On the fullest of this node's own volumes.
     pub(crate) here: Room,
-    /// The same without regard to space that the store can reuse. A change of this or of the bytes alone wakes no task.
-    pub(crate) measured: Room,
-    pub(crate) free_bytes: u64,
-    /// How much can be written before `measured` gets worse.
-    pub(crate) spare_bytes: u64,
+    /// No room is left here, but the volumes of the store have some.
+    pub(crate) is_only_log_full: bool,
+    /// A change of these alone wakes no task.
+    pub(crate) volumes: Volumes,
     /// A restart would not find the data directory. Then no room is left.
     pub(crate) is_lost: bool,
     /// Nodes with little room, as the viewleaders last said. This node may be among them; `here` is newer.

@@ -1,10 +1,10 @@
-//! Measures the free space of the data directory and the store, until the node ends.
+//! Measures the free space of all volumes that the node writes to, until the node ends.
 
+use super::volumes::{Layout, Volume, Volumes};
 use super::{DiskSpace, Room, marks};
-use crate::basics::config::Config;
 use crate::basics::error::Error;
 use daemon::health::{Health, Source};
-use std::path::PathBuf;
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,17 +16,9 @@ const MEASURE_EVERY: Duration = Duration::from_millis(500);
 const MEASURE_CLOSELY_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) struct DiskMonitor {
-    directory: PathBuf,
-    reserve_bytes: Option<u64>,
-    segment_bytes: u64,
-    unapplied_bytes_max: u64,
+    layout: Arc<Layout>,
     space: Arc<watch::Sender<DiskSpace>>,
     reusable_bytes: Arc<AtomicU64>,
-}
-
-struct Measured {
-    free_bytes: u64,
-    disk_bytes: u64,
 }
 
 impl DiskMonitor {
@@ -34,23 +26,20 @@ impl DiskMonitor {
     ///
     /// # Errors
     /// [`Error::System`] if the file system can't tell.
-    pub(crate) async fn begin(config: &Config, space: Arc<watch::Sender<DiskSpace>>) -> Result<DiskMonitor, Error> {
-        let monitor = DiskMonitor {
-            directory: config.data_dir.clone(),
-            reserve_bytes: config.disk_reserve_bytes,
-            segment_bytes: config.segment_bytes,
-            unapplied_bytes_max: config.unapplied_bytes_max,
-            space,
-            reusable_bytes: Arc::default(),
-        };
+    pub(crate) async fn begin(layout: Arc<Layout>, space: Arc<watch::Sender<DiskSpace>>) -> Result<DiskMonitor, Error> {
+        let monitor = DiskMonitor { layout, space, reusable_bytes: Arc::default() };
         let measured = monitor.measure().await?;
-        monitor.note(&measured);
+        monitor.note(measured);
         Ok(monitor)
     }
 
     /// The newest news, from here and from the viewleaders.
     pub(crate) fn space(&self) -> watch::Receiver<DiskSpace> {
         self.space.subscribe()
+    }
+
+    pub(crate) fn layout(&self) -> Arc<Layout> {
+        self.layout.clone()
     }
 
     /// Where it learns how much space in the store's files is unused.
@@ -74,7 +63,7 @@ impl DiskMonitor {
             }
             match self.measure().await {
                 Ok(measured) => {
-                    pause = self.note(&measured);
+                    pause = self.note(measured);
                     is_known = true;
                 }
                 // What was measured last still counts.
@@ -87,67 +76,83 @@ impl DiskMonitor {
         }
     }
 
-    /// On a thread for blocking work: a network file system may take long.
-    async fn measure(&self) -> Result<Measured, Error> {
-        let directory = self.directory.clone();
-        crate::store::disk::blocking(move || {
-            let disk = rustix::fs::statvfs(&directory).map_err(|error| Error::System {
-                action: "measure the free space of the data directory",
-                reason: error.to_string(),
-            })?;
-            // The store may have a volume of its own. The fuller one counts.
-            let free = |disk: &rustix::fs::StatVfs| disk.f_bavail.saturating_mul(disk.f_frsize);
-            let of_store = rustix::fs::statvfs(directory.join("state")).ok();
-            let disk = of_store.filter(|of_store| free(of_store) < free(&disk)).unwrap_or(disk);
-            let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-            // What only root may use is not free.
-            Ok(Measured { free_bytes: bytes(disk.f_bavail), disk_bytes: bytes(disk.f_blocks) })
-        })
-        .await
+    async fn measure(&self) -> Result<Volumes, Error> {
+        let (layout, before) = (self.layout.clone(), self.space.borrow().volumes.clone());
+        crate::store::disk::blocking(move || layout.measure(&before)).await
     }
 
     /// Tells everybody if there is news. Returns the time until the next measurement.
-    fn note(&self, measured: &Measured) -> Duration {
-        let Measured { free_bytes, disk_bytes } = *measured;
-        let reserve_bytes = self
-            .reserve_bytes
-            .unwrap_or_else(|| marks::default_reserve_bytes(disk_bytes, self.segment_bytes, self.unapplied_bytes_max));
-        metrics::gauge!("storaged_disk_free_bytes").set(free_bytes as f64);
-        metrics::gauge!("storaged_disk_reserve_bytes").set(reserve_bytes as f64);
-        let (before, measured_before) = (self.space.borrow().here, self.space.borrow().measured);
-        let measured = marks::room(measured_before, free_bytes, reserve_bytes);
-        let now = match measured {
-            Room::Low if self.reusable_bytes.load(Ordering::Relaxed) >= reserve_bytes / 2 => {
-                marks::room(before, free_bytes, reserve_bytes / 2).min(Room::Low)
+    fn note(&self, volumes: Volumes) -> Duration {
+        let before = self.space.borrow().here;
+        let (now, fullest) = fullest(&volumes, before, self.reusable_bytes.load(Ordering::Relaxed));
+        metrics::gauge!("storaged_disk_free_bytes").set(fullest.free_bytes as f64);
+        metrics::gauge!("storaged_disk_reserve_bytes").set(fullest.reserve_bytes as f64);
+        if now != before {
+            log_change(now, fullest);
+        }
+        let is_close = volumes.all().iter().any(|volume| volume.free_bytes / 2 < volume.reserve_bytes);
+        let of_store = [&volumes.state, &volumes.tree, &volumes.long_values];
+        let is_only_log_full = now == Room::NoneLeft && of_store.iter().all(|volume| volume.room < Room::NoneLeft);
+        self.space.send_if_modified(|space| {
+            let is_news = (space.here, space.is_only_log_full) != (now, is_only_log_full);
+            (space.here, space.is_only_log_full, space.volumes) = (now, is_only_log_full, volumes);
+            is_news
+        });
+        if is_close { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }
+    }
+}
+
+/// The volume with the least room. Space that the store can reuse counts only on the store's own volumes.
+fn fullest(volumes: &Volumes, before: Room, reusable_bytes: u64) -> (Room, &Volume) {
+    let room = |volume: &Volume| {
+        let has_store = volumes.of_store().iter().any(|of_store| of_store.device == volume.device);
+        match volume.room {
+            Room::Low if has_store && reusable_bytes >= volume.reserve_bytes / 2 => {
+                marks::room(before, volume.free_bytes, volume.reserve_bytes / 2).min(Room::Low)
             }
             measured => measured,
-        };
-        self.space.send_if_modified(|space| {
-            space.here = now;
-            space.measured = measured;
-            space.free_bytes = free_bytes;
-            space.spare_bytes = marks::spare_bytes(measured, free_bytes, reserve_bytes);
-            now != before
-        });
-        if now != before {
-            self.log_change(now, free_bytes, reserve_bytes);
         }
-        if free_bytes / 2 < reserve_bytes { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }
-    }
+    };
+    let all = volumes.all().into_iter();
+    let fullest = all.min_by_key(|volume| (Reverse(room(volume)), volume.bytes_beyond_reserve()));
+    let fullest = fullest.unwrap_or(&volumes.data_dir);
+    (room(fullest), fullest)
+}
 
-    fn log_change(&self, now: Room, free_bytes: u64, reserve_bytes: u64) {
-        let directory = self.directory.display();
-        let (free_mib, reserve_mib) = (free_bytes >> 20, reserve_bytes >> 20);
-        match now {
-            Room::Enough => tracing::info!(%directory, free_mib, "there is enough free disk space again"),
-            Room::Low => tracing::warn!(
-                %directory, free_mib, reserve_mib,
-                "the disk is nearly full: this node takes no new values; free some space, or add a storage node"
-            ),
-            Room::NoneLeft => tracing::error!(
-                %directory, free_mib, reserve_mib,
-                "the disk is almost full: this node only answers reads; free some space, or add a storage node"
-            ),
-        }
+fn log_change(now: Room, volume: &Volume) {
+    let directory = volume.folder.display();
+    let (free_mib, reserve_mib) = (volume.free_bytes >> 20, volume.reserve_bytes >> 20);
+    match now {
+        Room::Enough => tracing::info!(%directory, free_mib, "there is enough free disk space again"),
+        Room::Low => tracing::warn!(
+            %directory, free_mib, reserve_mib,
+            "the disk is nearly full: this node takes no new values; free some space, or add a storage node"
+        ),
+        Room::NoneLeft => tracing::error!(
+            %directory, free_mib, reserve_mib,
+            "the disk is almost full: this node only answers reads; free some space, or add a storage node"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// P63 (honest repairs). Guards against a full volume that goes unnoticed because another one has fewer free bytes, or because
+    /// deleted keys have left room on another one.
+    #[test]
+    fn each_volume_keeps_its_own_reserve() {
+        let volume = |device, free_bytes, reserve_bytes| {
+            let room = marks::room(Room::Enough, free_bytes, reserve_bytes);
+            Volume { device, free_bytes, reserve_bytes, room, ..Volume::default() }
+        };
+        let room = |log, long_values, reusable_bytes| {
+            let volumes = Volumes { log, long_values, ..Volumes::default() };
+            fullest(&volumes, Room::Enough, reusable_bytes).0
+        };
+        assert_eq!(room(volume(1, 100, 40), volume(2, 800, 1_000), 0), Room::Low);
+        assert_eq!(room(volume(1, 100, 40), volume(2, 800, 1_000), 500), Room::Enough);
+        assert_eq!(room(volume(1, 30, 40), volume(2, 5_000, 1_000), 500), Room::Low);
     }
 }

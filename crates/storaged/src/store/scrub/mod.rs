@@ -17,6 +17,7 @@ pub(crate) mod worker;
 
 use crate::basics::config::Config;
 use crate::store::disk::shared_log::WalSharedLog;
+use crate::store::disk_space::volumes::Layout;
 use daemon::Environment;
 use engine::Engine;
 use record::{Damage, ScrubRecord};
@@ -33,6 +34,7 @@ pub(crate) struct Scrub {
     saving: Mutex<()>,
     requested: Notify,
     data_dir: PathBuf,
+    layout: Arc<Layout>,
     environment: Environment,
     engine: Arc<dyn Engine>,
     log: Arc<WalSharedLog>,
@@ -40,17 +42,19 @@ pub(crate) struct Scrub {
 
 impl Scrub {
     /// Continues from the record in the data directory. Without a readable one, the node counts as never verified.
-    pub(crate) fn open(config: &Config, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
+    pub(crate) fn open(config: &Config, layout: Arc<Layout>, engine: Arc<dyn Engine>, log: Arc<WalSharedLog>) -> Scrub {
         let stored = std::fs::read(config.data_dir.join(RECORD_FILE)).unwrap_or_default();
         let scrub = Scrub {
             record: Mutex::new(ScrubRecord::decode(&stored).unwrap_or_default()),
             saving: Mutex::new(()),
             requested: Notify::new(),
             data_dir: config.data_dir.clone(),
+            layout,
             environment: config.environment.clone(),
             engine,
             log,
         };
+        repair::confirm(&scrub);
         scrub.ask_engine_for_damage();
         scrub
     }
@@ -59,7 +63,7 @@ impl Scrub {
     pub(crate) fn ask_engine_for_damage(&self) {
         let Some(what) = self.engine.take_damage() else { return };
         let mut record = self.record();
-        // Otherwise a repair that fails would begin again with each start. The next pass tries again.
+        // Otherwise a repair that fails would begin again with each start.
         if record.finding.as_ref().is_some_and(|it| it.in_store || matches!(it.repair, record::Repair::Failed(_))) {
             return;
         }
@@ -72,9 +76,12 @@ impl Scrub {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a pass at once, instead of the one that may be running. Returns its number.
+    /// Begins a pass at once, instead of the one that may be running. Returns its number. If the pass finds damage, a
+    /// repair that has failed is tried again.
     pub(crate) fn request(&self, bytes_per_second: Option<u64>) -> u64 {
-        let number = self.record().begin_pass(bytes_per_second);
+        let mut record = self.record();
+        record.failed_rebuild = None;
+        let number = record.begin_pass(bytes_per_second);
         self.requested.notify_one();
         number
     }

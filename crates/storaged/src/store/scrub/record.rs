@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// A rebuild that kills the process must not be repeated at every start.
 const REBUILDS_MAX: u32 = 3;
+/// A node whose engine keeps failing on the damage tries a failed repair again after this time.
+const RETRY_AFTER_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ScrubRecord {
@@ -19,8 +21,20 @@ pub(crate) struct ScrubRecord {
     pub(crate) read_bytes: u64,
     /// The last damage that was found.
     pub(crate) finding: Option<Finding>,
+    /// P63 (honest repairs): as long as this is set, the node doesn't restart for damage in its store.
+    #[serde(default)]
+    pub(crate) failed_rebuild: Option<FailedRebuild>,
+    /// Where the store's copy doesn't fit, while a rebuild waits for that.
+    #[serde(skip)]
+    pub(crate) lack_of_room: Option<String>,
     #[serde(skip)]
     pub(crate) is_rebuilding: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FailedRebuild {
+    pub(crate) why: String,
+    at_ms: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,6 +72,9 @@ pub(crate) struct Finding {
     /// How often a rebuild has begun.
     #[serde(default)]
     rebuilds: u32,
+    /// The copy is complete, but only the next start can put it in the store's place.
+    #[serde(default)]
+    pub(crate) is_unconfirmed: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,7 +82,7 @@ pub(crate) enum Repair {
     Waiting(String),
     Running,
     Done(String),
-    /// It is tried again when the next pass finds the damage.
+    /// It is tried again when a pass that an operator has asked for finds the damage.
     Failed(String),
 }
 
@@ -85,8 +102,9 @@ impl ScrubRecord {
         if let Some(finding) = stored.finding.as_mut().filter(|_| self.is_rebuilding) {
             finding.in_store = finding.rebuilds < REBUILDS_MAX;
             if !finding.in_store {
-                finding.repair =
-                    Repair::Failed(format!("the node ended {REBUILDS_MAX} times while it copied its store"));
+                let (why, at_ms) =
+                    (format!("the node ended {REBUILDS_MAX} times while it copied its store"), finding.at_ms);
+                stored.end_rebuild(Repair::Failed(why), at_ms);
             }
         }
         let json = serde_json::to_vec(&stored).expect("a record has no maps");
@@ -117,6 +135,7 @@ impl ScrubRecord {
         let earlier = self.finding.as_mut().filter(|finding| finding.pass < self.begun_pass);
         if let Some(finding) = earlier.filter(|finding| matches!(finding.repair, Repair::Failed(_))) {
             finding.repair = Repair::Done("the damaged place is no longer in use".to_owned());
+            self.failed_rebuild = None;
         }
     }
 
@@ -131,7 +150,11 @@ impl ScrubRecord {
             damage: earlier.filter(|earlier| earlier.pass == self.begun_pass).map_or(Vec::new(), |it| it.damage),
             repair: Repair::Running,
             rebuilds,
+            is_unconfirmed: false,
         };
+        if let Some(failed) = &self.failed_rebuild {
+            (finding.in_store, finding.repair) = (false, Repair::Failed(failed.why.clone()));
+        }
         finding.damage.push(damage.what);
         finding.damage.dedup();
         self.finding = Some(finding);
@@ -145,15 +168,39 @@ impl ScrubRecord {
         true
     }
 
-    pub(crate) fn end_rebuild(&mut self, outcome: Repair) {
+    pub(crate) fn end_rebuild(&mut self, outcome: Repair, now_ms: u64) {
         self.is_rebuilding = false;
+        if let Repair::Failed(why) = &outcome {
+            self.failed_rebuild = Some(FailedRebuild { why: why.clone(), at_ms: now_ms });
+        }
         if let Some(finding) = &mut self.finding {
             (finding.in_store, finding.repair) = (false, outcome);
         }
     }
 
-    pub(crate) fn awaits_rebuild(&self) -> bool {
+    /// The engine has failed, so the node can't wait for an operator's request.
+    pub(crate) fn forget_old_failure(&mut self, now_ms: u64) {
+        self.failed_rebuild.take_if(|failed| now_ms.abs_diff(failed.at_ms) >= RETRY_AFTER_MS);
+    }
+
+    pub(crate) fn needs_rebuild(&self) -> bool {
         self.finding.as_ref().is_some_and(|finding| finding.in_store)
+    }
+
+    /// Whether the node will restart soon.
+    pub(crate) fn awaits_rebuild(&self) -> bool {
+        self.needs_rebuild() && self.lack_of_room.is_none()
+    }
+
+    /// P63 (honest repairs): why the store can't be repaired without an operator, and what to do. `dhtctl status` shows it.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        match (&self.failed_rebuild, &self.lack_of_room) {
+            (Some(FailedRebuild { why, .. }), _) => Some(format!(
+                "the repair of its damaged store has failed ({why}); remove the cause and run `dhtctl verify`, or replace the node"
+            )),
+            (None, Some(lack)) => Some(format!("it can't repair its damaged store: {lack}, or replace the node")),
+            (None, None) => None,
+        }
     }
 
     /// Whether damage was found and is still there.
@@ -214,7 +261,7 @@ mod tests {
         }
         assert!(matches!(repair(&restarted(&record)), Repair::Failed(_)));
         assert!(!restarted(&record).begin_rebuild());
-        record.end_rebuild(Repair::Done(String::new()));
+        record.end_rebuild(Repair::Done(String::new()), 1);
         assert!(!restarted(&record).is_damaged());
     }
 
@@ -230,5 +277,33 @@ mod tests {
         assert!(record.is_damaged());
         let finding = restarted(&record).finding.unwrap();
         assert_eq!((finding.in_store, finding.in_segment, finding.damage), (true, Some(7), vec!["Some(3)".to_owned()]));
+    }
+
+    /// P63 (honest repairs). Guards against a node that restarts and copies its store after every pass, although that has failed.
+    #[test]
+    fn a_failed_rebuild_is_not_repeated_by_itself() {
+        let find_damage = |record: &mut ScrubRecord| {
+            record.begin_pass(None);
+            record.note_damage(Damage { what: "rot".to_owned(), segment: None }, 1);
+            record.finish_pass(2);
+        };
+        let mut record = ScrubRecord::default();
+        find_damage(&mut record);
+        assert!(record.begin_rebuild());
+        record.end_rebuild(Repair::Failed("no way".to_owned()), DAY_MS);
+        let mut record = restarted(&record);
+        record.forget_old_failure(DAY_MS + 1);
+        find_damage(&mut record);
+        assert!(!record.begin_rebuild() && record.is_damaged());
+        assert!(record.obstacle().is_some_and(|what| what.contains("no way") && what.contains("dhtctl verify")));
+
+        let mut after_engine_failure = record.clone();
+        after_engine_failure.forget_old_failure(DAY_MS + RETRY_AFTER_MS);
+        find_damage(&mut after_engine_failure);
+        assert!(after_engine_failure.begin_rebuild());
+
+        record.begin_pass(None);
+        record.finish_pass(3);
+        assert!(!record.is_damaged() && record.obstacle().is_none(), "a whole pass has found nothing");
     }
 }

@@ -5,9 +5,13 @@
 //! - **The store.** The node stops, copies what can be read into a new store, and starts again. Replicas that are missing
 //!   then go out of service, and are filled from other nodes. The node waits until the cluster can do without it,
 //!   unless the engine has failed on the damage.
+//!
+//! P63 (honest repairs): the node doesn't restart for a copy that has no room, or after one that has failed. The repair of the store
+//! is done only when the copy has opened in the store's place.
 
 use super::Scrub;
-use super::record::{Damage, Finding, Repair};
+use super::record::{Damage, Finding, Repair, ScrubRecord};
+use crate::store::disk_space::volumes::{Volume, Volumes};
 use engine::EngineError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,9 +52,45 @@ pub(crate) fn close(scrub: &Scrub) {
 /// The engine has met damage, and refuses all work. Blocks. Returns whether the node can start again.
 pub(crate) fn after_failure(scrub: &Scrub, what: String) -> bool {
     tracing::error!(what, "the engine has met damaged data; the node will repair it");
-    scrub.record().note_damage(Damage { what, segment: None }, scrub.environment.wall_clock_ms());
+    let now_ms = scrub.environment.wall_clock_ms();
+    scrub.record().forget_old_failure(now_ms);
+    scrub.record().note_damage(Damage { what, segment: None }, now_ms);
     rebuild_store(scrub);
-    scrub.record().finding.as_ref().is_some_and(|finding| matches!(finding.repair, Repair::Done(_)))
+    let record = scrub.record();
+    if let Some(obstacle) = record.obstacle() {
+        tracing::error!(obstacle, "the node can't continue");
+    }
+    !record.is_damaged()
+}
+
+/// The node has opened its store. If it has made a copy before, finds out whether this is the copy. Blocks.
+pub(super) fn confirm(scrub: &Scrub) {
+    if !scrub.record().finding.as_mut().is_some_and(|finding| std::mem::take(&mut finding.is_unconfirmed)) {
+        return;
+    }
+    if !engine::was_rebuilt(&scrub.data_dir.join("state")) {
+        let why = scrub.engine.setback().unwrap_or_else(|| "the log of an earlier start says why".to_owned());
+        tracing::error!(why, "the repair has failed; the damaged store is still in use");
+        let failed = Repair::Failed(format!("the copy could not replace the store: {why}"));
+        scrub.record().end_rebuild(failed, scrub.environment.wall_clock_ms());
+    }
+    scrub.save();
+}
+
+/// Notes whether the copy of the store has room, if one is needed. `usable` tells how much of a volume it may take. Blocks.
+pub(super) fn look_for_room(scrub: &Scrub, usable: fn(&Volume) -> u64) {
+    // If the free space is unknown, the attempt will tell.
+    let lack = || scrub.layout.measure(&Volumes::default()).ok()?.check_copy(&scrub.engine.statistics(), usable).err();
+    let is_needed = scrub.record().needs_rebuild();
+    let lack_of_room = if is_needed && lack().is_some() {
+        if let Err(error) = scrub.engine.remove_replaced() {
+            tracing::debug!(%error, "cannot delete the store that the last repair has replaced");
+        }
+        lack()
+    } else {
+        None
+    };
+    scrub.record().lack_of_room = lack_of_room;
 }
 
 impl Repairer {
@@ -66,9 +106,17 @@ impl Repairer {
     /// Does what can be done now. Must be called several times a second until it returns false.
     pub(super) fn advance(&mut self, scrub: &Scrub) -> bool {
         let mut record = scrub.record();
-        let Some(finding) = &mut record.finding else { return false };
+        let ScrubRecord { finding: Some(finding), failed_rebuild, lack_of_room, .. } = &mut *record else {
+            return false;
+        };
         if let Some(segment) = finding.in_segment {
             self.leave_segment(scrub, finding, SegmentNumber(segment));
+            if let Some(failed) = failed_rebuild {
+                finding.repair = Repair::Failed(failed.why.clone());
+            }
+        } else if let Some(lack) = lack_of_room {
+            self.calm_since = None;
+            finding.repair = Repair::Waiting(lack.clone());
         } else if finding.in_store {
             finding.repair = self.restart_when_calm();
         }
@@ -126,18 +174,28 @@ fn partitions_that_need(view: &View, node: NodeId) -> usize {
 
 /// Rebuilds the store if it is damaged, whatever the node stops for: the next start might discard all of it. Blocks.
 fn rebuild_store(scrub: &Scrub) {
+    let state = scrub.data_dir.join("state");
+    // The node needs no reserve while it is stopped. A store that won't open again has only this chance.
+    look_for_room(scrub, if engine::is_given_up(&state) { |_| u64::MAX } else { |volume| volume.free_bytes });
+    let lack_of_room = scrub.record().lack_of_room.clone();
+    if let Some(why) = lack_of_room {
+        tracing::error!(why, "cannot rebuild the damaged store");
+        return scrub.save();
+    }
     if !scrub.record().begin_rebuild() {
         return;
     }
     tracing::info!("copying what can be read of the damaged store");
     scrub.save();
-    let outcome = match scrub.engine.rebuild() {
+    let rebuilt = scrub.engine.rebuild();
+    let has_copy = rebuilt.is_ok();
+    let outcome = match rebuilt {
         Ok(lost) if lost.is_empty() => Repair::Done("the store was rebuilt without loss".to_owned()),
         Ok(lost) => {
             let partitions: Vec<String> = lost.iter().map(|keyspace| keyspace.partition.to_string()).collect();
             Repair::Done(format!("the store was rebuilt; other replicas must supply {}", partitions.join(", ")))
         }
-        Err(EngineError::Corrupt { .. }) if engine::is_given_up(&scrub.data_dir.join("state")) => {
+        Err(EngineError::Corrupt { .. }) if engine::is_given_up(&state) => {
             Repair::Done("nothing could be read of the store; other replicas must supply all partitions".to_owned())
         }
         Err(error) => {
@@ -145,7 +203,12 @@ fn rebuild_store(scrub: &Scrub) {
             Repair::Failed(error.to_string())
         }
     };
-    scrub.record().end_rebuild(outcome);
+    let mut record = scrub.record();
+    record.end_rebuild(outcome, scrub.environment.wall_clock_ms());
+    if let Some(finding) = &mut record.finding {
+        finding.is_unconfirmed = has_copy;
+    }
+    drop(record);
     scrub.save();
 }
 

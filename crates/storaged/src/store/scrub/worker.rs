@@ -3,21 +3,24 @@
 use super::Scrub;
 use super::pass::{self, Step};
 use super::record::Pass;
-use super::repair::Repairer;
+use super::repair::{Repairer, look_for_room};
 use crate::basics::config::Config;
 use crate::store::disk::blocking;
+use crate::store::disk_space::volumes::Volume;
 use daemon::health::{Health, Source};
 use metrics::{counter, gauge};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use types::health::Severity;
 use types::{NodeId, View};
 use wal::SegmentCheck;
 
 /// How often to look at the calendar. The first look leaves the node time to catch up after its start.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
+const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Time for the node to notice that its whole directory is gone, which looks like damage at first.
 const LOSS_NOTICED_AFTER: Duration = Duration::from_secs(1);
@@ -139,11 +142,21 @@ impl ScrubWorker {
     /// Returns when to continue, if a repair is unfinished.
     async fn repair(&mut self) -> Option<Duration> {
         let was_damaged = self.scrub.record().is_damaged();
+        if was_damaged {
+            let scrub = self.scrub.clone();
+            // The damaged store stays on the disk, so the reserve must remain beside both. It fails only if the node is ending.
+            let _ending =
+                tokio::task::spawn_blocking(move || look_for_room(&scrub, Volume::bytes_beyond_reserve)).await;
+        }
         let is_unfinished = self.repairer.advance(&self.scrub);
         if was_damaged && !self.scrub.record().is_damaged() {
             self.save().await;
         }
-        is_unfinished.then_some(REPAIR_EVERY)
+        is_unfinished.then_some(if self.scrub.record().lack_of_room.is_some() {
+            LOOK_FOR_ROOM_EVERY
+        } else {
+            REPAIR_EVERY
+        })
     }
 
     async fn save(&mut self) {
@@ -155,6 +168,7 @@ impl ScrubWorker {
 
     fn show(&self) {
         let record = self.scrub.record();
+        self.health.set(Source::Repair, record.obstacle().map(|what| Severity::Warning.because(what)));
         let found_at_ms = record.finding.as_ref().map_or(0, |finding| finding.at_ms);
         gauge!("storaged_verified_timestamp_seconds").set((record.verified_at_ms / 1000) as f64);
         gauge!("storaged_damage_found_timestamp_seconds").set((found_at_ms / 1000) as f64);

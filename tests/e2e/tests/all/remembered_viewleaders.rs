@@ -1,0 +1,30 @@
+//! P62 (lasting knowledge): a storage node remembers the viewleaders that it has met.
+
+use anyhow::{Context, Result};
+use e2e::dhtctl_commands::{command, json};
+use e2e::playground::await_condition;
+use e2e::status::{ALL_RIGHT, await_verdict};
+use e2e::{Playground, Process, Role, Server, free_address};
+
+/// Guards against a node that never returns, because all viewleaders in its `--leaders` were replaced.
+#[test]
+fn a_node_restarts_with_the_addresses_of_replaced_viewleaders() -> Result<()> {
+    let playground = Playground::start(&["--leaders", "1"], &[("DHT_PARTITIONS", "4")])?;
+    let (old, node) = (playground.leaders()?, playground.of(Role::Storaged)?.remove(0));
+    let founder = playground.of(Role::Viewleader)?.remove(0);
+    let data_dir = playground.directory().join("successor");
+    let successor = Process { grpc: free_address()?, http: free_address()?, data_dir, ..founder };
+    let new = [successor.grpc.clone()];
+    let _successor = Server::start(&successor, &[], &[("DHT_JOIN", &old[0])])?;
+    await_condition("the successor votes", || Ok(json(&old, "leaders")?.to_string().contains("follower")))?;
+    await_condition("the founder is removed", || {
+        command(&new, &format!("leaders remove {}", old[0])).output()?;
+        Ok(json(&new, "leaders").is_ok_and(|members| !members.to_string().contains(&old[0])))
+    })?;
+    await_verdict(&new, ALL_RIGHT)?;
+
+    playground.kill(&node)?;
+    let restarted = Server::start(&node, &old, &[])?;
+    await_condition("the node is accepted", || Ok(restarted.log().contains("a viewleader has accepted this node")))
+        .with_context(|| restarted.log())
+}
