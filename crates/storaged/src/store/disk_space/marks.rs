@@ -1,6 +1,15 @@
 //! How much free space counts as little.
 
-use super::Room;
+/// How much free space a disk has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Room {
+    #[default]
+    Enough,
+    /// Less than the reserve.
+    Low,
+    /// Less than a quarter of the reserve.
+    NoneLeft,
+}
 
 /// The default reserve is this part of the disk, …
 const RESERVE_DIVISOR: u64 = 20;

@@ -47,20 +47,11 @@ pub(crate) mod monitor;
 pub(crate) mod policy;
 pub(crate) mod volumes;
 
+pub(crate) use marks::Room;
+
 use std::collections::BTreeSet;
 use types::NodeId;
 use volumes::Volumes;
-
-/// How much free space a disk has.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) enum Room {
-    #[default]
-    Enough,
-    /// Less than the reserve.
-    Low,
-    /// Less than a quarter of the reserve.
-    NoneLeft,
-}
 
 /// What this node knows about free space in the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

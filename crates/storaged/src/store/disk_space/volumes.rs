@@ -2,7 +2,7 @@
 //!
 //! New values need room on all of them. A copy of the store needs room only where it is written.
 
-use super::{Room, marks};
+use super::marks::{self, Room};
 use crate::basics::config::Config;
 use crate::basics::error::Error;
 use daemon::VolumeSpace;

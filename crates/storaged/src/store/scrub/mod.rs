@@ -54,9 +54,23 @@ impl Scrub {
             engine,
             log,
         };
-        repair::confirm(&scrub);
+        scrub.confirm_rebuild();
         scrub.ask_engine_for_damage();
         scrub
+    }
+
+    /// P63 (honest repairs): if the last start has copied the store, finds out whether the copy is in use now. Blocks.
+    fn confirm_rebuild(&self) {
+        if !self.record().finding.as_mut().is_some_and(|finding| std::mem::take(&mut finding.is_unconfirmed)) {
+            return;
+        }
+        if !engine::was_rebuilt(&self.data_dir.join("state")) {
+            let why = self.engine.setback().unwrap_or_else(|| "the log of an earlier start says why".to_owned());
+            tracing::error!(why, "the repair has failed; the damaged store is still in use");
+            let failed = record::Repair::Failed(format!("the copy could not replace the store: {why}"));
+            self.record().end_rebuild(failed, self.environment.wall_clock_ms());
+        }
+        self.save();
     }
 
     /// Has repaired what the engine has come across at its start, in a compaction, or while it moved values.

@@ -63,20 +63,6 @@ pub(crate) fn after_failure(scrub: &Scrub, what: String) -> bool {
     !record.is_damaged()
 }
 
-/// The node has opened its store. If it has made a copy before, finds out whether this is the copy. Blocks.
-pub(super) fn confirm(scrub: &Scrub) {
-    if !scrub.record().finding.as_mut().is_some_and(|finding| std::mem::take(&mut finding.is_unconfirmed)) {
-        return;
-    }
-    if !engine::was_rebuilt(&scrub.data_dir.join("state")) {
-        let why = scrub.engine.setback().unwrap_or_else(|| "the log of an earlier start says why".to_owned());
-        tracing::error!(why, "the repair has failed; the damaged store is still in use");
-        let failed = Repair::Failed(format!("the copy could not replace the store: {why}"));
-        scrub.record().end_rebuild(failed, scrub.environment.wall_clock_ms());
-    }
-    scrub.save();
-}
-
 /// Notes whether the copy of the store has room, if one is needed. `usable` tells how much of a volume it may take. Blocks.
 pub(super) fn look_for_room(scrub: &Scrub, usable: fn(&Volume) -> u64) {
     // If the free space is unknown, the attempt will tell.
