@@ -1,6 +1,7 @@
 //! The command line.
 
 use crate::nemesis::{FaultKind, KINDS};
+use crate::waits::LONG_WAIT;
 use crate::workload::WORKLOADS;
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -8,6 +9,8 @@ use std::time::Duration;
 use storaged::EngineKind;
 
 const MINUTES_DEFAULT: u64 = 5;
+/// The servers are this program. In a debug build, they may need seconds to elect a leader and to catch up under load.
+const UNEXPLAINED_MAX_S: u64 = if cfg!(debug_assertions) { 15 } else { LONG_WAIT.as_secs() };
 
 /// One week. Histories are kept in memory until the end, about 3 GiB per hour.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -88,6 +91,10 @@ pub(crate) struct RunFlags {
     /// Fail if fewer operations succeed in any second without a fault.
     #[arg(long, value_name = "OPS", default_value_t = 50)]
     pub(crate) floor: u64,
+    /// Fail if a client waits for longer than this without a cause. The default is 3, and 15 in a debug build.
+    #[arg(long, value_name = "SECONDS", default_value_t = UNEXPLAINED_MAX_S, hide_default_value = true)]
+    #[arg(value_parser = clap::value_parser!(u64).range(LONG_WAIT.as_secs()..))]
+    pub(crate) unexplained_max: u64,
     /// Directory for report.json and report.html. An existing report is renamed to previous.json and previous.html.
     #[arg(long, value_name = "DIR", default_value = "dht-chaos-report")]
     pub(crate) report: PathBuf,
@@ -234,6 +241,7 @@ impl RunFlags {
             format!("--workloads {}", self.workloads.join(",")),
             format!("--clients {}", self.clients),
             format!("--floor {}", self.floor),
+            format!("--unexplained-max {}", self.unexplained_max),
         ];
         if !self.engine.is_empty() {
             let names: Vec<&str> = self.engine.iter().map(|engine| engine.name()).collect();

@@ -6,6 +6,7 @@
 //!    ├──► network (proxies or namespaces between the servers) ◄──┘
 //!    ├──► workload (clients that record every answer) ───────► verdict ─┐
 //!    ├──► recovery_probe (how long partitions are unavailable) ─────────┼─► report_files
+//!    ├──► waits (each long wait, and its cause) ────────────────────────┤
 //!    └──► load_meter (throughput and latency, second by second) ────────┘
 //! ```
 //!
@@ -23,6 +24,7 @@ mod cli;
 mod cluster;
 mod error;
 mod fault_schedule;
+mod history;
 mod load_meter;
 mod nemesis;
 mod network;
@@ -31,6 +33,7 @@ mod random;
 mod recovery_probe;
 mod report_files;
 mod run;
+mod waits;
 mod workload;
 
 use clap::Parser as _;

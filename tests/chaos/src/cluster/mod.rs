@@ -7,6 +7,7 @@
 //!   that lives as long as its process.
 
 mod access;
+mod conditions;
 mod disks;
 mod health;
 mod process;
@@ -30,8 +31,10 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use storaged::EngineKind;
+use tokio::task::JoinSet;
 
 pub(crate) use access::ClusterAccess;
+pub(crate) use conditions::{ConditionLog, Conditions, Life};
 pub(crate) use disks::reports_damage;
 pub(crate) use process::{
     CHILD_VARIABLE, ProcessState, ServerProcess, TRACED_VARIABLE, describe_exit, die_with_parent,
@@ -80,6 +83,9 @@ pub(crate) struct TestCluster {
     expected_down: Vec<bool>,
     /// By slot: whether a viewleader joins an existing group. One that has lost its directory returns as a new member.
     joins: Vec<bool>,
+    pub(crate) conditions: ConditionLog,
+    /// Watch the processes that are starting.
+    starts: JoinSet<()>,
     pub(crate) root: WorkDirectory,
 }
 
@@ -120,6 +126,8 @@ impl TestCluster {
             disks: slots.iter().map(|slot| ServerDisk::new(slot, shape.power_cuts)).collect::<Result<_, _>>()?,
             expected_down: vec![false; slots.len()],
             joins: vec![false; slots.len()],
+            conditions: ConditionLog::new(slots.len()),
+            starts: JoinSet::new(),
             shape,
             slots,
             network,
@@ -137,6 +145,10 @@ impl TestCluster {
 
     pub(crate) fn slot(&self, index: usize) -> &ServerSlot {
         &self.slots[index]
+    }
+
+    pub(crate) fn slots(&self) -> &[ServerSlot] {
+        &self.slots
     }
 
     pub(crate) fn leaders(&self) -> &Leaders {
@@ -211,10 +223,13 @@ impl TestCluster {
             .stderr(log)
             // Ctrl-C should only reach the harness, which ends the servers itself.
             .process_group(0);
-        self.processes[index] = Some(match self.disk(index) {
+        let process = match self.disk(index) {
             Some(disk) => ServerProcess::start_on(disk, command)?,
             None => ServerProcess::start(command)?,
-        });
+        };
+        self.conditions.set_life(index, Life::Starting { pid: process.pid });
+        self.starts.spawn(self.conditions.clone().await_start(index, process.pid, slot.http));
+        self.processes[index] = Some(process);
         self.expected_down[index] = false;
         self.network.open(index).await
     }
@@ -261,6 +276,7 @@ impl TestCluster {
     /// [`Error::Cluster`] if the process had already ended by itself.
     pub(crate) async fn kill(&mut self, index: usize) -> Result<(), Error> {
         self.expected_down[index] = true;
+        self.conditions.set_life(index, Life::Down);
         let process = self.process(index)?;
         let killed = process.signal(Signal::KILL, ProcessState::Gone).await;
         let status = process.ended();
@@ -291,6 +307,18 @@ impl TestCluster {
         killed
     }
 
+    /// Stops a process (SIGSTOP) and waits until it stands still.
+    pub(crate) async fn pause(&mut self, index: usize) -> Result<(), Error> {
+        self.conditions.set_life(index, Life::Paused);
+        self.process(index)?.signal(Signal::STOP, ProcessState::Stopped).await
+    }
+
+    /// Lets a stopped process continue (SIGCONT).
+    pub(crate) async fn resume(&mut self, index: usize) -> Result<(), Error> {
+        self.conditions.set_life(index, Life::Running);
+        self.process(index)?.signal(Signal::CONT, ProcessState::Running).await
+    }
+
     /// Asks a process to shut down (SIGTERM) and waits until it has.
     ///
     /// # Errors
@@ -302,6 +330,7 @@ impl TestCluster {
     /// As [`Cluster::terminate`], for a process that may end in any of these ways.
     pub(crate) async fn terminate_accepting(&mut self, index: usize, exits: &[Exit]) -> Result<(), Error> {
         self.expected_down[index] = true;
+        self.conditions.set_life(index, Life::Down);
         let process = self.process(index)?;
         let asked = process.signal(Signal::TERM, ProcessState::Gone).await;
         let status = process.ended();
@@ -328,6 +357,7 @@ impl TestCluster {
             let name = &self.slots[index].name;
             return Err(Error::NotLanded(format!("{name} is still running after {} s", at_most.as_secs())));
         }
+        self.conditions.set_life(index, Life::Down);
         self.network.close(index);
         self.processes[index] = None;
         match status {
@@ -354,6 +384,7 @@ impl TestCluster {
         let Some(status) = process.ended() else {
             return Err(Error::Cluster(format!("{} keeps running {when}", self.slots[index].name)));
         };
+        self.conditions.set_life(index, Life::Down);
         self.network.close(index);
         self.processes[index] = None;
         match status.code() == Some(exit.code().into()) {
@@ -377,15 +408,19 @@ impl TestCluster {
         &self.network
     }
 
+    /// Changes the state of these links, given as (from, to) slots.
+    pub(crate) fn set_links(&self, links: &[(usize, usize)], state: LinkState) -> Result<(), Error> {
+        self.network.set(links, state)?;
+        self.conditions.set_links(links, state);
+        Ok(())
+    }
+
     /// Opens all links and removes the faults of all disks and clocks.
     pub(crate) fn clear_faults(&self) -> Result<(), Error> {
         let indices = 0..self.slots.len();
         let links: Vec<_> = indices.clone().flat_map(|from| indices.clone().map(move |to| (from, to))).collect();
-        self.network.set(&links, LinkState::Open)?;
-        for slot in &self.slots {
-            slot.control.set(&[]).map_err(Error::file(slot.control.path()))?;
-        }
-        Ok(())
+        self.set_links(&links, LinkState::Open)?;
+        (0..self.slots.len()).try_for_each(|index| self.inject(index, &[]))
     }
 
     /// After a fault that failed half-way: continues stopped processes and starts those that are missing.
@@ -394,7 +429,7 @@ impl TestCluster {
         for index in 0..self.slots.len() {
             let state = self.processes[index].as_ref().map(ServerProcess::state);
             match state {
-                Some(ProcessState::Stopped) => self.process(index)?.signal(Signal::CONT, ProcessState::Running).await?,
+                Some(ProcessState::Stopped) => self.resume(index).await?,
                 Some(ProcessState::Gone) if self.expected_down[index] => self.start_at(index).await?,
                 // A spare slot that was never used needs no process.
                 None if self.expected_down[index] && self.slots[index].data_dir.exists() => {
@@ -408,6 +443,7 @@ impl TestCluster {
 
     /// Injects these faults into the server of a slot, and no others.
     pub(crate) fn inject(&self, index: usize, faults: &[(Fault, i64)]) -> Result<(), Error> {
+        self.conditions.set_faults(index, faults);
         let control = &self.slots[index].control;
         control.set(faults).map_err(Error::file(control.path()))
     }

@@ -36,7 +36,7 @@ async fn affect(
 ) -> Result<u64, Error> {
     let before = context.cluster.network().affected(links)?;
     context.begin(target);
-    context.cluster.network().set(links, state)?;
+    context.cluster.set_links(links, state)?;
     context.hold().await;
     let bytes = context.cluster.network().affected(links)? - before;
     context.cluster.clear_faults()?;

@@ -48,6 +48,7 @@ pub(crate) enum FaultKind {
     Rotate,
     EmptyCut,
     OwnEnd,
+    HiddenPause,
 }
 
 /// All faults with their names and descriptions, roughly from mild to severe.
@@ -107,7 +108,8 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
 ];
 
 /// Faults for testing the harness. Each must fail the run.
-const FOR_TESTS: &[(FaultKind, &str)] = &[(FaultKind::EmptyCut, "empty-cut"), (FaultKind::OwnEnd, "own-end")];
+const FOR_TESTS: &[(FaultKind, &str)] =
+    &[(FaultKind::EmptyCut, "empty-cut"), (FaultKind::OwnEnd, "own-end"), (FaultKind::HiddenPause, "hidden-pause")];
 
 impl FaultKind {
     pub(crate) fn name(self) -> &'static str {

@@ -5,7 +5,7 @@
 //! therefore destroy one of several replicas.
 //!
 //! To add a fault, write a file with a `run` function and add the fault to [`FaultKind`], `KINDS` and
-//! [`FaultKind::run`].
+//! [`FaultKind::run`]. Change servers and links only through the cluster's methods, which note it for the causes of waits.
 
 mod bad_disk;
 mod bad_links;
@@ -63,6 +63,7 @@ impl FaultKind {
             FaultKind::Bridge => network_cuts::run(context, network_cuts::CutShape::Bridge).await,
             FaultKind::EmptyCut => network_cuts::run(context, network_cuts::CutShape::Nothing).await,
             FaultKind::OwnEnd => kill::after_its_own_end(context).await,
+            FaultKind::HiddenPause => pause::hidden(context).await,
             FaultKind::Slow => bad_links::slow(context).await,
             FaultKind::Lossy => bad_links::lossy(context).await,
             FaultKind::LargePackets => sick_servers::large_packets(context).await,

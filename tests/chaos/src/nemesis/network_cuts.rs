@@ -22,7 +22,7 @@ pub(super) async fn run(context: &mut FaultContext<'_>, shape: CutShape) -> Resu
     let (target, links) = choose(context, shape)?;
     let before = context.cluster.network().affected(&links)?;
     context.begin(target);
-    context.cluster.network().set(&links, LinkState::Cut)?;
+    context.cluster.set_links(&links, LinkState::Cut)?;
     context.hold().await;
     let blocked = context.cluster.network().affected(&links)? - before;
     let unit = context.cluster.network().unit();

@@ -2,7 +2,7 @@
 //! would. The process keeps its connections and does not know that time has passed.
 
 use super::FaultContext;
-use crate::cluster::ProcessState;
+use crate::cluster::{ProcessState, ServerRole};
 use crate::error::Error;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -26,13 +26,39 @@ pub(super) async fn run(context: &mut FaultContext<'_>, length: Length) -> Resul
     let time = context.random.between(least, most);
     let target = context.choose(None)?;
     context.begin(context.name(target));
-    context.cluster.process(target)?.signal(Signal::STOP, ProcessState::Stopped).await?;
+    context.cluster.pause(target).await?;
     tokio::time::sleep(time).await;
     let process = context.cluster.process(target)?;
     if process.state() != ProcessState::Stopped {
         return Err(Error::NotLanded(format!("process {} did not stay stopped", process.pid)));
     }
-    process.signal(Signal::CONT, ProcessState::Running).await?;
+    context.cluster.resume(target).await?;
     context.end();
     Ok(format!("stopped for {} ms", time.as_millis()))
+}
+
+/// For testing the harness: all storage nodes stand still twice. The first pause is noted as usual. The second one is
+/// not, so it looks like a wait for which the cluster is to blame.
+pub(super) async fn hidden(context: &mut FaultContext<'_>) -> Result<String, Error> {
+    const TIME: Duration = Duration::from_millis(3_600);
+    let nodes = context.cluster.running(Some(ServerRole::Storaged));
+    context.begin(context.cluster.names(&nodes));
+    for node in &nodes {
+        context.cluster.pause(*node).await?;
+    }
+    tokio::time::sleep(TIME).await;
+    for node in &nodes {
+        context.cluster.resume(*node).await?;
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    context.cluster.await_healthy().await?;
+    for node in &nodes {
+        context.cluster.process(*node)?.signal(Signal::STOP, ProcessState::Stopped).await?;
+    }
+    tokio::time::sleep(TIME).await;
+    for node in &nodes {
+        context.cluster.resume(*node).await?;
+    }
+    context.end();
+    Ok("stopped twice".to_owned())
 }

@@ -2,10 +2,9 @@
 //! the node has confirmed, so the node must exit with 5. It then gets its real directory back, or is replaced by a new node.
 
 use super::{FaultContext, node_wipe};
-use crate::cluster::{ProcessState, ServerRole};
+use crate::cluster::ServerRole;
 use crate::error::Error;
 use daemon::Exit;
-use rustix::process::Signal;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -20,9 +19,9 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     let directory = context.cluster.slot(target).data_dir.clone();
     let (copy, real) = (directory.with_extension("copy"), directory.with_extension("real"));
     context.begin(context.name(target));
-    context.cluster.process(target)?.signal(Signal::STOP, ProcessState::Stopped).await?;
+    context.cluster.pause(target).await?;
     tokio::task::block_in_place(|| copy_directory(&directory, &copy)).map_err(Error::file(&copy))?;
-    context.cluster.process(target)?.signal(Signal::CONT, ProcessState::Running).await?;
+    context.cluster.resume(target).await?;
     context.cluster.await_healthy().await?;
     let done_before: u64 = context.load.meter.done().iter().sum();
     tokio::time::sleep(context.hold.max(GOES_ON_MIN)).await;

@@ -52,7 +52,7 @@ pub(super) async fn large_packets(context: &mut FaultContext<'_>) -> Result<Stri
     let links: Vec<_> = others.flat_map(|other| [(target, other), (other, target)]).collect();
     let before = context.cluster.network().affected(&links)?;
     context.begin(context.name(target));
-    context.cluster.network().set(&links, LinkState::SmallOnly)?;
+    context.cluster.set_links(&links, LinkState::SmallOnly)?;
     let checked = promise::check(context, &[target]).await?;
     let bytes = context.cluster.network().affected(&links)? - before;
     context.cluster.clear_faults()?;

@@ -21,7 +21,7 @@ pub(crate) enum LinkState {
 
 const SMALL_BYTES_MAX: u64 = 1_400;
 /// How long a sender takes to notice a loss and retransmit.
-const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+pub(crate) const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 /// One loss in this many breaks the connection.
 const BREAKS_ONE_IN: u64 = 20;
 

@@ -6,7 +6,7 @@ mod proxies;
 
 use crate::error::Error;
 use crate::random::Random;
-pub(crate) use link::LinkState;
+pub(crate) use link::{LinkState, RETRANSMIT_AFTER};
 use namespaces::Namespaces;
 use proxies::Proxies;
 pub(crate) use proxies::ServerAddress;

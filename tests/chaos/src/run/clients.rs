@@ -5,7 +5,7 @@ use crate::cluster::ClusterAccess;
 use crate::error::Error;
 use crate::progress_display::ProgressDisplay;
 use crate::random::Random;
-use crate::workload::{SharedLoad, Workload, WorkloadClient};
+use crate::workload::{SharedLoad, WORKLOADS, Workload, WorkloadClient};
 use client::{Client, Coordination, Options, ScanOptions};
 use futures::stream::{self, TryStreamExt};
 use std::path::Path;
@@ -40,7 +40,7 @@ impl LoadClients {
         let load = Arc::new(SharedLoad::new(Instant::now(), workloads.len()));
         let mut tasks = JoinSet::new();
         let mut random = Random::part(seed, DRAWS_LOAD);
-        for (index, (_, workload)) in workloads.iter().enumerate() {
+        for (index, (which, workload)) in workloads.iter().enumerate() {
             for ((client, connector, coordination), number) in connected.iter().zip(0..) {
                 tasks.spawn(workload.clone().client(WorkloadClient {
                     client: client.clone(),
@@ -49,6 +49,8 @@ impl LoadClients {
                     directory: directory.to_owned(),
                     coordination: coordination.clone(),
                     workload: index,
+                    workload_name: WORKLOADS[*which].0,
+                    through: None,
                     number,
                     random: Random::new(random.next()),
                     load: load.clone(),

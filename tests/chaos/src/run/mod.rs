@@ -14,6 +14,7 @@ use crate::progress_display::ProgressDisplay;
 use crate::random::Random;
 use crate::recovery_probe::RecoveryProbe;
 use crate::report_files;
+use crate::waits::{self, Observer};
 use crate::workload::{WORKLOADS, Workload};
 use check::report::{Report, Verdict};
 use client::{Client, Options};
@@ -179,12 +180,14 @@ impl RunPlan<'_> {
         };
         let workloads: Vec<(usize, Arc<dyn Workload>)> =
             self.workloads.iter().map(|which| (*which, WORKLOADS[*which].2(self.prefix))).collect();
-        let patient = Client::connect_through(access.leaders()?, Options { timeout: PATIENT_TIMEOUT }).await?;
+        let leaders = access.leaders()?;
+        let patient = Client::connect_through(leaders.clone(), Options { timeout: PATIENT_TIMEOUT }).await?;
         let status = patient.status().await?;
         let directory = cluster.as_ref().map_or_else(std::env::temp_dir, |cluster| cluster.root.path().to_owned());
         let clients =
             LoadClients::start(&access, &directory, &workloads, self.flags.clients, self.seed, self.display).await?;
         let probe = RecoveryProbe::start(patient.clone(), self.prefix);
+        let observer = Observer::start(&patient, &leaders, cluster.as_ref(), self.prefix)?;
         let mut injected = self.inject(cluster.as_mut(), &clients, &probe).await;
         // After this point clients only finish open operations, so throughput no longer counts.
         let load_ended = clients.load.began.elapsed();
@@ -203,6 +206,8 @@ impl RunPlan<'_> {
         }
         let load = clients.stop().await;
         self.add_operations(&mut injected, &load);
+        let of_workloads = load.long_waits().clone();
+        let waits = observer.finish(of_workloads, load.began).await;
         let mut failure = injected.failure.clone();
         drop(probe);
         if can_be_read {
@@ -210,6 +215,10 @@ impl RunPlan<'_> {
             if let Err(error) = self.read_back(cluster.as_ref(), &workloads, &patient).await {
                 failure = Some(failure.map_or_else(|| error.to_string(), |failure| format!("{failure}; {error}")));
             }
+        }
+        // The harness doesn't know what happens to a cluster that it has not started.
+        if cluster.is_some() && injected.refused.is_none() {
+            failure = failure.or_else(|| waits::failure(&waits, Duration::from_secs(self.flags.unexplained_max)));
         }
         let judged = verdict::workloads(&workloads, self.display).await;
         let floor = verdict::floor(&load.meter.seconds(), &injected, load_ended, self.flags.floor);
@@ -228,6 +237,7 @@ impl RunPlan<'_> {
             nodes: status.nodes.len() as u32,
             viewleaders: status.members.len() as u32,
             faults: injected.spans,
+            waits,
             timeline: report_files::timeline(&load.meter.seconds()),
             workloads: judged,
         })
@@ -276,7 +286,7 @@ fn summary(report: &Report) -> String {
         let faults = verdict::counted(report.faults.len(), "fault");
         lines.push(format!("  {faults}; recovery time {median} ms (median), {worst} ms (worst)"));
     }
-    lines.push(String::new());
+    lines.extend([String::new(), check::report::wait_list(report)]);
     lines.push(format!("{}: {}", word(report.verdict), report.sentence));
     lines.push(format!("repeat with: {}\n", report.command));
     lines.join("\n")

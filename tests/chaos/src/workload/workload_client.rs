@@ -3,6 +3,7 @@
 use super::request_outcome::RequestOutcome;
 use crate::load_meter::{CompletedRequest, LoadMeter, RequestEnd};
 use crate::random::Random;
+use crate::waits::{LONG_WAIT, LongWait, Subject};
 use check::ttls::AllClocksWrong;
 use client::{Client, Connector, Coordination};
 use std::path::PathBuf;
@@ -22,6 +23,9 @@ pub(crate) struct WorkloadClient {
     pub(crate) coordination: Coordination,
     /// The index of the workload in the list of this run.
     pub(crate) workload: usize,
+    pub(crate) workload_name: &'static str,
+    /// The host of the only storage node that the client talks to, if there is one.
+    pub(crate) through: Option<String>,
     /// Distinguishes the clients of a workload.
     pub(crate) number: u64,
     pub(crate) random: Random,
@@ -35,6 +39,7 @@ pub(crate) struct SharedLoad {
     pub(crate) meter: LoadMeter,
     stopped: AtomicBool,
     all_clocks_wrong: Mutex<Vec<AllClocksWrong>>,
+    long_waits: Mutex<Vec<LongWait>>,
 }
 
 /// The pause between two operations. Without it, checking the histories would take longer than the run.
@@ -47,12 +52,17 @@ impl SharedLoad {
             meter: LoadMeter::new(began, workloads),
             stopped: AtomicBool::new(false),
             all_clocks_wrong: Mutex::default(),
+            long_waits: Mutex::default(),
         }
     }
 
     /// The times in which no server could know the right time.
     pub(crate) fn all_clocks_wrong(&self) -> MutexGuard<'_, Vec<AllClocksWrong>> {
         self.all_clocks_wrong.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn long_waits(&self) -> MutexGuard<'_, Vec<LongWait>> {
+        self.long_waits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the clients to finish their current operation.
@@ -86,5 +96,10 @@ impl WorkloadClient {
         };
         let called = Duration::from_micros(called_us);
         self.load.meter.record(CompletedRequest { workload: self.workload, called, ended, in_line });
+        let began = self.load.began + called;
+        if !in_line && began.elapsed() > LONG_WAIT {
+            let subject = Subject::Workload { name: self.workload_name, through: self.through.clone() };
+            self.load.long_waits().push(LongWait { subject, began, ended: Instant::now() });
+        }
     }
 }

@@ -201,6 +201,25 @@ fn a_blocked_log_stops_no_server() {
     assert_the_promise_holds("blocked-logs");
 }
 
+/// Guards against a long wait that the report omits, or excuses only because a fault was going on.
+#[test]
+#[ignore = "slow"]
+fn a_wait_without_a_cause_fails_the_run() {
+    let directory = temporary_directory();
+    let line = "run --rapid --rounds 1 --faults hidden-pause --nodes 3 --partitions 8 --workloads sets --clients 1 \
+                --secure=false --unexplained-max 3";
+    let output = dht_chaos(directory.path(), line).output().unwrap();
+    let said = text(&output);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("without a cause; see the list of waits"), "{said}");
+    assert!(said.contains("a partition had no majority: s1 was paused, s2 was paused, s3 was paused"), "{said}");
+    let report = report(directory.path());
+    let last = report["waits"].as_array().unwrap().iter().rfind(|wait| wait["subject"] == "p0").unwrap();
+    let evidence = last["evidence"].to_string();
+    let quotes_a_log = ["storaged::", "viewleader::"].iter().any(|module| evidence.contains(module));
+    assert!(evidence.contains("view: p0 is in") && quotes_a_log, "{evidence}");
+}
+
 /// Guards against a good verdict without enough load.
 #[test]
 #[ignore = "slow"]

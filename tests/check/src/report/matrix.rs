@@ -129,6 +129,7 @@ mod tests {
             seconds: 1,
             nodes: 1,
             viewleaders: 1,
+            waits: Vec::new(),
             faults: vec![
                 fault("kill", true, Some(30), 900),
                 fault("cut", false, None, 0),

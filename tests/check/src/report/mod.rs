@@ -5,9 +5,11 @@ mod matrix;
 mod page;
 mod picture;
 mod text;
+mod waits;
 
 pub use matrix::table;
 pub use page::html;
+pub use waits::{Wait, WaitCause, wait_list};
 
 use crate::Anomaly;
 pub use crate::anomaly::{Excerpt, ExcerptOperation};
@@ -31,6 +33,9 @@ pub struct Report {
     pub viewleaders: u32,
     /// By start time.
     pub faults: Vec<FaultSpan>,
+    /// Each wait of more than three seconds, by start time.
+    #[serde(default)]
+    pub waits: Vec<Wait>,
     /// One entry per second.
     pub timeline: Vec<Second>,
     pub workloads: Vec<WorkloadResult>,

@@ -1,7 +1,7 @@
 //! The web page: a single HTML file without scripts and external resources, for light and dark screens.
 
 use super::text::{clock, duration, escaped, grouped};
-use super::{Operations, Report, Verdict, WorkloadResult, charts, matrix, picture};
+use super::{Operations, Report, Verdict, WorkloadResult, charts, matrix, picture, waits};
 
 const STYLE: &str = include_str!("page.css");
 
@@ -22,6 +22,7 @@ pub fn html(report: &Report) -> String {
     }
     page += "</section>\n";
     page += &faults(report);
+    page += &waits::section(report);
     page += &workloads(&report.workloads);
     for (number, workload) in report.workloads.iter().enumerate() {
         if let Some(piece) = &workload.violation {

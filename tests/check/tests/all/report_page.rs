@@ -1,7 +1,10 @@
 //! The page of a small report, as text. `UPDATE_GOLDENFILES=1 cargo test -p check report_page` updates it. Look at the
 //! page in a browser, in light and dark mode, before you commit it.
 
-use check::report::{Excerpt, ExcerptOperation, FaultSpan, Operations, Report, Second, Verdict, WorkloadResult, html};
+use check::report::{
+    Excerpt, ExcerptOperation, FaultSpan, Operations, Report, Second, Verdict, Wait, WaitCause, WorkloadResult, html,
+    wait_list,
+};
 use std::path::Path;
 
 fn fault(kind: &str, target: &str, began_ms: u64, ended_ms: u64, recovery_ms: Option<u64>) -> FaultSpan {
@@ -11,6 +14,22 @@ fn fault(kind: &str, target: &str, began_ms: u64, ended_ms: u64, recovery_ms: Op
     let operations = operations.map(|(name, operations)| (name.to_owned(), operations)).into();
     let (kind, target) = (kind.to_owned(), target.to_owned());
     FaultSpan { kind, target, began_ms, ended_ms, landed, recovery_ms, operations }
+}
+
+/// Two waits with one cause, and one that outlasts it.
+fn waits() -> Vec<Wait> {
+    let what = "a partition had no majority: node 1 was paused, node 3 was down".to_owned();
+    let causes = vec![WaitCause { what, began_ms: 15_000, ended_ms: 18_500 }];
+    let wait = |subject: &str, waited_ms| Wait {
+        subject: subject.to_owned(),
+        began_ms: 15_000,
+        waited_ms,
+        causes: causes.clone(),
+        unexplained_ms: None,
+        evidence: Vec::new(),
+    };
+    let evidence = vec!["19.00 s s2: the primary makes no progress".to_owned()];
+    vec![wait("p10", 3_600), Wait { unexplained_ms: Some(4_400), evidence, ..wait("p4", 7_900) }, wait("p9", 3_700)]
 }
 
 /// A minute with five faults, one of them without effect, and a stale read.
@@ -74,6 +93,7 @@ fn small() -> Report {
         viewleaders: 3,
         timeline: (0..60).map(second).collect(),
         faults,
+        waits: waits(),
         workloads: vec![registers, held("sets", 21_400), held("counters", 30_000)],
     }
 }
@@ -89,6 +109,20 @@ fn the_page_matches_the_golden_file() {
     let golden = std::fs::read_to_string(&path).unwrap();
     let first = page.lines().zip(golden.lines()).find(|(new, old)| new != old);
     assert!(page == golden, "the page differs from {}: {first:#?}", path.display());
+}
+
+/// Guards against an unexplained wait that is hidden among explained ones.
+#[test]
+fn waits_share_a_row_only_if_they_share_their_cause() {
+    let expected = "  Waits of more than 3 s: 3. Unexplained: 1. The longest: 7.90 s.
+  at 0:15, up to 3.70 s: p9 p10
+      for 3.50 s, a partition had no majority: node 1 was paused, node 3 was down
+  at 0:15, up to 7.90 s: p4
+      UNEXPLAINED for 4.40 s
+      for 3.50 s, a partition had no majority: node 1 was paused, node 3 was down
+        19.00 s s2: the primary makes no progress
+";
+    assert_eq!(wait_list(&small()), expected);
 }
 
 /// Guards against JSON that loses something or is hard for other programs to read.
@@ -114,6 +148,10 @@ fn the_page_uses_no_external_resources() {
     for text in
         [&mut workload.name, &mut workload.sentence, &mut report.sentence, &mut report.command, &mut report.began]
     {
+        EVIL.clone_into(text);
+    }
+    let wait = &mut report.waits[1];
+    for text in [&mut wait.subject, &mut wait.causes[0].what, &mut wait.evidence[0]] {
         EVIL.clone_into(text);
     }
     let fault = &mut report.faults[0];

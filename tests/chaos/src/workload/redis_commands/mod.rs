@@ -105,6 +105,7 @@ async fn connect(worker: &mut WorkloadClient) -> Option<MultiplexedConnection> {
     let view = worker.client.view();
     let node = view.nodes.values().nth(worker.random.below(view.nodes.len().max(1)))?;
     let (host, _) = node.http_address.rsplit_once(':')?;
+    worker.through = Some(host.to_owned());
     connect_redis(&worker.connector, host).await
 }
 
