@@ -17,3 +17,7 @@ mod third {
 mod fourth {
     include!("../../../releases/0.4/program.rs");
 }
+
+mod fifth {
+    include!("../../../releases/0.5/program.rs");
+}
