@@ -1,7 +1,7 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
 use super::group_types::Raft;
-use super::leadership::{self, Leadership, NewerLeader};
+use super::leadership::{self, Leadership, NewerLeader, NotLeading, while_leading};
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
 use super::member_list::MemberList;
@@ -61,10 +61,22 @@ pub(crate) struct GroupOptions {
 pub(crate) enum NotDone {
     #[error("this member does not lead the group")]
     NotLeader,
+    /// P29 (honest outcomes): the next leader may have the entry, and commit it.
+    #[error("the viewleader lost its leadership, and the request may still take effect")]
+    Deposed,
     #[error("this member is stopping: {0}")]
     Stopped(String),
     #[error("the request takes {0} bytes in the group's log, but only {COMMAND_BYTES_MAX} are allowed")]
     TooLong(usize),
+}
+
+impl From<NotLeading> for NotDone {
+    fn from(why: NotLeading) -> NotDone {
+        match why {
+            NotLeading::AtStart => NotDone::NotLeader,
+            NotLeading::AnyMore => NotDone::Deposed,
+        }
+    }
 }
 
 pub(crate) struct MemberStatus {
@@ -92,7 +104,7 @@ pub(crate) struct Group {
     state: watch::Receiver<Arc<ClusterState>>,
     users: watch::Receiver<Arc<Users>>,
     lock_table: LockTable,
-    leadership: watch::Receiver<Leadership>,
+    pub(super) leadership: watch::Receiver<Leadership>,
     health: Health,
     newer_leader: NewerLeader,
     barriers: mpsc::Sender<oneshot::Sender<Result<(), NotDone>>>,
@@ -133,10 +145,10 @@ impl Group {
         let raft = Raft::new(identity.member(), Arc::new(config), peer_clients.clone(), log.clone(), state_machine)
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
-        let (barriers, waiting) = mpsc::channel(BARRIERS_WAITING_MAX);
-        tokio::spawn(run_barriers(raft.clone(), waiting));
         let newer_leader = NewerLeader::default();
         let leadership = leadership::follow(&raft, identity.clone(), health.clone(), newer_leader.clone());
+        let (barriers, waiting) = mpsc::channel(BARRIERS_WAITING_MAX);
+        tokio::spawn(run_barriers(raft.clone(), leadership.clone(), waiting));
         // A member that joined later has a new ID from the group, so no other directory can be known for it.
         let may_vote = Arc::new(AtomicBool::new(identity.founders().is_empty()));
         Ok(Group {
@@ -220,7 +232,7 @@ impl Group {
     /// Commits a command and returns its outcome. The published state contains the effect when this returns.
     ///
     /// # Errors
-    /// [`NotDone`]. If the leadership was lost meanwhile, the command may still take effect.
+    /// [`NotDone`], at the latest when the leadership ends. After [`NotDone::Deposed`], the command may still take effect.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, NotDone> {
         self.check_works()?;
         // An entry that the other members can't receive would stop the group for good.
@@ -229,9 +241,9 @@ impl Group {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
             return Err(NotDone::TooLong(encoded_bytes));
         }
-        match self.raft.client_write(command).await {
+        match while_leading(&self.leadership, self.raft.client_write(command)).await? {
             Ok(written) => written.data.ok_or_else(|| NotDone::Stopped("the command has no outcome".into())),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotDone::NotLeader),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotDone::Deposed),
             Err(error) => Err(NotDone::Stopped(error.to_string())),
         }
     }
@@ -240,7 +252,7 @@ impl Group {
     /// this member leads. Simultaneous calls share one round of messages.
     ///
     /// # Errors
-    /// [`NotDone`].
+    /// [`NotDone`], at the latest when the leadership ends.
     pub(crate) async fn read_barrier(&self) -> Result<(), NotDone> {
         self.check_works()?;
         let (answer, answered) = oneshot::channel();
@@ -334,10 +346,14 @@ impl Group {
 }
 
 /// Confirms the leadership for all reads that wait, one round after the other.
-async fn run_barriers(raft: Raft, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), NotDone>>>) {
+async fn run_barriers(
+    raft: Raft,
+    leadership: watch::Receiver<Leadership>,
+    mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), NotDone>>>,
+) {
     let mut round = Vec::new();
     while waiting.recv_many(&mut round, BARRIERS_WAITING_MAX).await > 0 {
-        let outcome = confirm_leadership(&raft).await;
+        let outcome = while_leading(&leadership, confirm_leadership(&raft)).await.unwrap_or(Err(NotDone::NotLeader));
         for answer in round.drain(..) {
             // The read may have been cancelled meanwhile.
             let _cancelled = answer.send(outcome.clone());

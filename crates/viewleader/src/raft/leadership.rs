@@ -3,17 +3,21 @@
 //! P37 (sick servers): openraft waits for every write to the disk. While that hangs, it neither answers nor notices that the
 //! others have elected a new leader. So its word is not enough: a member that is disabled, or hears a [`NewerLeader`], doesn't
 //! lead. It then ends its sessions and streams, and sends nodes and clients on.
+//!
+//! Every call that needs a majority goes through [`while_leading`], so no caller depends on openraft to answer it.
 
 use super::group_types::{Membership, Raft};
 use crate::identity::{Identity, MemberId};
 use daemon::health::Health;
 use openraft::ServerState;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// After this time without answers from a majority, a leader counts as deposed, and storage nodes should look for
 /// another one.
-const QUORUM_SILENCE_MAX_MS: u64 = 2000;
+const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Leadership {
@@ -36,19 +40,26 @@ pub(super) fn follow(
     let (publish, leadership) = watch::channel(Leadership::default());
     let (mut metrics, mut heard) = (raft.metrics(), newer.subscribe());
     tokio::spawn(async move {
+        // The term in which this member leads without having had answers from a majority, and since when.
+        let mut unanswered: Option<(u64, Instant)> = None;
         loop {
             let health_changed = health.changed();
             let now = {
                 let metrics = metrics.borrow_and_update();
-                let has_quorum = metrics.millis_since_quorum_ack.is_none_or(|silence| silence < QUORUM_SILENCE_MAX_MS);
+                let (term, is_leader) = (metrics.current_term, metrics.state == ServerState::Leader);
+                let answered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+                unanswered = (is_leader && answered.is_none())
+                    .then(|| unanswered.filter(|(before, _)| *before == term).unwrap_or((term, Instant::now())));
+                let silence = answered.or(unanswered.map(|(_, since)| since.elapsed()));
+                let has_quorum = silence.is_some_and(|silence| silence < QUORUM_SILENCE_MAX);
                 let newer = heard.borrow_and_update().filter(|(term, _)| *term > metrics.current_term);
                 let works = health.disabling().is_none();
                 let known = addresses(&metrics.membership_config, &identity);
                 let address =
                     |leader: MemberId| known.get(&leader).cloned().or_else(|| identity.members().remove(&leader));
                 Leadership {
-                    raft_term: metrics.current_term,
-                    leads: metrics.state == ServerState::Leader && has_quorum && works && newer.is_none(),
+                    raft_term: term,
+                    leads: is_leader && has_quorum && works && newer.is_none(),
                     leader_address: newer
                         .map(|(_, leader)| leader)
                         .or(metrics.current_leader.filter(|_| works))
@@ -67,6 +78,34 @@ pub(super) fn follow(
         }
     });
     leadership
+}
+
+/// Why a call that only the leader can make has no result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NotLeading {
+    /// This member did not lead, so the call was not made.
+    AtStart,
+    /// The leadership ended during the call. The call may still take effect.
+    AnyMore,
+}
+
+/// Waits for `call`, but only as long as the present leadership lasts.
+///
+/// P58 (proposals end): openraft answers a proposal only when it learns what has become of the entry. That can take as long
+/// as the member is cut off.
+pub(super) async fn while_leading<T>(
+    leadership: &watch::Receiver<Leadership>,
+    call: impl Future<Output = T>,
+) -> Result<T, NotLeading> {
+    let mut leadership = leadership.clone();
+    let term = Some(&*leadership.borrow()).filter(|now| now.leads).map(|now| now.raft_term);
+    let term = term.ok_or(NotLeading::AtStart)?;
+    tokio::select! {
+        biased;
+        result = call => Ok(result),
+        // An error means that openraft has stopped, which ends the leadership too.
+        _ = leadership.wait_for(|now| !now.leads || now.raft_term != term) => Err(NotLeading::AnyMore),
+    }
 }
 
 pub(super) fn addresses(membership: &Membership, identity: &Identity) -> BTreeMap<MemberId, String> {

@@ -12,6 +12,7 @@
 //! - Every request can be repeated. If the change is already done, the answer is the same.
 
 use super::Group;
+use super::leadership::while_leading;
 use super::member_list::{MemberList, MemberNode};
 use crate::config::MEMBERS_MAX;
 use crate::connection_probe::is_refused;
@@ -237,12 +238,13 @@ impl Group {
         Ok(is_applied.then_some((metrics.current_term, list)))
     }
 
-    /// Makes one change, including its second step if it has two.
+    /// Makes one change, including its second step if it has two. If the leadership ends before, the next leader finishes it.
     pub(super) async fn change_members(
         &self,
         change: ChangeMembers<u64, MemberNode>,
     ) -> Result<(LogId<u64>, Membership<u64, MemberNode>), NotChanged> {
-        let written = self.raft.change_membership(change, false).await?;
+        let written = while_leading(&self.leadership, self.raft.change_membership(change, false)).await;
+        let written = written.map_err(|_| NotChanged::NotLeader)??;
         let missing = || NotChanged::Busy("the change of the members has no outcome".into());
         Ok((written.log_id, written.membership.ok_or_else(missing)?))
     }

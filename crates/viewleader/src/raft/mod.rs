@@ -8,7 +8,7 @@
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`bootstrap`]: how a new group begins.
 //! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
-//! - [`leadership`]: who leads, even if the disk of this member hangs.
+//! - [`leadership`]: who leads, even if the disk of this member hangs, and how calls end with a leadership.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
 //! - [`last_member`]: how the last one continues if the others are lost for good.
 //! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
@@ -23,6 +23,8 @@ mod group_types;
 mod heartbeats;
 mod last_member;
 mod leadership;
+#[cfg(test)]
+mod leadership_tests;
 mod lock_table;
 mod log_store;
 mod member_list;

@@ -42,7 +42,7 @@ async fn propose_batches(group: Group, mut queue: mpsc::Receiver<Waiting>) {
             Ok(Ok(Done::Activated(accepted))) => accepted,
             // Dropping the senders makes the primaries ask again later. That also holds if the group has stopped all
             // changes.
-            Ok(_) | Err(NotDone::NotLeader | NotDone::Stopped(_) | NotDone::TooLong(_)) => {
+            Ok(_) | Err(NotDone::NotLeader | NotDone::Deposed | NotDone::Stopped(_) | NotDone::TooLong(_)) => {
                 batch.clear();
                 continue;
             }

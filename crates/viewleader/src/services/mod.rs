@@ -214,6 +214,9 @@ async fn propose_command(group: &Group, command: Command, wait_max: Duration) ->
     match timeout(wait_max, group.propose(command)).await {
         Ok(Ok(outcome)) => Ok(outcome),
         Ok(Err(NotDone::NotLeader)) => Err(no_leader()),
+        Ok(Err(why @ NotDone::Deposed)) => {
+            Err(error(ErrorCode::Unknown, format!("{why}; repeat it, which is harmless")))
+        }
         Ok(Err(why @ NotDone::TooLong(_))) => Err(error(ErrorCode::Invalid, why.to_string())),
         Ok(Err(NotDone::Stopped(why))) => Err(error(ErrorCode::ShuttingDown, why)),
         Err(_) => Err(error(

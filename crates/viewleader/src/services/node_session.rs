@@ -69,7 +69,7 @@ impl From<Malformed> for End {
 impl From<v1::Error> for End {
     fn from(error: v1::Error) -> End {
         match ErrorCode::from_number(error.code) {
-            ErrorCode::NoLeader => End::not_leader(None),
+            ErrorCode::NoLeader | ErrorCode::Unknown => End::not_leader(None),
             _ => End::Last(ToNode::Refused(error)),
         }
     }
