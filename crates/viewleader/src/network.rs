@@ -15,6 +15,8 @@ use wire::Connector;
 /// How soon a broken connection is noticed. Members depend on that for elections.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// In a large cluster, one change of the view takes hundreds of kilobytes in the log.
+const SNAPSHOT_INTERVAL: u64 = 1000;
 
 /// How a member reaches others.
 pub trait Network: Send + Sync + 'static {
@@ -55,6 +57,11 @@ pub trait Network: Send + Sync + 'static {
     /// not pass while the disk works.
     fn log_has_thread(&self) -> bool {
         true
+    }
+
+    /// Log entries between two snapshots. A simulation chooses fewer, so that a member needs a snapshot after a short fault.
+    fn snapshot_interval(&self) -> u64 {
+        SNAPSHOT_INTERVAL
     }
 }
 

@@ -13,8 +13,9 @@ use crate::identity::MemberId;
 use openraft::ServerState;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// Each election that a member has started within this time doubles its wait, up to four times.
 const RECENT: Duration = Duration::from_secs(30);

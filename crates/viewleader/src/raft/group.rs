@@ -33,10 +33,6 @@ use viewcore::{ClusterState, Command, Outcome};
 const VOTE_TIMEOUT_MS: u64 = 250;
 /// How long a member may take to receive entries and write them to its disk.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Log entries between two snapshots. In a large cluster, one change of the view takes hundreds of kilobytes.
-const SNAPSHOT_INTERVAL: u64 = 1000;
-/// Log entries that are kept after a snapshot, for members that are slightly behind.
-const LOG_ENTRIES_KEPT: u64 = 200;
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 5000;
 /// The longest encoded command. The largest partition map takes a quarter of this, and a message to another member has
@@ -122,6 +118,7 @@ impl Group {
         let (state, users) = (state_machine.watch(), state_machine.watch_users());
         let lock_table = state_machine.lock_table();
         let member_list = state_machine.watch_members();
+        let snapshot_interval = network.snapshot_interval();
         let channels = MemberChannels::new(network);
         let peer_clients = PeerClients { identity: identity.clone(), channels, removed_by: watch::Sender::new(None) };
         let config = Config {
@@ -132,9 +129,10 @@ impl Group {
             enable_elect: false,
             election_timeout_min: VOTE_TIMEOUT_MS,
             election_timeout_max: LEADER_HEARD.as_millis() as u64,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
-            max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
-            replication_lag_threshold: 2 * SNAPSHOT_INTERVAL,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_interval),
+            // For members that are slightly behind.
+            max_in_snapshot_log_to_keep: snapshot_interval / 5,
+            replication_lag_threshold: 2 * snapshot_interval,
             snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
             ..Config::default()

@@ -2,12 +2,14 @@
 //! elections takes seconds.
 //!
 //! A seed decides which members are isolated, cut off in one direction or killed, and for how long; how long each
-//! message takes; and which member starts an election first. The test then checks that:
+//! message takes; and which member starts an election first; and how often members replace their logs by snapshots. The
+//! test then checks that:
 //!
 //! - all members have the same view of each epoch,
 //! - linearizable reads return everything that was acknowledged before,
 //! - acknowledged weights, leases and fencing tokens are never lost or issued twice,
-//! - the group works again after the last fault.
+//! - a leader that commits changes also answers a storage node's activations, whatever happened in its earlier terms,
+//! - the group works again after the last fault, with each member as its leader.
 //!
 //! `SIMULATED_SEEDS=1000 cargo test -p viewleader --test all simulated_network -- --include-ignored` runs more seeds.
 
@@ -22,7 +24,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
 use turmoil::Sim;
 use types::NodeId;
 use wire::v1;
@@ -32,6 +36,7 @@ use wire::v1::coordination_request::Request;
 use wire::v1::leader_message::Message as ToNode;
 use wire::v1::node_message::Message as FromNode;
 
+/// The host of the storage node and all clients. Each host costs time in each simulated millisecond, even if it is idle.
 const NODE: &str = "node";
 const SEEDS: u64 = 2;
 const FAULTS: u64 = 25;
@@ -39,6 +44,11 @@ const FAULTS: u64 = 25;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LEASE_MS: u64 = 24 * 60 * 60 * 1000;
 const CLIENT: u64 = 7;
+const ACTIVATION_PAUSE: Duration = Duration::from_millis(100);
+/// The log keeps the order of proposals. So only the few views that were on their way can overtake an activation.
+const OVERTAKING_VIEWS_MAX: u32 = 20;
+/// How often the leader may be deposed until each member has led.
+const DEPOSITIONS_MAX: u32 = 50;
 
 /// One simulation: the network, and what its clients have seen.
 struct World {
@@ -46,10 +56,20 @@ struct World {
     random: Random,
     seen: Arc<Seen>,
     granted: Arc<Granted>,
-    node: Rc<Cell<u64>>,
+    node: Rc<NodeHistory>,
     /// Stops the operator.
     stop: watch::Sender<bool>,
     done: Rc<Cell<bool>>,
+}
+
+/// What the storage node has been told.
+#[derive(Default)]
+struct NodeHistory {
+    /// 0 until it has registered.
+    id: Cell<u64>,
+    activations: Cell<u64>,
+    /// The place of the member that has answered the last activation.
+    leader: Cell<usize>,
 }
 
 /// The leases and fencing tokens that a client has got.
@@ -63,41 +83,9 @@ impl World {
     fn new(seed: u64, directory: &Path) -> World {
         let random = Random::new(seed);
         let mut sim = simulated_group::start(seed, &random, directory, &Default::default());
-        let (seen, granted, node) = (Arc::<Seen>::default(), Arc::<Granted>::default(), Rc::new(Cell::new(0)));
-        let told = node.clone();
-        sim.client(NODE, async move {
-            be_a_node(told).await;
-            Ok(())
-        });
-        for place in 0..MEMBERS.len() {
-            let seen = seen.clone();
-            sim.client(format!("watcher-{place}"), async move {
-                client_history::watch(members().swap_remove(place), place, seen).await;
-                Ok(())
-            });
-        }
-        let (stop, mut over) = watch::channel(false);
-        let (operated, registered) = (seen.clone(), node.clone());
-        sim.client("operator", async move {
-            while registered.get() == 0 {
-                tokio::time::sleep(AGAIN_AFTER).await;
-            }
-            tokio::select! {
-                () = client_history::operate(members(), NodeId(registered.get()), operated) => {}
-                _ = over.wait_for(|over| *over) => {}
-            }
-            Ok(())
-        });
-        let read = seen.clone();
-        sim.client("reader", async move {
-            client_history::read(members(), read).await;
-            Ok(())
-        });
-        let acknowledged = granted.clone();
-        sim.client("holder", async move {
-            hold_locks(&acknowledged).await;
-            Ok(())
-        });
+        let (seen, granted, node) = (Arc::<Seen>::default(), Arc::<Granted>::default(), Rc::default());
+        let (stop, stopped) = watch::channel(false);
+        sim.client(NODE, run_clients(Rc::clone(&node), seen.clone(), granted.clone(), stopped));
         World { sim, random, seen, granted, node, stop, done: Rc::default() }
     }
 
@@ -117,12 +105,37 @@ impl World {
         }
     }
 
-    /// Runs until the group has committed more changes and granted more locks.
+    /// Runs until the group has committed more changes and activations, and granted more locks.
     fn run_until_it_works(&mut self) {
         let (changes, tokens) = (self.seen.changes(), self.granted.tokens.lock().unwrap().len());
-        self.run_until("changes and locks by a majority", |world| {
-            world.seen.changes() > changes + 2 && world.granted.tokens.lock().unwrap().len() > tokens + 1
+        let activations = self.node.activations.get();
+        self.run_until("changes, activations and locks by a majority", |world| {
+            world.seen.changes() > changes + 2
+                && world.node.activations.get() > activations + 1
+                && world.granted.tokens.lock().unwrap().len() > tokens + 1
         });
+    }
+
+    /// Deposes leaders until the group has worked with each member as its leader. No member is restarted, because that would
+    /// end a task that has been stuck since an earlier term.
+    fn let_each_member_lead(&mut self) {
+        let mut have_led = BTreeSet::new();
+        for _ in 0..DEPOSITIONS_MAX {
+            self.run_until_it_works();
+            let leader = self.node.leader.get();
+            have_led.insert(leader);
+            if have_led.len() == MEMBERS.len() {
+                return;
+            }
+            for other in MEMBERS.into_iter().filter(|other| *other != MEMBERS[leader]) {
+                self.sim.partition(MEMBERS[leader], other);
+            }
+            self.run_until("an activation by another leader", |world| world.node.leader.get() != leader);
+            self.mend();
+            let pause = self.random.between_ms(500, 1500);
+            self.run_for(pause);
+        }
+        panic!("only the members {have_led:?} have led after {DEPOSITIONS_MAX} elections");
     }
 
     /// Causes one or two faults for a while.
@@ -178,7 +191,7 @@ impl World {
         self.stop.send_replace(true);
         self.run_for(CALL_MAX);
         let (seen, granted, done) = (self.seen.clone(), self.granted.clone(), self.done.clone());
-        let node = NodeId(self.node.get());
+        let node = NodeId(self.node.id.get());
         self.sim.client("judge", async move {
             let last = client_history::last_view(members().swap_remove(0)).await;
             seen.check_weights(node, &last);
@@ -193,34 +206,91 @@ impl World {
     }
 }
 
+/// Runs the storage node and all clients forever. `stopped` ends the operator.
+async fn run_clients(
+    node: Rc<NodeHistory>,
+    seen: Arc<Seen>,
+    granted: Arc<Granted>,
+    mut stopped: watch::Receiver<bool>,
+) -> turmoil::Result {
+    let mut clients = JoinSet::new();
+    clients.spawn_local(be_a_node(node.clone()));
+    for (place, member) in members().into_iter().enumerate() {
+        clients.spawn_local(client_history::watch(member, place, seen.clone()));
+    }
+    clients.spawn_local(client_history::read(members(), seen.clone()));
+    clients.spawn_local(async move { hold_locks(&granted).await });
+    clients.spawn_local(async move {
+        while node.id.get() == 0 {
+            tokio::time::sleep(AGAIN_AFTER).await;
+        }
+        tokio::select! {
+            () = client_history::operate(members(), NodeId(node.id.get()), seen) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
+    });
+    // This passes on the panic of a client.
+    clients.join_all().await;
+    Ok(())
+}
+
 /// A storage node that registers with the leader, again and again.
-async fn be_a_node(told: Rc<Cell<u64>>) {
+async fn be_a_node(history: Rc<NodeHistory>) {
     let mut register = register(1, &address(NODE));
-    for turn in 0usize.. {
+    for place in (0..MEMBERS.len()).cycle() {
         let (to, messages) = mpsc::channel(4);
         let first = v1::NodeMessage { message: Some(FromNode::Register(register.clone())) };
         to.send(first).await.unwrap();
-        let mut leaders = members().swap_remove(turn % MEMBERS.len());
+        let mut leaders = members().swap_remove(place);
         let session = tokio::time::timeout(CALL_MAX, leaders.session(ReceiverStream::new(messages))).await;
         if let Ok(Ok(session)) = session {
-            let mut session = session.into_inner();
-            while let Ok(Ok(Some(message))) = tokio::time::timeout(10 * CALL_MAX, session.message()).await {
-                match message.message {
-                    Some(ToNode::Registered(registered)) => {
-                        assert!([0, registered.node].contains(&told.get()), "the node was given another id");
-                        told.set(registered.node);
-                        register.node = registered.node;
-                        register.cluster = registered.cluster;
-                    }
-                    Some(ToNode::Refused(error)) => {
-                        let harmless = error.code == types::ErrorCode::NoLeader.number() || told.get() == 0;
-                        assert!(harmless || error.message.contains("newer"), "refused: {}", error.message);
-                    }
-                    _ => {}
-                }
-            }
+            activate_in_session(place, &to, session.into_inner(), &mut register, &history).await;
         }
         tokio::time::sleep(AGAIN_AFTER).await;
+    }
+}
+
+/// Reports one activation after the other to the member at `place`, until the session ends.
+async fn activate_in_session(
+    place: usize,
+    to: &mpsc::Sender<v1::NodeMessage>,
+    mut from: Streaming<v1::LeaderMessage>,
+    register: &mut v1::Register,
+    history: &NodeHistory,
+) {
+    let mut overtaking_views = 0;
+    while let Ok(Ok(Some(message))) = tokio::time::timeout(10 * CALL_MAX, from.message()).await {
+        match message.message {
+            Some(ToNode::Registered(registered)) => {
+                assert!([0, registered.node].contains(&history.id.get()), "the node was given another id");
+                history.id.set(registered.node);
+                register.node = registered.node;
+                register.cluster = registered.cluster;
+            }
+            Some(ToNode::Activated(_)) => {
+                history.activations.set(history.activations.get() + 1);
+                history.leader.set(place);
+                tokio::time::sleep(ACTIVATION_PAUSE).await;
+            }
+            Some(ToNode::View(_)) => {
+                overtaking_views += 1;
+                // P58 (proposals end).
+                assert!(overtaking_views <= OVERTAKING_VIEWS_MAX, "member {place} leads, but answers no activation");
+                continue;
+            }
+            Some(ToNode::Refused(error)) => {
+                let harmless = error.code == types::ErrorCode::NoLeader.number() || history.id.get() == 0;
+                assert!(harmless || error.message.contains("newer"), "refused: {}", error.message);
+                continue;
+            }
+            _ => continue,
+        }
+        overtaking_views = 0;
+        // No partition has this term. The group commits the activation all the same, to find that out.
+        let activated = FromNode::Activated(v1::Activated { partition: 0, term: 1 });
+        if to.send(v1::NodeMessage { message: Some(activated) }).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -330,7 +400,7 @@ fn simulate(seed: u64) {
         let pause = world.random.between_ms(0, 2000);
         world.run_for(pause);
     }
-    world.run_until_it_works();
+    world.let_each_member_lead();
     world.check();
     drop(of_panic);
 }

@@ -13,6 +13,9 @@ use viewleader::{ClusterSettings, Config, Network};
 use wire::v1::leaders_client::LeadersClient;
 
 pub const MEMBERS: [&str; 3] = ["v1", "v2", "v3"];
+/// Log entries between two snapshots, by seed. With few, a member that returns after a fault needs a snapshot. With many, it
+/// catches up from the log.
+const SNAPSHOT_INTERVALS: [u64; 4] = [5, 10, 50, 1000];
 
 /// While a member's flag is set, calls to it fail. Its own calls still work.
 pub type Deafness = [Arc<AtomicBool>; 3];
@@ -22,7 +25,7 @@ pub fn address(host: &str) -> String {
 }
 
 pub fn channel(address: &str) -> Channel {
-    SimulatedNetwork::new(0).channel(address).unwrap()
+    SimulatedNetwork::new(0, 0).channel(address).unwrap()
 }
 
 pub fn members() -> Vec<LeadersClient<Channel>> {
@@ -41,12 +44,13 @@ pub fn start(seed: u64, random: &Random, directory: &Path, deafness: &Deafness) 
     builder.tcp_capacity(4096).min_message_latency(Duration::from_millis(1));
     builder.max_message_latency(Duration::from_millis(20));
     let mut sim = builder.build();
+    let snapshot_interval = SNAPSHOT_INTERVALS[seed as usize % SNAPSHOT_INTERVALS.len()];
     for (place, host) in MEMBERS.iter().enumerate() {
         let config = config(place, directory);
         let starts = Random::new(random.next());
         let is_deaf = deafness[place].clone();
         sim.host(*host, move || {
-            let network = Arc::new(SimulatedNetwork::new(starts.next()));
+            let network = Arc::new(SimulatedNetwork::new(starts.next(), snapshot_interval));
             let config = config.clone();
             let is_deaf = is_deaf.clone();
             async move {

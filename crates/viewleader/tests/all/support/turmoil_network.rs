@@ -21,11 +21,12 @@ pub const PORT: u16 = 7000;
 /// The network as one host sees it.
 pub struct SimulatedNetwork {
     random: Random,
+    snapshot_interval: u64,
 }
 
 impl SimulatedNetwork {
-    pub fn new(seed: u64) -> SimulatedNetwork {
-        SimulatedNetwork { random: Random::new(seed) }
+    pub fn new(seed: u64, snapshot_interval: u64) -> SimulatedNetwork {
+        SimulatedNetwork { random: Random::new(seed), snapshot_interval }
     }
 }
 
@@ -51,6 +52,10 @@ impl Network for SimulatedNetwork {
 
     fn log_has_thread(&self) -> bool {
         false
+    }
+
+    fn snapshot_interval(&self) -> u64 {
+        self.snapshot_interval
     }
 }
 
