@@ -5,7 +5,7 @@
 //! directory for it.
 //!
 //! If no member's log has begun yet, the lowest member that is there begins the group. Should two members do so at
-//! once, they write the same first entry, which openraft allows. A member with another list counts as missing. It ends
+//! once, their first entries name the same members, and the elected one keeps its own. A member with another list counts as missing. It ends
 //! when it meets a group that has already begun.
 //!
 //! If a majority of the members loses its directories at the same time, the rest can't distinguish that from a new
@@ -17,7 +17,7 @@ use super::Group;
 use super::member_list::MemberNode;
 use super::messages::HelloReply;
 use crate::Error;
-use openraft::error::{InitializeError, RaftError};
+use openraft::errors::{InitializeError, RaftError};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

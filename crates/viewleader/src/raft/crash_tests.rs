@@ -1,6 +1,6 @@
 //! Tests of crashes between the two steps that install a snapshot: writing it, and purging the log.
 
-use super::group_types::{Entry, Vote};
+use super::group_types::{Entry, Vote, log_id};
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
 use super::storage;
@@ -11,7 +11,6 @@ use daemon::DataDirectory;
 use doubles::simulated_disk::{SimulatedDisk, Survival};
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::testing::log_id;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -55,12 +54,8 @@ impl Disk {
     }
 }
 
-async fn write_snapshot(
-    machine: &mut StateMachine,
-    term: u64,
-    index: u64,
-) -> Result<(), super::group_types::StorageError> {
-    machine.apply(entries(term, index..=index)).await?;
+async fn write_snapshot(machine: &mut StateMachine, term: u64, index: u64) -> std::io::Result<()> {
+    machine.apply_entries(entries(term, index..=index));
     machine.get_snapshot_builder().await.build_snapshot().await.map(drop)
 }
 
@@ -85,7 +80,7 @@ async fn a_snapshot_that_can_not_be_written_fails_the_purge() {
     let (mut log, mut machine) = disk.open().await.unwrap();
     std::fs::create_dir(disk.root.path().join("snapshot.new")).unwrap();
     let (purged, written) = tokio::join!(log.purge(log_id(2, 1, 50)), write_snapshot(&mut machine, 2, 50));
-    assert_eq!(purged.unwrap_err(), written.unwrap_err());
+    assert_eq!(purged.unwrap_err().to_string(), written.unwrap_err().to_string());
     assert_eq!(ids(&mut log).await.len(), 10);
 }
 
@@ -123,7 +118,7 @@ async fn an_early_purge_is_undone() {
 #[tokio::test]
 async fn an_early_purge_that_has_freed_entries_needs_its_snapshot() {
     let large = |entry| {
-        let payload = EntryPayload::Normal(viewcore::Command::Halt("x".repeat(400_000)));
+        let payload = EntryPayload::Normal(viewcore::Command::Halt("x".repeat(400_000)).into());
         Entry { payload, ..entry }
     };
     let mut disk = Disk::with(entries(1, 0..=0)).await;

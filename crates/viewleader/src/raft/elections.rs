@@ -11,6 +11,7 @@ use super::pre_vote::PreVoteState;
 use super::timing::{LEADER_HEARD, SILENCE_MS};
 use crate::identity::MemberId;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const RETRY_PAUSE_MS: Range<u64> = 50..150;
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a member that leads or can't vote checks whether this is still so.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
+/// Members up to release 0.5 don't know that message, and ours has been answered already.
+const OPENRAFTS_PRE_VOTE: bool = false;
 
 /// Starts an election whenever there is no leader and this member can win. Returns when openraft has stopped.
 pub(super) async fn run_elections(group: Group) {
@@ -32,14 +35,14 @@ pub(super) async fn run_elections(group: Group) {
     while let Ok(state) = PreVoteState::now(&group.raft, &group.log).await {
         let quorums = quorums(&group);
         let own = group.identity.member();
-        let leads = group.raft.metrics().borrow().state == ServerState::Leader;
+        let leads = group.raft.metrics().borrow_watched().state == ServerState::Leader;
         let pause = if leads || group.check_works().is_err() || !quorums.iter().any(|voters| voters.contains(&own)) {
             IDLE_PAUSE
         } else if let Some(left) = required_silence.checked_sub(state.silence).filter(|left| !left.is_zero()) {
             left
         } else if would_win(&group, &quorums, state.last_log).await {
             tracing::info!("there is no leader, and a majority would vote for this member: starting an election");
-            if group.raft.trigger().elect().await.is_err() {
+            if group.raft.trigger().elect(OPENRAFTS_PRE_VOTE).await.is_err() {
                 return;
             }
             started.retain(|at| at.elapsed() < RECENT);
@@ -57,7 +60,7 @@ pub(super) async fn run_elections(group: Group) {
 
 /// The sets of voters. Each of them needs a majority. There are two sets while the members change, otherwise one.
 fn quorums(group: &Group) -> Vec<BTreeSet<MemberId>> {
-    group.raft.metrics().borrow().membership_config.membership().get_joint_config().clone()
+    group.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone()
 }
 
 fn is_quorum(quorums: &[BTreeSet<MemberId>], granted: &BTreeSet<MemberId>) -> bool {

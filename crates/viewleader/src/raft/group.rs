@@ -1,6 +1,6 @@
 //! This member of the group, as the rest of the crate uses it: propose commands, read, and watch the applied state.
 
-use super::group_types::Raft;
+use super::group_types::Proposal;
 use super::leadership::{self, Leadership, NewerLeader, NotLeading, while_leading};
 use super::lock_table::LockTable;
 use super::log_store::LogStore;
@@ -9,15 +9,17 @@ use super::messages::HelloReply;
 use super::peer_client::PeerClients;
 use super::peer_service::PeerService;
 use super::snapshot_assembly::SnapshotAssembly;
-use super::timing::LEADER_HEARD;
-use super::{codec, storage};
+use super::state_machine::Raft;
+use super::timing::{HEARTBEAT_TIMEOUT, LEADER_HEARD, VOTE_TIMEOUT};
+use super::{codec, proposals, storage};
 use crate::identity::{Identity, MemberId};
 use crate::member_channels::MemberChannels;
 use crate::{Error, Network};
 use daemon::DataDirectory;
 use daemon::health::Health;
-use openraft::error::{ClientWriteError, RaftError};
-use openraft::{Config, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::{Config, LinearizerOption, ReadPolicy, SnapshotPolicy, StepDownPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -29,12 +31,6 @@ use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{ClusterState, Command, Outcome};
 
-/// How long a candidate waits for votes.
-const VOTE_TIMEOUT_MS: u64 = 250;
-/// How long a member may take to receive entries and write them to its disk.
-const ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
-const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 5000;
 /// The longest encoded command. The largest partition map takes a quarter of this, and a message to another member has
 /// room for twice as much.
 const COMMAND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
@@ -121,25 +117,7 @@ impl Group {
         let snapshot_interval = network.snapshot_interval();
         let channels = MemberChannels::new(network);
         let peer_clients = PeerClients { identity: identity.clone(), channels, removed_by: watch::Sender::new(None) };
-        let config = Config {
-            cluster_name: "viewleaders".into(),
-            enable_heartbeat: false,
-            // `elections` starts all elections. The minimum still limits the wait for votes, and the maximum is the
-            // time for which votes are refused after hearing from a leader.
-            enable_elect: false,
-            election_timeout_min: VOTE_TIMEOUT_MS,
-            election_timeout_max: LEADER_HEARD.as_millis() as u64,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_interval),
-            // For members that are slightly behind.
-            max_in_snapshot_log_to_keep: snapshot_interval / 5,
-            replication_lag_threshold: 2 * snapshot_interval,
-            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
-            install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
-            ..Config::default()
-        };
-        let mut config = config.validate().map_err(|error| Error::Raft(error.to_string()))?;
-        // Only a timeout here, see `heartbeats`. So it need not be shorter than elections, as `validate` demands.
-        config.heartbeat_interval = ENTRIES_TIMEOUT.as_millis() as u64;
+        let config = config(snapshot_interval).validate().map_err(|error| Error::Raft(error.to_string()))?;
         let raft = Raft::new(identity.member(), Arc::new(config), peer_clients.clone(), log.clone(), state_machine)
             .await
             .map_err(|error| Error::Raft(error.to_string()))?;
@@ -239,9 +217,11 @@ impl Group {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
             return Err(NotDone::TooLong(encoded_bytes));
         }
-        match while_leading(&self.leadership, self.raft.client_write(command)).await? {
+        let proposal = Proposal::from(command);
+        match proposals::commit(&self.leadership, || self.raft.client_write(proposal.clone())).await? {
             Ok(written) => written.data.ok_or_else(|| NotDone::Stopped("the command has no outcome".into())),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotDone::Deposed),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(NotDone::NotLeader),
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(NotDone::Deposed),
             Err(error) => Err(NotDone::Stopped(error.to_string())),
         }
     }
@@ -261,7 +241,7 @@ impl Group {
 
     /// The addresses of all members, as far as this one knows.
     pub(crate) fn addresses(&self) -> BTreeMap<MemberId, String> {
-        let known = leadership::addresses(&self.raft.metrics().borrow().membership_config, &self.identity);
+        let known = leadership::addresses(&self.raft.metrics().borrow_watched().membership_config, &self.identity);
         if known.is_empty() { self.identity.members() } else { known }
     }
 
@@ -343,6 +323,26 @@ impl Group {
     }
 }
 
+fn config(snapshot_interval: u64) -> Config {
+    Config {
+        cluster_name: "viewleaders".into(),
+        // `heartbeats` sends all heartbeats.
+        enable_heartbeat: false,
+        // `elections` starts all elections, also for a member that led before its restart.
+        enable_elect: false,
+        enable_leader_restore: Some(false),
+        election_timeout_min: VOTE_TIMEOUT.as_millis() as u64,
+        // The time for which votes are refused after hearing from a leader.
+        election_timeout_max: LEADER_HEARD.as_millis() as u64,
+        // A leader that has removed itself ends its process, and the others elect the next one.
+        removed_leader_step_down: StepDownPolicy::Never,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_interval),
+        // For members that are slightly behind.
+        max_in_snapshot_log_to_keep: snapshot_interval / 5,
+        ..Config::default()
+    }
+}
+
 /// Confirms the leadership for all reads that wait, one round after the other.
 async fn run_barriers(
     raft: Raft,
@@ -360,7 +360,9 @@ async fn run_barriers(
 }
 
 async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
-    match raft.ensure_linearizable().await {
+    // A member gets one heartbeat at a time, so the read may have to wait for an earlier one before its own.
+    let by_heartbeats = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * HEARTBEAT_TIMEOUT);
+    match raft.ensure_linearizable(by_heartbeats).await {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(_)) => Err(NotDone::NotLeader),
         Err(error) => Err(NotDone::Stopped(error.to_string())),

@@ -1,17 +1,15 @@
-//! The leader's heartbeats, and how long it waits for answers.
-//!
-//! openraft has one setting for both. Heartbeats must be frequent, but an entry that takes longer than one heartbeat to reach
-//! another member's disk would then be repeated forever, and the group would commit nothing. So openraft's setting is only
-//! the timeout, and its own heartbeats are off.
+//! The leader's heartbeats. openraft's own timer is off, because a disabled leader must fall silent, so that the others replace
+//! it: P37 (sick servers).
 
 use super::Group;
 use crate::raft::timing::HEARTBEAT_INTERVAL;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 
 /// Sends heartbeats whenever this member leads and works. Returns when openraft has stopped.
 pub(super) async fn send_heartbeats(group: Group) {
     let mut role = group.raft.server_metrics();
-    while role.wait_for(|role| role.state == ServerState::Leader).await.is_ok() {
+    while role.wait_until(|role| role.state == ServerState::Leader).await.is_ok() {
         if group.check_works().is_ok() && group.raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -8,15 +8,15 @@
 //! changed the view, storage nodes notice it. Then the viewleader makes no changes until an operator accepts the loss: P20 (node
 //! registration).
 
-use super::group_types::{Entry, LogId, StorageError, Vote};
+use super::group_types::{Entry, LogId, Vote, log_id};
 use super::log_store::LogStore;
 use super::member_list::MemberNode;
 use super::storage;
 use crate::Error;
 use crate::identity::{self, Identity};
 use daemon::DataDirectory;
-use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use openraft::storage::RaftLogReader;
+use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -65,11 +65,9 @@ impl LastMember {
         let (mut log, mut machine) =
             storage::open(directory, &identity, Arc::new(wal::RealFiles), false, |_| {}).await?;
         let Some(last_entry) = log.last_id() else { return Err(Error::LogLost { path, member }) };
-        let unreadable = |error: StorageError| Error::Raft(error.to_string());
-        let (applied, _) = machine.applied_state().await.map_err(unreadable)?;
-        let next = applied.map_or(0, |id| id.index + 1);
-        let entries = log.try_get_log_entries(next..).await.map_err(unreadable)?;
-        machine.apply(entries).await.map_err(unreadable)?;
+        let next = machine.applied().map_or(0, |id| id.index + 1);
+        let entries = log.try_get_log_entries(next..).await.map_err(|error| Error::Raft(error.to_string()))?;
+        machine.apply_entries(entries);
 
         let members = machine.watch_members().borrow().clone();
         let state = machine.watch().borrow().clone();
@@ -107,13 +105,12 @@ impl LastMember {
         let voted = vote.map_or(0, |vote| vote.leader_id.term);
         // Later than everything that this member has ever answered.
         let term = voted.max(self.last_entry.leader_id.term) + 1;
-        let alone = Membership::new(vec![[member].into()], BTreeMap::from([(member, self.node)]));
+        let alone = Membership::from(BTreeMap::from([(member, self.node)]));
         let skip = coordination::Request::SkipNumbers(NUMBERS_LOST_MAX);
-        let payloads = [EntryPayload::Membership(alone), EntryPayload::Normal(Command::Coordinate(vec![skip]))];
-        let entries = (self.last_entry.index + 1..).zip(payloads).map(|(index, payload)| {
-            let log_id = LogId::new(CommittedLeaderId::new(term, member), index);
-            Entry { log_id, payload }
-        });
+        let payloads = [EntryPayload::Membership(alone), EntryPayload::Normal(Command::Coordinate(vec![skip]).into())];
+        let entries = (self.last_entry.index + 1..)
+            .zip(payloads)
+            .map(|(index, payload)| Entry { log_id: log_id(term, member, index), payload });
         self.log.commit_alone(Vote::new(term, member), entries.collect()).await?;
         self.identity.set_members(BTreeMap::from([(member, self.remains.address)]))
     }

@@ -1,15 +1,17 @@
 //! Who leads the group, as far as this member knows.
 //!
-//! P37 (sick servers): openraft waits for every write to the disk. While that hangs, it neither answers nor notices that the
-//! others have elected a new leader. So its word is not enough: a member that is disabled, or hears a [`NewerLeader`], doesn't
-//! lead. It then ends its sessions and streams, and sends nodes and clients on.
+//! P37 (sick servers): openraft waits for the disk when it stores a vote or purges the log. While that hangs, it neither answers
+//! nor notices that the others have elected a new leader. So its word is not enough: a member that is disabled, or hears a
+//! [`NewerLeader`], doesn't lead. It then ends its sessions and streams, and sends nodes and clients on.
 //!
 //! Every call that needs a majority goes through [`while_leading`], so no caller depends on openraft to answer it.
 
-use super::group_types::{Membership, Raft};
+use super::group_types::{GroupTypes, Membership};
+use super::state_machine::Raft;
 use crate::identity::{Identity, MemberId};
 use daemon::health::Health;
-use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -47,7 +49,7 @@ pub(super) fn follow(
             let now = {
                 let metrics = metrics.borrow_and_update();
                 let (term, is_leader) = (metrics.current_term, metrics.state == ServerState::Leader);
-                let answered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+                let answered = since_majority_answered(&metrics);
                 unanswered = (is_leader && answered.is_none())
                     .then(|| unanswered.filter(|(before, _)| *before == term).unwrap_or((term, Instant::now())));
                 let silence = answered.or(unanswered.map(|(_, since)| since.elapsed()));
@@ -78,6 +80,12 @@ pub(super) fn follow(
         }
     });
     leadership
+}
+
+/// How long a leader has had no answers from a majority. `None` if this member does not lead, or has had none in this term.
+pub(super) fn since_majority_answered(metrics: &RaftMetrics<GroupTypes>) -> Option<Duration> {
+    let is_alone = metrics.state == ServerState::Leader && metrics.membership_config.voter_ids().eq([metrics.id]);
+    if is_alone { Some(Duration::ZERO) } else { metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()) }
 }
 
 /// Why a call that only the leader can make has no result.

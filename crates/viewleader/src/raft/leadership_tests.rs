@@ -47,7 +47,7 @@ async fn only_member(path: &Path) -> Group {
 }
 
 /// Guards against callers that wait for a leader without a majority, and against telling them that nothing has happened
-/// although the entry is in the log.
+/// although the entry may be in the log.
 #[tokio::test(start_paused = true)]
 async fn calls_end_with_the_leadership() {
     let directory = tempfile::tempdir().unwrap();

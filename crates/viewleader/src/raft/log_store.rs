@@ -5,21 +5,21 @@
 //! entries is freed one segment at a time. Before that, the records that must survive are written again at the end.
 //!
 //! P2 (durable before answered): entries and votes are acknowledged only after an fsync. After a failed fsync nothing
-//! is acknowledged any more, and the process ends.
+//! is acknowledged any more, and the process ends. openraft does not wait for the fsync of entries before it goes on. So a leader
+//! may apply entries that are on the disks of a majority, but not yet on its own.
 //!
 //! Entries are purged only when a snapshot that contains them is on disk. openraft does not wait for that.
 
 use super::codec;
-use super::group_types::{Entry, GroupTypes, LogId, StorageError, Vote};
+use super::group_types::{Entry, GroupTypes, LogId, Vote};
 use super::snapshot_store::DurableSnapshot;
 use crate::Error;
-use crate::identity::MemberId;
 use bytes::Bytes;
-use openraft::StorageIOError;
-use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +34,7 @@ const READ_BYTES_MAX: usize = 256 << 10;
 
 /// One record of the write-ahead log. Its encoding names variants by their position: append new ones at the end.
 #[derive(Debug, Serialize, Deserialize)]
-enum Record {
+pub(super) enum Record {
     Vote(Vote),
     Entry(Entry),
     /// All entries from this index on were deleted.
@@ -171,22 +171,12 @@ impl LogStore {
     }
 
     /// Finishes an installation that a crash has interrupted: deletes a log that does not lead up to the snapshot's last entry.
-    pub(super) async fn continue_after(&mut self, snapshot: LogId) -> Result<(), StorageError> {
+    pub(super) async fn continue_after(&mut self, snapshot: LogId) -> io::Result<()> {
         if self.purged_index() >= Some(snapshot.index) || self.id_at(snapshot.index) == Some(snapshot) {
             return Ok(());
         }
-        self.truncate(snapshot).await?;
+        self.truncate_from(snapshot.index)?;
         self.purge(snapshot).await
-    }
-
-    /// Makes a member that led before its restart win a new election before it leads again.
-    ///
-    /// openraft would let it continue in its old term, and take what it had recorded as committed for everything that is
-    /// committed. That record is not synced, so reads could miss acknowledged changes (openraft issue 1511).
-    pub(super) fn forget_leadership(&self, own: MemberId) {
-        if let Some(vote) = self.state().vote.as_mut().filter(|vote| vote.leader_id.node_id == own) {
-            vote.committed = false;
-        }
     }
 
     /// The last purged entry. The snapshot must contain it.
@@ -230,55 +220,50 @@ impl LogStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Deletes all entries from this index on.
+    fn truncate_from(&self, index: u64) -> io::Result<()> {
+        self.state().entries.split_off(&index);
+        // This need not be durable before the next entries are, and those are written after it.
+        self.write(&[Record::Truncated(index)], |_| {})
+    }
+
     /// Writes records in the order of the calls. `done` is called when they are durable.
-    fn write(
-        &self,
-        records: &[Record],
-        done: impl FnOnce(SegmentNumber) + Send + 'static,
-    ) -> Result<(), codec::CodecError> {
+    fn write(&self, records: &[Record], done: impl FnOnce(SegmentNumber) + Send + 'static) -> io::Result<()> {
         let mut encoded = Records::new();
         for record in records {
-            encoded.push(&codec::encode(record)?);
+            encoded.push(&codec::encode(record).map_err(io::Error::other)?);
         }
         self.writer.submit(encoded, done);
         Ok(())
     }
 
     /// Like [`LogStore::write`], but waits until the records are durable.
-    async fn write_durably(&self, records: &[Record]) -> Result<SegmentNumber, WriteFailed> {
+    async fn write_durably(&self, records: &[Record]) -> io::Result<SegmentNumber> {
         let (done, written) = oneshot::channel();
         self.write(records, move |segment| {
             // Fails only if openraft is being dropped.
             let _cancelled = done.send(segment);
         })?;
-        written.await.map_err(|_| WriteFailed::Log)
+        written.await.map_err(|_| io::Error::other("the write-ahead log failed"))
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum WriteFailed {
-    #[error(transparent)]
-    Codec(#[from] codec::CodecError),
-    #[error("the write-ahead log failed")]
-    Log,
-}
-
-fn log_error(error: &(impl std::error::Error + 'static)) -> StorageError {
-    StorageIOError::write_logs(error).into()
 }
 
 impl RaftLogReader<GroupTypes> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         if is_empty(&range) {
             return Ok(Vec::new());
         }
         Ok(self.state().entries.range(range).map(|(_, kept)| kept.entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.state().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
         }
@@ -305,7 +290,7 @@ fn is_empty(range: &impl RangeBounds<u64>) -> bool {
 impl RaftLogStorage<GroupTypes> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<GroupTypes>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<GroupTypes>> {
         let state = self.state();
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
     }
@@ -315,30 +300,26 @@ impl RaftLogStorage<GroupTypes> for LogStore {
     }
 
     // P2 (durable before answered): openraft sends the vote after this has returned.
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        self.write_durably(&[Record::Vote(*vote)]).await.map_err(|error| StorageIOError::write_vote(&error))?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.write_durably(&[Record::Vote(*vote)]).await?;
         self.state().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.state().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(id) = committed {
             // This only saves time after a restart, so nothing waits until it is durable.
-            self.write(&[Record::Committed(id)], |_| {}).map_err(|error| log_error(&error))?;
+            self.write(&[Record::Committed(id)], |_| {})?;
             self.state().committed = Some(id);
         }
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.state().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<GroupTypes>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<GroupTypes>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
@@ -349,7 +330,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
             let mut state = self.state();
             for entry in entries {
                 let record = Record::Entry(entry);
-                let encoded = codec::encode(&record).map_err(|error| log_error(&error))?;
+                let encoded = codec::encode(&record).map_err(io::Error::other)?;
                 records.push(&encoded);
                 let Record::Entry(entry) = record else { continue };
                 highest = entry.log_id.index;
@@ -359,18 +340,16 @@ impl RaftLogStorage<GroupTypes> for LogStore {
         let shared = self.state.clone();
         self.writer.submit(records, move |segment| {
             shared.lock().unwrap_or_else(PoisonError::into_inner).wrote(segment, highest);
-            callback.log_io_completed(Ok(()));
+            callback.io_completed(Ok(()));
         });
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.state().entries.split_off(&log_id.index);
-        // This need not be durable before the next entries are, and those are written after it.
-        self.write(&[Record::Truncated(log_id.index)], |_| {}).map_err(|error| log_error(&error))
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        self.truncate_from(last_kept.map_or(0, |id| id.index + 1))
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.snapshot.wait_for(log_id.index).await?;
         let mut survivors = vec![Record::Purged(log_id)];
         {
@@ -379,7 +358,7 @@ impl RaftLogStorage<GroupTypes> for LogStore {
             survivors.extend(state.vote.map(Record::Vote));
             survivors.extend(state.committed.map(Record::Committed));
         }
-        let segment = self.write_durably(&survivors).await.map_err(|error| log_error(&error))?;
+        let segment = self.write_durably(&survivors).await?;
         let first_needed = self.state().first_needed(segment);
         self.writer.release_before(first_needed);
         Ok(())

@@ -4,9 +4,13 @@
 //! ID that is not in the list belongs to a member that was removed for good.
 
 use crate::identity::{DirectoryId, MemberId};
-use openraft::StoredMembership;
+use openraft::{Membership, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A term, and a member that leads in it or wants to. They are ordered by term, then by member. Members of all releases must
+/// agree on that order.
+pub(super) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, MemberId>;
 
 /// What openraft stores about a member.
 ///
@@ -52,7 +56,7 @@ impl TryFrom<String> for MemberNode {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MemberList {
     /// The log entry that contains the last change.
-    pub(super) log_id: Option<openraft::LogId<u64>>,
+    pub(super) log_id: Option<openraft::LogId<LeaderId>>,
     /// All members, voters and learners.
     pub(crate) members: BTreeMap<MemberId, MemberNode>,
     /// The members that vote. During a change with two steps, the voters after the second step.
@@ -67,7 +71,10 @@ pub(crate) struct MemberList {
 
 impl MemberList {
     /// `highest_id` is the highest member ID that was known before.
-    pub(super) fn new(membership: &StoredMembership<u64, MemberNode>, highest_id: MemberId) -> MemberList {
+    pub(super) fn new(
+        membership: &StoredMembership<LeaderId, Membership<MemberId, MemberNode>>,
+        highest_id: MemberId,
+    ) -> MemberList {
         let configs = membership.membership().get_joint_config();
         let members: BTreeMap<_, _> = membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
         MemberList {
@@ -106,11 +113,11 @@ impl MemberList {
 mod tests {
     use super::*;
     use crate::raft::codec;
-    use openraft::{BasicNode, Membership};
+    use openraft::BasicNode;
 
-    fn stored(ids: &[u64]) -> StoredMembership<u64, MemberNode> {
+    fn stored(ids: &[u64]) -> StoredMembership<LeaderId, Membership<MemberId, MemberNode>> {
         let nodes: BTreeMap<_, _> = ids.iter().map(|id| (*id, MemberNode::founder("a:1"))).collect();
-        StoredMembership::new(None, Membership::new(vec![ids.iter().copied().collect()], nodes))
+        StoredMembership::new(None, Membership::new(vec![ids.iter().copied().collect()], nodes).unwrap())
     }
 
     /// Guards against reusing the highest ID after its member was removed.
@@ -128,7 +135,7 @@ mod tests {
     fn during_a_change_only_voters_of_both_steps_are_steady() {
         let nodes: BTreeMap<_, _> = (1..=3u64).map(|id| (id, MemberNode::founder("a:1"))).collect();
         let configs = vec![[1, 2].into(), [1, 2, 3].into()];
-        let changing = MemberList::new(&StoredMembership::new(None, Membership::new(configs, nodes)), 0);
+        let changing = MemberList::new(&StoredMembership::new(None, Membership::new(configs, nodes).unwrap()), 0);
         assert!(changing.is_changing);
         assert_eq!((changing.steady_voters, changing.voters), ([1, 2].into(), [1, 2, 3].into()));
         let after = MemberList::new(&stored(&[1, 2, 3]), 3);

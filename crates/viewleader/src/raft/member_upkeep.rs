@@ -6,6 +6,7 @@ use super::{Group, new_addresses};
 use crate::Error;
 use crate::identity::MemberId;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use types::ClusterId;
@@ -74,7 +75,7 @@ async fn promote_one(group: &Group) -> Result<(), NotChanged> {
 
 fn has_caught_up(group: &Group, learner: MemberId) -> bool {
     let metrics = group.raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let matched = metrics.replication.as_ref().and_then(|all| all.get(&learner).copied().flatten());
     matched.is_some_and(|matched| matched.index + LAG_MAX >= metrics.last_log_index.unwrap_or_default())
 }

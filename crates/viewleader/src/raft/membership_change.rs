@@ -12,13 +12,15 @@
 //! - Every request can be repeated. If the change is already done, the answer is the same.
 
 use super::Group;
-use super::leadership::while_leading;
+use super::group_types::{LogId, Members};
 use super::member_list::{MemberList, MemberNode};
+use super::proposals::{self, WriteError};
 use crate::config::MEMBERS_MAX;
 use crate::connection_probe::is_refused;
 use crate::identity::{DirectoryId, MemberId};
-use openraft::error::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, LogId, Membership};
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,12 +44,12 @@ pub(crate) enum NotChanged {
     Busy(String),
 }
 
-type WriteError = RaftError<u64, ClientWriteError<u64, MemberNode>>;
-
 impl From<WriteError> for NotChanged {
     fn from(error: WriteError) -> NotChanged {
         match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => NotChanged::NotLeader,
+            RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)) => {
+                NotChanged::NotLeader
+            }
             error => NotChanged::Busy(format!("the members could not be changed: {error}")),
         }
     }
@@ -229,7 +231,7 @@ impl Group {
     /// applied yet.
     fn applied_members(&self) -> Result<Option<(u64, Arc<MemberList>)>, NotChanged> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         if metrics.current_leader != Some(self.identity.member()) {
             return Err(NotChanged::NotLeader);
         }
@@ -242,8 +244,8 @@ impl Group {
     pub(super) async fn change_members(
         &self,
         change: ChangeMembers<u64, MemberNode>,
-    ) -> Result<(LogId<u64>, Membership<u64, MemberNode>), NotChanged> {
-        let written = while_leading(&self.leadership, self.raft.change_membership(change, false)).await;
+    ) -> Result<(LogId, Members), NotChanged> {
+        let written = proposals::commit(&self.leadership, || self.raft.change_membership(change.clone(), false)).await;
         let written = written.map_err(|_| NotChanged::NotLeader)??;
         let missing = || NotChanged::Busy("the change of the members has no outcome".into());
         Ok((written.log_id, written.membership.ok_or_else(missing)?))

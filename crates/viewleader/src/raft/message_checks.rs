@@ -6,11 +6,12 @@
 //!
 //! A message from an earlier term needs no check: openraft answers it with the present term, and does nothing else.
 
-use super::group_types::{GroupTypes, LogId, Vote};
-use super::member_list::MemberNode;
+use super::group_types::{GroupTypes, LogId, Members, Vote};
+use super::messages::{Candidacy, SnapshotChunk};
 use crate::identity::MemberId;
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use openraft::{EntryPayload, Membership};
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+use std::collections::BTreeSet;
 
 /// A member may be behind the others by this many elections. A group that elects a leader every second needs a century
 /// for them.
@@ -20,7 +21,7 @@ const TERM_JUMP_MAX: u64 = 1 << 32;
 const INDEX_JUMP_MAX: u64 = 1 << 40;
 
 /// What this member knows when a message arrives.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Known {
     pub(super) vote: Vote,
     pub(super) committed: Option<LogId>,
@@ -36,8 +37,8 @@ pub(super) struct Implausible {
 }
 
 impl Known {
-    pub(super) fn check_vote(&self, from: MemberId, request: &VoteRequest<u64>) -> Result<(), Implausible> {
-        self.check(from, &request.vote, false, |checks| checks.log_id(request.last_log_id))
+    pub(super) fn check_vote(&self, from: MemberId, request: &Candidacy) -> Result<(), Implausible> {
+        self.check(from, &request.vote, false, |checks| checks.log_id(request.last_log))
     }
 
     pub(super) fn check_append(
@@ -69,13 +70,9 @@ impl Known {
         })
     }
 
-    pub(super) fn check_snapshot(
-        &self,
-        from: MemberId,
-        request: &InstallSnapshotRequest<GroupTypes>,
-    ) -> Result<(), Implausible> {
+    pub(super) fn check_snapshot(&self, from: MemberId, request: &SnapshotChunk) -> Result<(), Implausible> {
         self.check(from, &request.vote, true, |checks| {
-            let (last, members) = (request.meta.last_log_id, &request.meta.last_membership);
+            let (last, members) = (request.label.last_log, &request.label.membership);
             if last.is_none() || *members.log_id() > last {
                 return Err("the snapshot does not say which entries it contains".into());
             }
@@ -125,8 +122,8 @@ impl Checks<'_> {
         if id.index.saturating_sub(own_index) > INDEX_JUMP_MAX {
             return Err(format!("entry {id} is too far ahead of entry {own_index}"));
         }
-        if id.leader_id.term > self.vote.leader_id.term {
-            return Err(format!("entry {id} is from a later term than its sender"));
+        if id.leader_id > self.vote.leader_id {
+            return Err(format!("entry {id} is from a later leader than its sender"));
         }
         Ok(())
     }
@@ -142,12 +139,11 @@ impl Checks<'_> {
     }
 }
 
-/// openraft relies on voters whose addresses are known.
-fn check_membership(membership: &Membership<u64, MemberNode>) -> Result<(), String> {
-    let configs = membership.get_joint_config();
-    let is_known = |voter: &MemberId| membership.get_node(voter).is_some();
-    if configs.is_empty() || configs.iter().any(|voters| voters.is_empty() || !voters.iter().all(is_known)) {
-        return Err("it names no voters, or voters without an address".into());
+/// openraft relies on voters. A voter without an address can't be decoded.
+fn check_membership(members: &Members) -> Result<(), String> {
+    let configs = members.get_joint_config();
+    if configs.is_empty() || configs.iter().any(BTreeSet::is_empty) {
+        return Err("it names no voters".into());
     }
     Ok(())
 }
@@ -155,13 +151,17 @@ fn check_membership(membership: &Membership<u64, MemberNode>) -> Result<(), Stri
 /// What openraft may count as committed after it has taken this message. The ID comes from the entries themselves,
 /// because openraft would look for every entry up to the ID that the message claims. `own` finds this member's entries.
 ///
-/// Like in Raft's original description, this is never beyond the message's last entry.
+/// Like in Raft's original description, this is never beyond the message's last entry. It is nothing if the message does not
+/// continue this member's log: openraft believes the ID even then, and the member's own entries may be those of a deposed leader.
 pub(super) fn commit_within(
     request: &AppendEntriesRequest<GroupTypes>,
-    own: impl FnOnce(u64) -> Option<LogId>,
+    own: impl Fn(u64) -> Option<LogId>,
 ) -> Option<LogId> {
     let claimed = request.leader_commit?.index;
-    let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)?;
+    if request.prev_log_id.is_some_and(|previous| own(previous.index) != Some(previous)) {
+        return None;
+    }
+    let last = request.last_log_id()?;
     if claimed >= last.index {
         return Some(last);
     }
@@ -172,11 +172,11 @@ pub(super) fn commit_within(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::group_types::{Entry, Membership as Stored};
-    use openraft::{CommittedLeaderId, SnapshotMeta};
+    use crate::raft::group_types::{Entry, Membership, Meta, log_id};
+    use crate::raft::member_list::MemberNode;
 
     fn id(term: u64, index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(term, 1), index)
+        log_id(term, 1, index)
     }
 
     fn entry(term: u64, index: u64) -> Entry {
@@ -192,20 +192,18 @@ mod tests {
         AppendEntriesRequest { vote: Vote::new_committed(term, 2), prev_log_id: prev, entries, leader_commit: None }
     }
 
-    fn membership(voters: &[u64], nodes: &[u64]) -> Membership<u64, MemberNode> {
-        // `Membership::new` would add the missing nodes.
-        let config: Vec<std::collections::BTreeSet<u64>> = vec![voters.iter().copied().collect()];
-        let nodes: std::collections::BTreeMap<u64, MemberNode> =
-            nodes.iter().map(|id| (*id, MemberNode::founder("a:1"))).collect();
-        crate::raft::codec::decode(&crate::raft::codec::encode(&(config, nodes)).unwrap()).unwrap()
+    /// Members as they arrive in a message.
+    fn membership(voters: &[u64], nodes: &[u64]) -> Result<Members, crate::raft::codec::CodecError> {
+        let nodes: Vec<_> = nodes.iter().map(|id| (*id, MemberNode::founder("a:1"))).collect();
+        crate::raft::codec::decode(&crate::raft::codec::encode(&(vec![voters], nodes)).unwrap())
     }
 
     /// Guards against a term that leaves no room for later elections, and against members that speak for others.
     #[test]
     fn a_vote_must_be_the_senders_own_and_its_term_near() {
-        let vote = |term, node, committed| VoteRequest {
+        let vote = |term, node, committed| Candidacy {
             vote: if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) },
-            last_log_id: Some(id(4, 9)),
+            last_log: Some(id(4, 9)),
         };
         let known = follower();
         known.check_vote(2, &vote(6, 2, false)).unwrap();
@@ -249,8 +247,9 @@ mod tests {
     /// Guards against members without an address, and groups without voters: openraft would panic.
     #[test]
     fn members_must_have_voters_with_addresses() {
-        check_membership(&membership(&[1, 2], &[1, 2, 3])).unwrap();
-        for forged in [membership(&[], &[1]), membership(&[1, 2], &[1]), Membership::default()] {
+        check_membership(&membership(&[1, 2], &[1, 2, 3]).unwrap()).unwrap();
+        membership(&[1, 2], &[1]).unwrap_err();
+        for forged in [membership(&[], &[1]).unwrap(), Members::default()] {
             check_membership(&forged).unwrap_err();
             let entry = Entry { log_id: id(6, 10), payload: EntryPayload::Membership(forged) };
             follower().check_append(2, &append(6, Some(id(4, 9)), vec![entry])).unwrap_err();
@@ -260,19 +259,16 @@ mod tests {
     /// Guards against a snapshot that takes this member back behind what it has committed.
     #[test]
     fn a_snapshot_must_continue_the_committed_entries() {
-        let snapshot = |last| InstallSnapshotRequest {
+        let members = Membership::new(Some(id(1, 0)), membership(&[1], &[1]).unwrap());
+        let snapshot = |last| SnapshotChunk {
             vote: Vote::new_committed(6, 2),
-            meta: SnapshotMeta {
-                last_log_id: last,
-                last_membership: Stored::new(Some(id(1, 0)), membership(&[1], &[1])),
-                snapshot_id: "s".into(),
-            },
+            label: Meta { last_log_id: last, last_membership: members.clone() }.into(),
             offset: 0,
             data: Vec::new(),
-            done: true,
+            is_last: true,
         };
         follower().check_snapshot(2, &snapshot(Some(id(5, 90)))).unwrap();
-        for forged in [None, Some(id(6, 3)), Some(id(5, u64::MAX)), Some(id(7, 90))] {
+        for forged in [None, Some(id(6, 3)), Some(id(5, u64::MAX)), Some(id(7, 90)), Some(log_id(6, 3, 90))] {
             follower().check_snapshot(2, &snapshot(forged)).unwrap_err();
         }
     }
@@ -288,5 +284,8 @@ mod tests {
         assert_eq!(commit(id(6, 10), Some(id(4, 9)), vec![entry(6, 10), entry(6, 11)]), Some(id(6, 10)));
         assert_eq!(commit(id(6, 8), Some(id(4, 9)), vec![]), Some(id(4, 8)));
         assert_eq!(commit(id(6, 8), None, vec![]), None);
+        // This member's entries 8 and 9 may not be the leader's.
+        assert_eq!(commit(id(5, 8), Some(id(5, 9)), vec![]), None);
+        assert_eq!(commit(id(5, 8), Some(id(5, 20)), vec![entry(6, 21)]), None);
     }
 }

@@ -1,8 +1,12 @@
 //! The messages between members. Each names its sender, the sender's data directory, and the receiver.
+//!
+//! Members of different releases work in one group, so the encodings never change: see `format_tests`. They name fields and
+//! variants by their position. openraft's own types are sent only where they have that encoding.
 
 use super::codec::{self, CodecError};
-use super::group_types::LogId;
+use super::group_types::{GroupTypes, LogId, Membership, Meta, Vote};
 use crate::identity::{DirectoryId, MemberId};
+use openraft::raft::{AppendError, AppendResult, VoteRequest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
@@ -80,4 +84,110 @@ pub(super) struct PreVote {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct PreVoteReply {
     pub(super) granted: bool,
+}
+
+/// Asks a member for its vote.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Candidacy {
+    pub(super) vote: Vote,
+    /// The last entry in the sender's log.
+    pub(super) last_log: Option<LogId>,
+}
+
+impl From<Candidacy> for VoteRequest<GroupTypes> {
+    fn from(candidacy: Candidacy) -> VoteRequest<GroupTypes> {
+        VoteRequest::new(candidacy.vote, candidacy.last_log)
+    }
+}
+
+/// The answer to entries, or to a heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum AppendReply {
+    /// All entries are on disk.
+    Stored,
+    /// No release sends this.
+    Unused,
+    /// The log lacks the entry before the first one.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<GroupTypes>> for AppendReply {
+    fn from(result: AppendResult<GroupTypes>) -> AppendReply {
+        match result {
+            Ok(_) => AppendReply::Stored,
+            Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+        }
+    }
+}
+
+impl AppendReply {
+    /// What this means for the entries after `previous`, up to `last`. `None` if it can't be the answer to them.
+    pub(super) fn result(self, previous: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<GroupTypes>> {
+        match self {
+            AppendReply::Stored => Some(Ok(last)),
+            AppendReply::Unused => None,
+            AppendReply::Conflict => previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None })),
+            AppendReply::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
+        }
+    }
+}
+
+/// Says what a snapshot contains, in messages and on disk.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SnapshotLabel {
+    pub(super) last_log: Option<LogId>,
+    pub(super) membership: Membership,
+    /// Tells the chunks of different snapshots apart.
+    pub(super) id: String,
+}
+
+impl From<Meta> for SnapshotLabel {
+    fn from(meta: Meta) -> SnapshotLabel {
+        let (term, index) = meta.last_log_id.map_or((0, 0), |id| (id.leader_id.term, id.index));
+        SnapshotLabel { last_log: meta.last_log_id, membership: meta.last_membership, id: format!("{term}-{index}") }
+    }
+}
+
+impl From<SnapshotLabel> for Meta {
+    fn from(label: SnapshotLabel) -> Meta {
+        Meta { last_log_id: label.last_log, last_membership: label.membership }
+    }
+}
+
+/// A part of a snapshot. The answer is the receiver's vote.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SnapshotChunk {
+    pub(super) vote: Vote,
+    pub(super) label: SnapshotLabel,
+    pub(super) offset: u64,
+    pub(super) data: Vec<u8>,
+    pub(super) is_last: bool,
+}
+
+/// The answer to entries, a [`Candidacy`] or a [`SnapshotChunk`].
+pub(super) type Answer<T> = Result<T, Declined>;
+
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum Declined {
+    #[error("it lacks earlier chunks of the snapshot")]
+    Chunk(ChunkError),
+    /// Only members up to release 0.5 send this. Later ones answer with a gRPC status.
+    #[error("its Raft core has stopped")]
+    Stopped(StopCause),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum ChunkError {
+    /// The chunk does not follow the last one, so the leader begins again. Both fields have a snapshot's ID and an offset.
+    OutOfOrder { expected: (String, u64), got: (String, u64) },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum StopCause {
+    /// Details follow, so such an answer can't be decoded. That has the same effect: the call has failed.
+    Storage,
+    Panic,
+    Shutdown,
 }

@@ -9,6 +9,7 @@
 //! - [`bootstrap`]: how a new group begins.
 //! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
 //! - [`leadership`]: who leads, even if the disk of this member hangs, and how calls end with a leadership.
+//! - [`proposals`]: how the leader waits for a commit.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
 //! - [`last_member`]: how the last one continues if the others are lost for good.
 //! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
@@ -18,6 +19,8 @@ mod codec;
 #[cfg(test)]
 mod crash_tests;
 mod elections;
+#[cfg(test)]
+mod format_tests;
 mod group;
 mod group_types;
 mod heartbeats;
@@ -37,6 +40,7 @@ mod new_group;
 mod peer_client;
 mod peer_service;
 mod pre_vote;
+mod proposals;
 mod snapshot_assembly;
 mod snapshot_store;
 mod state_machine;

@@ -2,16 +2,15 @@
 //!
 //! The directory looks like that of a member that has joined, received a snapshot, and seen all others leave.
 
-use super::group_types::{LogId, Membership, Vote};
+use super::group_types::{Members, Membership, Meta, Vote, log_id};
 use super::log_store::LogStore;
 use super::member_list::MemberNode;
-use super::snapshot_store::{Meta, SnapshotContent, SnapshotStore};
+use super::snapshot_store::{SnapshotContent, SnapshotStore};
 use super::storage::LOG_DIRECTORY;
 use crate::Error;
 use crate::certificates::authority_keys;
 use crate::identity::{Candidate, MemberId};
 use daemon::DataDirectory;
-use openraft::CommittedLeaderId;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -59,10 +58,10 @@ impl NewGroup {
         }
         let candidate = Candidate::new(directory.clone(), &address)?;
         let node = MemberNode { address: address.clone(), directory: Some(candidate.directory_id()) };
-        let alone = openraft::Membership::new(vec![[member].into()], BTreeMap::from([(member, node)]));
+        let alone = Members::from(BTreeMap::from([(member, node)]));
         // The log begins after this entry, so that members that join later get the snapshot.
-        let last = Some(LogId::new(CommittedLeaderId::new(1, member), 1));
-        let meta = Meta { last_log_id: last, last_membership: Membership::new(last, alone), snapshot_id: "1-1".into() };
+        let last = Some(log_id(1, member, 1));
+        let meta = Meta { last_log_id: last, last_membership: Membership::new(last, alone) };
         let content = SnapshotContent::new(&state, member, &coordination).encode();
 
         let (snapshots, _) = SnapshotStore::open(directory.clone())?;

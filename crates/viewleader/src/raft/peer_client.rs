@@ -1,18 +1,18 @@
 //! Sends messages to the other members.
 
-use super::group_types::GroupTypes;
+use super::group_types::{GroupTypes, Snapshot, Vote};
 use super::member_list::MemberNode;
-use super::messages::{ANY_MEMBER, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
+use super::messages::{
+    ANY_MEMBER, Answer, AppendReply, Candidacy, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply,
+};
+use super::snapshot_assembly::chunks;
+use super::timing::{CHUNK_TIMEOUT, ENTRIES_TIMEOUT, HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::member_channels::MemberChannels;
-use crate::raft::timing::HEARTBEAT_TIMEOUT;
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
-};
-use openraft::{AnyError, RPCTypes};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -36,8 +36,8 @@ pub(super) const REMOVED: Code = Code::NotFound;
 #[derive(Clone)]
 pub(super) struct PeerClients {
     pub(super) identity: Identity,
-    /// openraft asks for a new client for each vote and each read, and waits too briefly for a TLS handshake. So all clients
-    /// of a member share one connection.
+    /// openraft asks for a new client for each vote, and a vote has no time for a TLS handshake. So all clients of a member
+    /// share one connection.
     pub(super) channels: MemberChannels,
     /// The address of a member that says that this one was removed from the group.
     pub(super) removed_by: watch::Sender<Option<String>>,
@@ -176,18 +176,13 @@ impl PeerClient {
         }
     }
 
-    async fn call<Q, A, E>(
+    async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         method: Method,
         content: Q,
         timeout: Duration,
-    ) -> Result<A, RPCError<u64, MemberNode, RaftError<u64, E>>>
-    where
-        Q: Serialize,
-        A: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        let asked = self.ask::<Q, Result<A, RaftError<u64, E>>>(method, content, timeout).await;
+    ) -> Result<A, RPCError<GroupTypes>> {
+        let asked = self.ask::<Q, Answer<A>>(method, content, timeout).await;
         let answer = asked.and_then(|reply| self.check_directory(reply));
         let answered_before = std::mem::replace(&mut self.answers, answer.is_ok());
         match answer {
@@ -195,7 +190,7 @@ impl PeerClient {
                 if !answered_before {
                     tracing::info!(member = self.target, "a viewleader answers again");
                 }
-                content.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+                content.map_err(|declined| Unreachable::new(&declined).into())
             }
             Err(error) => {
                 if daemon::logging::is_starting() {
@@ -214,7 +209,7 @@ impl PeerClient {
                         let id = self.clients.identity.member();
                         RPCError::Timeout(Timeout { action, id, target: self.target, timeout })
                     }
-                    error => RPCError::Unreachable(Unreachable::from(AnyError::new(&error))),
+                    error => Unreachable::new(&error).into(),
                 })
             }
         }
@@ -229,33 +224,54 @@ impl RaftNetworkFactory<GroupTypes> for PeerClients {
     }
 }
 
-impl RaftNetwork<GroupTypes> for PeerClient {
+/// openraft waits as long as these calls take, so each has a timeout of its own.
+impl RaftNetworkV2<GroupTypes> for PeerClient {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<GroupTypes>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
-        let timeout = if rpc.entries.is_empty() { HEARTBEAT_TIMEOUT } else { option.hard_ttl() };
-        self.call(Method::AppendEntries, rpc, timeout).await
+        request: AppendEntriesRequest<GroupTypes>,
+        _: RPCOption,
+    ) -> Result<AppendResult<GroupTypes>, RPCError<GroupTypes>> {
+        let timeout = if request.entries.is_empty() { HEARTBEAT_TIMEOUT } else { ENTRIES_TIMEOUT };
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let reply: AppendReply = self.call(Method::AppendEntries, request, timeout).await?;
+        let unfit = || Unreachable::from_string(format!("the answer {reply:?} does not fit the entries")).into();
+        reply.result(previous, last).ok_or_else(unfit)
     }
 
-    async fn install_snapshot(
+    /// After a failure, openraft calls this again, and the snapshot is sent from its beginning.
+    async fn full_snapshot(
         &mut self,
-        rpc: InstallSnapshotRequest<GroupTypes>,
-        option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, MemberNode, RaftError<u64, InstallSnapshotError>>> {
-        self.call(Method::InstallSnapshot, rpc, option.hard_ttl()).await
+        vote: Vote,
+        snapshot: Snapshot,
+        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<GroupTypes>, StreamingError<GroupTypes>> {
+        let send = async {
+            for chunk in chunks(vote, snapshot) {
+                let theirs: Vote = self.call(Method::InstallSnapshot, chunk, CHUNK_TIMEOUT).await?;
+                if theirs > vote {
+                    return Ok(SnapshotResponse { vote: theirs });
+                }
+            }
+            Ok(SnapshotResponse { vote })
+        };
+        tokio::select! {
+            sent = send => sent,
+            closed = cancelled => Err(closed.into()),
+        }
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
-        self.call(Method::Vote, rpc, option.hard_ttl()).await
+        request: VoteRequest<GroupTypes>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<GroupTypes>, RPCError<GroupTypes>> {
+        self.call(Method::Vote, Candidacy { vote: request.vote, last_log: request.last_log_id }, VOTE_TIMEOUT).await
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_PAUSE)))
     }
 }

@@ -1,22 +1,25 @@
 //! Answers messages from the other members.
 
 use super::codec::CodecError;
-use super::group_types::{GroupTypes, Raft};
+use super::group_types::GroupTypes;
 use super::leadership::NewerLeader;
 use super::log_store::LogStore;
 use super::member_list::{MemberList, MemberNode};
 use super::message_checks::{Known, commit_within};
-use super::messages::{Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply};
+use super::messages::{
+    Answer, AppendReply, Candidacy, Declined, Envelope, Hello, HelloReply, Moved, PreVote, PreVoteReply, SnapshotChunk,
+};
 use super::peer_client::REMOVED;
 use super::pre_vote::PreVoteState;
 use super::snapshot_assembly::{ChunkRefused, SnapshotAssembly};
+use super::state_machine::Raft;
 use crate::Error;
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::raft::timing::BLOCKED_AFTER;
 use daemon::gate::Visitor;
 use daemon::health::Health;
-use openraft::error::{InstallSnapshotError, RaftError};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -45,7 +48,7 @@ pub(crate) struct PeerService {
 
 impl PeerService {
     pub(super) fn hello_reply(&self, met_you_as: Option<DirectoryId>, initialized: bool) -> HelloReply {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         HelloReply {
             peers: self.identity.founders().to_vec(),
             name: self.name.to_string(),
@@ -93,7 +96,7 @@ impl PeerService {
     }
 
     fn member_node(&self, member: MemberId) -> Option<MemberNode> {
-        self.raft.metrics().borrow().membership_config.membership().get_node(&member).cloned()
+        self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member).cloned()
     }
 
     /// Decodes and checks a message whose answer counts in elections and commits.
@@ -122,8 +125,8 @@ impl PeerService {
 
     /// What openraft knows now, to check a message against it.
     async fn known(&self) -> Result<Known, Status> {
-        let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.committed)).await;
-        let (vote, committed) = state.map_err(|error| Status::unavailable(error.to_string()))?;
+        let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.local_committed().copied())).await;
+        let (vote, committed) = state.map_err(stopped)?;
         Ok(Known { vote, committed, last_log: self.log.last_id() })
     }
 
@@ -166,6 +169,11 @@ fn check_caller(request: &Request<RaftBody>, from: MemberId) -> Result<(), Statu
     }
 }
 
+/// openraft has stopped, so this member is about to end.
+fn stopped(why: impl std::error::Error) -> Status {
+    Status::unavailable(why.to_string())
+}
+
 fn malformed(error: &CodecError) -> Status {
     refused(&format!("invalid message from a member: {error}"))
 }
@@ -190,9 +198,9 @@ impl RaftMethods for PeerService {
         };
         known?.check_append(envelope.from, &content).map_err(|error| refused(&error))?;
         content.leader_commit = commit_within(&content, |index| self.log.id_at(index));
-        let answer = self.raft.append_entries(content).await;
+        let answer = self.raft.append_entries(content).await.map_err(stopped)?;
         self.note_begun()?;
-        self.reply(&envelope, answer)
+        self.reply(&envelope, Answer::Ok(AppendReply::from(answer)))
     }
 
     async fn pre_vote(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
@@ -202,26 +210,24 @@ impl RaftMethods for PeerService {
     }
 
     async fn vote(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
-        let (envelope, content) = self.open(&request)?;
+        let (envelope, content): (_, Candidacy) = self.open(&request)?;
         self.known().await?.check_vote(envelope.from, &content).map_err(|error| refused(&error))?;
-        let answer = self.raft.vote(content).await;
+        let answer = self.raft.vote(content.into()).await.map_err(stopped)?;
         self.note_begun()?;
-        self.reply(&envelope, answer)
+        self.reply(&envelope, Answer::Ok(answer))
     }
 
     async fn install_snapshot(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
-        let (envelope, content) = self.open(&request)?;
+        let (envelope, content): (_, SnapshotChunk) = self.open(&request)?;
         let known = self.known().await?;
         known.check_snapshot(envelope.from, &content).map_err(|error| refused(&error))?;
         let vote = content.vote;
         // Installing an outdated snapshot has no effect, but the answer contains the present vote.
         let assembled = if vote < known.vote { Ok(None) } else { self.snapshot.lock().await.add(content) };
-        let answer: Result<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>> = match assembled {
-            Ok(None) => Ok(InstallSnapshotResponse { vote: known.vote }),
-            Ok(Some(snapshot)) => {
-                self.raft.install_full_snapshot(vote, snapshot).await.map(Into::into).map_err(RaftError::Fatal)
-            }
-            Err(ChunkRefused::Mismatch(mismatch)) => Err(RaftError::APIError(mismatch)),
+        let answer = match assembled {
+            Ok(None) => Ok(known.vote),
+            Ok(Some(snapshot)) => Ok(self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote),
+            Err(ChunkRefused::Mismatch(mismatch)) => Err(Declined::Chunk(mismatch)),
             Err(invalid @ ChunkRefused::Invalid(_)) => return Err(refused(&invalid)),
         };
         self.note_begun()?;
@@ -249,7 +255,7 @@ impl RaftMethods for PeerService {
         let (envelope, hello) = Envelope::<Hello>::from_wire(body).map_err(|error| malformed(&error))?.split();
         check_caller(&request, envelope.from)?;
         let initialized = self.raft.is_initialized().await;
-        let initialized = initialized.map_err(|error| Status::unavailable(error.to_string()))?;
+        let initialized = initialized.map_err(stopped)?;
         let theirs = cluster_from_wire(&body.cluster).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_same_group = theirs == self.identity.cluster() && theirs != ClusterId::NONE;
         if !is_same_group && self.identity.founders().is_empty() {

@@ -5,9 +5,13 @@
 //! pre-votes, a member first asks the others whether they would vote for it. They refuse while they hear a leader, so
 //! nothing happens. (D. Ongaro, *Consensus: Bridging Theory and Practice*, section 9.6.)
 
-use super::group_types::{LogId, Raft};
+use super::group_types::LogId;
+use super::leadership::since_majority_answered;
 use super::log_store::LogStore;
+use super::state_machine::Raft;
 use crate::raft::timing::LEADER_HEARD;
+use openraft::Instant;
+use openraft::async_runtime::WatchReceiver;
 use std::time::Duration;
 
 /// What decides this member's answer.
@@ -26,7 +30,7 @@ impl PreVoteState {
         let since_vote = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));
         // `None`: nothing has happened since this member was started.
         let since_vote = since_vote.await.map_err(|error| error.to_string())?.unwrap_or(Duration::MAX);
-        let since_answers = raft.metrics().borrow().millis_since_quorum_ack.map(Duration::from_millis);
+        let since_answers = since_majority_answered(&raft.metrics().borrow_watched());
         let silence = since_answers.map_or(since_vote, |since| since.min(since_vote));
         Ok(PreVoteState { silence, last_log: log.last_id() })
     }
@@ -40,10 +44,10 @@ impl PreVoteState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft::CommittedLeaderId;
+    use crate::raft::group_types::log_id;
 
     fn id(term: u64, index: u64) -> Option<LogId> {
-        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+        Some(log_id(term, 1, index))
     }
 
     /// Guards against deposing a leader that the others hear, and against electing a candidate that lacks committed

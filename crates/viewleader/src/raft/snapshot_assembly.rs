@@ -1,17 +1,22 @@
-//! Puts a snapshot together from the chunks that the leader sends.
-//!
-//! openraft could do this too. But it would write each chunk wherever the message says, and end the process if the
-//! result is not a snapshot.
+//! Cuts a snapshot into chunks for another member, and puts it together from the chunks that the leader sends.
 
-use super::group_types::GroupTypes;
+use super::group_types::{Snapshot, Vote};
+use super::messages::{ChunkError, SnapshotChunk, SnapshotLabel};
 use super::snapshot_store::SnapshotContent;
-use openraft::error::{InstallSnapshotError, SnapshotMismatch};
-use openraft::raft::InstallSnapshotRequest;
-use openraft::{Snapshot, SnapshotSegmentId};
-use std::io::Cursor;
 
+const CHUNK_BYTES: usize = 1 << 20;
 /// Twice the size of all leases and claims on locks that there can be, with the longest names.
 const SNAPSHOT_BYTES_MAX: usize = 512 << 20;
+
+/// The chunks that the leader with this vote sends, in their order.
+pub(super) fn chunks(vote: Vote, snapshot: Snapshot) -> impl Iterator<Item = SnapshotChunk> {
+    let (label, data) = (SnapshotLabel::from(snapshot.meta), snapshot.snapshot);
+    (0..data.len().max(1)).step_by(CHUNK_BYTES).map(move |start| {
+        let end = data.len().min(start + CHUNK_BYTES);
+        let (offset, is_last) = (start as u64, end == data.len());
+        SnapshotChunk { vote, label: label.clone(), offset, data: data[start..end].to_vec(), is_last }
+    })
+}
 
 /// The chunks that have arrived.
 #[derive(Debug, Default)]
@@ -22,39 +27,34 @@ pub(super) struct SnapshotAssembly {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ChunkRefused {
-    /// The chunk does not follow the last one. The leader begins again.
-    #[error(transparent)]
-    Mismatch(InstallSnapshotError),
+    #[error("the chunk does not follow the last one")]
+    Mismatch(ChunkError),
     #[error("the snapshot is invalid: {0}")]
     Invalid(String),
 }
 
 impl SnapshotAssembly {
     /// Adds a chunk. Returns the snapshot with the last one.
-    pub(super) fn add(
-        &mut self,
-        request: InstallSnapshotRequest<GroupTypes>,
-    ) -> Result<Option<Snapshot<GroupTypes>>, ChunkRefused> {
-        let InstallSnapshotRequest { meta, offset, data, done, .. } = request;
+    pub(super) fn add(&mut self, chunk: SnapshotChunk) -> Result<Option<Snapshot>, ChunkRefused> {
+        let SnapshotChunk { label, offset, data, is_last, .. } = chunk;
         if offset == 0 {
-            *self = SnapshotAssembly { snapshot_id: meta.snapshot_id.clone(), data: Vec::new() };
+            *self = SnapshotAssembly { snapshot_id: label.id.clone(), data: Vec::new() };
         }
-        if self.snapshot_id != meta.snapshot_id || self.data.len() as u64 != offset {
-            let segment = |offset| SnapshotSegmentId { id: meta.snapshot_id.clone(), offset };
-            let mismatch = SnapshotMismatch { expect: segment(0), got: segment(offset) };
-            return Err(ChunkRefused::Mismatch(InstallSnapshotError::SnapshotMismatch(mismatch)));
+        if self.snapshot_id != label.id || self.data.len() as u64 != offset {
+            let (expected, got) = ((label.id.clone(), 0), (label.id, offset));
+            return Err(ChunkRefused::Mismatch(ChunkError::OutOfOrder { expected, got }));
         }
         if self.data.len() + data.len() > SNAPSHOT_BYTES_MAX {
             *self = SnapshotAssembly::default();
             return Err(ChunkRefused::Invalid(format!("it is longer than {SNAPSHOT_BYTES_MAX} bytes")));
         }
         self.data.extend(data);
-        if !done {
+        if !is_last {
             return Ok(None);
         }
         let data = std::mem::take(self).data;
         SnapshotContent::decode(&data).map_err(|error| ChunkRefused::Invalid(error.to_string()))?;
-        Ok(Some(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
+        Ok(Some(Snapshot { meta: label.into(), snapshot: data }))
     }
 }
 
@@ -62,11 +62,11 @@ impl SnapshotAssembly {
 mod tests {
     use super::*;
     use crate::raft::codec;
-    use openraft::Vote;
+    use crate::raft::group_types::Meta;
 
-    fn chunk(id: &str, offset: u64, data: &[u8], done: bool) -> InstallSnapshotRequest<GroupTypes> {
-        let meta = openraft::SnapshotMeta { snapshot_id: id.into(), ..Default::default() };
-        InstallSnapshotRequest { vote: Vote::new_committed(1, 1), meta, offset, data: data.to_vec(), done }
+    fn chunk(id: &str, offset: u64, data: &[u8], is_last: bool) -> SnapshotChunk {
+        let label = SnapshotLabel { id: id.into(), ..Meta::default().into() };
+        SnapshotChunk { vote: Vote::new_committed(1, 1), label, offset, data: data.to_vec(), is_last }
     }
 
     /// Guards against a chunk whose offset makes this member reserve memory up to there, and against chunks of two
@@ -81,7 +81,19 @@ mod tests {
             assert!(matches!(assembly.add(wrong), Err(ChunkRefused::Mismatch(_))));
         }
         let snapshot = assembly.add(chunk("a", 3, second, true)).unwrap().unwrap();
-        assert_eq!(*snapshot.snapshot.get_ref(), content);
+        assert_eq!(snapshot.snapshot, content);
+    }
+
+    /// Guards against bytes that are lost or repeated between two chunks.
+    #[test]
+    fn a_long_snapshot_arrives_unchanged() {
+        let lease_owners = [(types::LeaseId(1), "0123456".repeat(CHUNK_BYTES / 3))].into();
+        let content = SnapshotContent { lease_owners, ..SnapshotContent::default() }.encode().unwrap();
+        let sent = Snapshot { meta: Meta::default(), snapshot: content.clone() };
+        let mut assembly = SnapshotAssembly::default();
+        let added = chunks(Vote::new_committed(1, 1), sent).map(|chunk| assembly.add(chunk).unwrap());
+        let received: Vec<_> = added.map(|snapshot| snapshot.map(|snapshot| snapshot.snapshot == content)).collect();
+        assert_eq!(received, [None, None, Some(true)]);
     }
 
     /// Guards against a malformed snapshot that ends the process when it is installed.

@@ -7,17 +7,15 @@
 //! - A damaged file is an error. It must not count as a missing snapshot, because the log before it is purged.
 
 use super::codec::{self, CodecError};
-use super::group_types::{GroupTypes, StorageError};
-use super::member_list::MemberNode;
+use super::group_types::{Meta, Snapshot};
+use super::messages::SnapshotLabel;
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;
 use daemon::data_directory::sync_directory;
-use openraft::storage::{Snapshot, SnapshotMeta};
-use openraft::{AnyError, StorageIOError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Cursor;
+use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use types::access::Users;
@@ -30,19 +28,17 @@ const FILE: &str = "snapshot";
 /// The name of the file while it is being written.
 const NEW_FILE: &str = "snapshot.new";
 
-pub(super) type Meta = SnapshotMeta<u64, MemberNode>;
-
 /// The content of the file.
 #[derive(Clone, Serialize, Deserialize)]
-struct Stored {
-    meta: Meta,
+pub(super) struct Stored {
+    pub(super) label: SnapshotLabel,
     /// An encoded [`SnapshotContent`]. The same bytes are sent to other members.
-    data: Vec<u8>,
+    pub(super) data: Vec<u8>,
 }
 
 impl Stored {
     fn index(&self) -> Option<u64> {
-        self.meta.last_log_id.map(|id| id.index)
+        self.label.last_log.map(|id| id.index)
     }
 }
 
@@ -201,7 +197,7 @@ impl SnapshotContent {
 
 /// The index of the last entry in the snapshot on disk, or why a newer one could not be written.
 #[derive(Clone)]
-pub(super) struct DurableSnapshot(pub(super) watch::Receiver<Result<Option<u64>, StorageError>>);
+pub(super) struct DurableSnapshot(pub(super) watch::Receiver<Result<Option<u64>, String>>);
 
 impl DurableSnapshot {
     pub(super) fn index(&self) -> Option<u64> {
@@ -209,10 +205,10 @@ impl DurableSnapshot {
     }
 
     /// Waits until the snapshot on disk contains the entry at `index`.
-    pub(super) async fn wait_for(&mut self, index: u64) -> Result<(), StorageError> {
+    pub(super) async fn wait_for(&mut self, index: u64) -> io::Result<()> {
         match self.0.wait_for(|stored| !stored.as_ref().is_ok_and(|stored| *stored < Some(index))).await {
-            Ok(stored) => stored.clone().map(drop),
-            Err(stopped) => Err(StorageIOError::write_snapshot(None, AnyError::new(&stopped)).into()),
+            Ok(stored) => stored.clone().map(drop).map_err(io::Error::other),
+            Err(stopped) => Err(io::Error::other(stopped)),
         }
     }
 }
@@ -223,7 +219,7 @@ pub(super) struct SnapshotStore {
     directory: Arc<DataDirectory>,
     /// Locked while writing, because openraft may build a snapshot and install another one at the same time.
     last: Arc<Mutex<Option<Stored>>>,
-    durable: watch::Sender<Result<Option<u64>, StorageError>>,
+    durable: watch::Sender<Result<Option<u64>, String>>,
 }
 
 impl SnapshotStore {
@@ -244,7 +240,9 @@ impl SnapshotStore {
         };
         let content = match &stored {
             None => None,
-            Some(stored) => Some((stored.meta.clone(), SnapshotContent::decode(&stored.data).map_err(damaged)?)),
+            Some(stored) => {
+                Some((stored.label.clone().into(), SnapshotContent::decode(&stored.data).map_err(damaged)?))
+            }
         };
         let durable = watch::Sender::new(Ok(stored.as_ref().and_then(Stored::index)));
         Ok((SnapshotStore { directory, last: Arc::new(Mutex::new(stored)), durable }, content))
@@ -261,21 +259,19 @@ impl SnapshotStore {
     }
 
     /// Stores a snapshot durably, unless there is a newer one.
-    pub(super) async fn store(&self, meta: Meta, data: Vec<u8>) -> Result<(), StorageError> {
-        let signature = meta.signature();
-        let failed = |error: AnyError| {
-            let error = StorageError::from(StorageIOError::write_snapshot(Some(signature), error));
-            self.durable.send_modify(|durable| *durable = Err(error.clone()));
-            error
+    pub(super) async fn store(&self, meta: Meta, data: Vec<u8>) -> io::Result<()> {
+        let failed = |why: String| {
+            self.durable.send_modify(|durable| *durable = Err(why.clone()));
+            io::Error::other(why)
         };
         let mut last = self.last.lock().await;
-        if last.as_ref().is_some_and(|last| last.meta.last_log_id > meta.last_log_id) {
+        if last.as_ref().is_some_and(|last| last.label.last_log > meta.last_log_id) {
             return Ok(());
         }
-        let stored = Stored { meta, data };
+        let stored = Stored { label: meta.into(), data };
         let bytes = match codec::encode(&stored) {
             Ok(bytes) => bytes,
-            Err(error) => return Err(failed(AnyError::new(&error))),
+            Err(error) => return Err(failed(error.to_string())),
         };
         let directory = self.directory.clone();
         match tokio::task::spawn_blocking(move || directory.write_small(FILE, &bytes)).await {
@@ -284,16 +280,15 @@ impl SnapshotStore {
                 *last = Some(stored);
                 Ok(())
             }
-            Ok(Err(error)) => Err(failed(AnyError::new(&error))),
-            Err(error) => Err(failed(AnyError::new(&error))),
+            Ok(Err(error)) => Err(failed(error.to_string())),
+            Err(error) => Err(failed(error.to_string())),
         }
     }
 
     /// The last snapshot in openraft's format.
-    pub(super) async fn last(&self) -> Option<Snapshot<GroupTypes>> {
+    pub(super) async fn last(&self) -> Option<Snapshot> {
         let last = self.last.lock().await;
-        last.as_ref()
-            .map(|last| Snapshot { meta: last.meta.clone(), snapshot: Box::new(Cursor::new(last.data.clone())) })
+        last.as_ref().map(|last| Snapshot { meta: last.label.clone().into(), snapshot: last.data.clone() })
     }
 }
 

@@ -2,20 +2,23 @@
 //!
 //! The state is kept in memory. After a restart it is rebuilt from the last snapshot and the log after it.
 
-use super::group_types::{Entry, GroupTypes, LogId, Membership, StorageError};
+use super::group_types::{Entry, GroupTypes, LogId, Membership, Meta, Snapshot};
 use super::lock_table::LockTable;
 use super::member_list::MemberList;
-use super::snapshot_store::{DurableSnapshot, Meta, SnapshotContent, SnapshotStore};
+use super::snapshot_store::{DurableSnapshot, SnapshotContent, SnapshotStore};
 use crate::Error;
 use crate::identity::MemberId;
 use daemon::DataDirectory;
-use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine, Snapshot};
-use openraft::{AnyError, EntryPayload, StorageIOError, StoredMembership};
-use std::io::Cursor;
+use futures::{Stream, TryStreamExt};
+use openraft::EntryPayload;
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 use types::access::Users;
 use viewcore::{ClusterState, Command, Outcome};
+
+pub(super) type Raft = openraft::Raft<GroupTypes, StateMachine>;
 
 pub(super) struct StateMachine {
     state: ClusterState,
@@ -91,6 +94,28 @@ impl StateMachine {
         self.member_list.subscribe()
     }
 
+    /// Applies committed entries, publishes the state, and returns an outcome for each entry.
+    pub(super) fn apply_entries(&mut self, entries: impl IntoIterator<Item = Entry>) -> Vec<Option<Outcome>> {
+        let outcomes = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
+        self.publish();
+        outcomes
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> Option<Outcome> {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => None,
+            EntryPayload::Normal(proposal) => Some(match &*proposal.0 {
+                Command::Coordinate(requests) => self.lock_table.apply(&self.state, requests),
+                command => self.state.apply(command),
+            }),
+            EntryPayload::Membership(members) => {
+                self.set_membership(Membership::new(Some(entry.log_id), members), self.highest_member_id());
+                None
+            }
+        }
+    }
+
     fn set_membership(&mut self, membership: Membership, highest_id: MemberId) {
         self.member_list.send_replace(Arc::new(MemberList::new(&membership, highest_id)));
         self.membership = membership;
@@ -118,60 +143,35 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<GroupTypes> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Option<Outcome>>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<GroupTypes>>> + Unpin + Send,
     {
-        let mut outcomes = Vec::new();
-        for entry in entries {
-            self.applied = Some(entry.log_id);
-            outcomes.push(match entry.payload {
-                EntryPayload::Blank => None,
-                EntryPayload::Normal(Command::Coordinate(requests)) => {
-                    Some(self.lock_table.apply(&self.state, &requests))
-                }
-                EntryPayload::Normal(command) => Some(self.state.apply(&command)),
-                EntryPayload::Membership(membership) => {
-                    self.set_membership(
-                        StoredMembership::new(Some(entry.log_id), membership),
-                        self.highest_member_id(),
-                    );
-                    None
-                }
-            });
+        let (entries, proposers): (Vec<_>, Vec<_>) = entries.try_collect().await?;
+        // The proposers get their outcomes last, so that they find the effects in the published state.
+        for (outcome, proposer) in self.apply_entries(entries).into_iter().zip(proposers) {
+            if let Some(proposer) = proposer {
+                proposer.send(outcome);
+            }
         }
-        // This comes before the proposers get their outcomes, so that they find the effects in the published state.
-        self.publish();
-        Ok(outcomes)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let (term, index) = self.applied.map_or((0, 0), |id| (id.leader_id.term, id.index));
-        let meta = Meta {
-            last_log_id: self.applied,
-            last_membership: self.membership.clone(),
-            snapshot_id: format!("{term}-{index}"),
-        };
+        let meta = Meta { last_log_id: self.applied, last_membership: self.membership.clone() };
         let content = SnapshotContent::new(&self.state, self.highest_member_id(), &self.lock_table.read());
         Builder { meta, content, snapshots: self.snapshots.clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::new(Cursor::new(Vec::new())))
-    }
-
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Result<(), StorageError> {
-        let data = snapshot.into_inner();
-        let content = SnapshotContent::decode(&data).map_err(|error| {
-            StorageError::from(StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)))
-        })?;
+    async fn install_snapshot(&mut self, meta: &Meta, data: Vec<u8>) -> io::Result<()> {
+        let content = SnapshotContent::decode(&data).map_err(io::Error::other)?;
         self.snapshots.store(meta.clone(), data).await?;
         let (state, highest_member_id, coordination) = content.restore();
         self.state = state;
@@ -182,7 +182,7 @@ impl RaftStateMachine<GroupTypes> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<GroupTypes>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshots.last().await)
     }
 }
@@ -195,11 +195,11 @@ pub(super) struct Builder {
 }
 
 impl RaftSnapshotBuilder<GroupTypes> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<GroupTypes>, StorageError> {
-        let data = self.content.encode().map_err(|error| {
-            StorageError::from(StorageIOError::write_snapshot(Some(self.meta.signature()), AnyError::new(&error)))
-        })?;
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let data = self.content.encode().map_err(io::Error::other)?;
         self.snapshots.store(self.meta.clone(), data.clone()).await?;
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(data)) })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: data })
     }
 }

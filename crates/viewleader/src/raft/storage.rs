@@ -36,6 +36,5 @@ pub(super) async fn open(
     if let Some(snapshot) = machine.applied() {
         log.continue_after(snapshot).await.map_err(|error| Error::Raft(error.to_string()))?;
     }
-    log.forget_leadership(identity.member());
     Ok((log, machine))
 }

@@ -1,6 +1,6 @@
 //! Tests of what openraft expects from the storage: its own test suite, and what survives a crash.
 
-use super::group_types::{Entry, GroupTypes, LogId, StorageError, Vote};
+use super::group_types::{Entry, GroupTypes, LogId, Vote, log_id};
 use super::log_store::LogStore;
 use super::snapshot_store::DurableSnapshot;
 use super::state_machine::StateMachine;
@@ -8,8 +8,9 @@ use crate::Error;
 use daemon::DataDirectory;
 use doubles::simulated_disk::{SimulatedDisk, Survival};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub(super) fn any_snapshot() -> DurableSnapshot {
 struct Builder;
 
 impl StoreBuilder<GroupTypes, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<GroupTypes>> {
         let directory = tempfile::tempdir().unwrap();
         let log = LogStore::open(Arc::new(wal::RealFiles), &directory.path().join("log"), true, any_snapshot(), |_| {})
             .unwrap();
@@ -35,9 +36,9 @@ impl StoreBuilder<GroupTypes, LogStore, StateMachine, TempDir> for Builder {
 }
 
 /// openraft's own tests for log stores and state machines.
-#[test]
-fn openrafts_own_suite_passes() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn openrafts_own_suite_passes() {
+    Suite::test_all(Builder).await.unwrap();
 }
 
 pub(super) fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
@@ -67,7 +68,7 @@ async fn acknowledged_changes_survive_a_crash() {
         let mut log = open(&files);
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
         log.blocking_append(entries(1, 0..=9)).await.unwrap();
-        log.truncate(log_id(1, 1, 7)).await.unwrap();
+        log.truncate_after(Some(log_id(1, 1, 6))).await.unwrap();
         log.blocking_append(entries(3, 7..=12)).await.unwrap();
         log.save_committed(Some(log_id(3, 1, 8))).await.unwrap();
         log.purge(log_id(1, 1, 4)).await.unwrap();
@@ -137,8 +138,7 @@ async fn purging_frees_segments_and_keeps_the_vote() {
             let placements = vec![(types::PartitionId(0), vec![types::NodeId(u64::MAX); 50_000])];
             let change =
                 viewcore::Change { placements, ..viewcore::Change::new(types::Epoch(0), viewcore::Cause::Balance) };
-            let log_id = LogId::new(CommittedLeaderId::new(7, 1), round * 2 + n);
-            Entry { log_id, payload: EntryPayload::Normal(Command::Change(change)) }
+            Entry { log_id: log_id(7, 1, round * 2 + n), payload: EntryPayload::Normal(Command::Change(change).into()) }
         });
         log.blocking_append(large.collect::<Vec<_>>()).await.unwrap();
         log.purge(log_id(7, 1, round * 2)).await.unwrap();
@@ -159,8 +159,8 @@ async fn machine_with_snapshot(path: &Path) {
         replication: 3,
         expected_nodes: 3,
     };
-    let payload = EntryPayload::Normal(Command::Bootstrap(bootstrap));
-    machine.apply([Entry { log_id: log_id(1, 1, 5), payload }]).await.unwrap();
+    let payload = EntryPayload::Normal(Command::Bootstrap(bootstrap).into());
+    machine.apply_entries([Entry { log_id: log_id(1, 1, 5), payload }]);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
 }
 
@@ -227,10 +227,11 @@ async fn snapshots_contain_leases_and_older_ones_can_be_read() {
     let add = Command::Operate(types::Operation::ChangeUser(ann));
     let retire = viewcore::coordination::Request::RetireTokens(types::FencingToken(1 << 40));
     let retire = Command::Coordinate(vec![retire]);
-    let entry = |index, command| Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(command) };
+    let entry =
+        |index, command: Command| Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(command.into()) };
     let report = viewcore::coordination::TimeReport { elapsed_ms: 300, last_renewal: 1 };
     let reports = Command::Coordinate(vec![report.into(); 2]);
-    machine.apply([entry(6, grant), entry(7, add), entry(8, retire), entry(9, reports)]).await.unwrap();
+    machine.apply_entries([entry(6, grant), entry(7, add), entry(8, retire), entry(9, reports)]);
     let applied = machine.lock_table().read().clone();
     assert_eq!(applied.leases().ages().age_ms(1), 300);
     assert_eq!(applied.leases().owner(types::LeaseId(1)), Some("ann"));
@@ -240,10 +241,8 @@ async fn snapshots_contain_leases_and_older_ones_can_be_read() {
     // Version 0.2 decodes these fields, and refuses anything after them.
     type Keys = BTreeMap<types::NodeId, types::DirectoryKey>;
     type Added = (viewcore::Security, types::access::Users, BTreeMap<types::LeaseId, String>, types::FencingToken);
-    super::codec::decode::<(viewcore::ClusterState, u64, viewcore::Coordination, Keys, Added)>(
-        snapshot.snapshot.get_ref(),
-    )
-    .unwrap();
+    super::codec::decode::<(viewcore::ClusterState, u64, viewcore::Coordination, Keys, Added)>(&snapshot.snapshot)
+        .unwrap();
     drop(machine);
     let machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
     assert_eq!(*machine.lock_table().read(), applied);
@@ -255,9 +254,9 @@ async fn snapshots_contain_leases_and_older_ones_can_be_read() {
 async fn an_older_snapshot_does_not_replace_a_newer_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
-    machine.apply(entries(1, 0..=3)).await.unwrap();
+    machine.apply_entries(entries(1, 0..=3));
     let mut older = machine.get_snapshot_builder().await;
-    machine.apply(entries(1, 4..=6)).await.unwrap();
+    machine.apply_entries(entries(1, 4..=6));
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     older.build_snapshot().await.unwrap();
     let kept = machine.get_current_snapshot().await.unwrap().unwrap();

@@ -7,6 +7,12 @@ use wire::timing::fits;
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(75);
 /// How long a member may take to answer a heartbeat. Reads are confirmed with heartbeats, too.
 pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a member may take to receive entries and write them to its disk.
+pub(super) const ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member may take to receive a chunk of a snapshot, and after the last one to write the snapshot to its disk.
+pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a candidate waits for votes.
+pub(super) const VOTE_TIMEOUT: Duration = Duration::from_millis(250);
 /// openraft is waiting for the disk if it takes longer to look at a message.
 pub(super) const BLOCKED_AFTER: Duration = Duration::from_millis(150);
 /// Members refuse pre-votes and votes for this long after they have heard from a leader.

@@ -1,12 +1,12 @@
 //! What viewleaders send to each other. The first byte says which message it is.
 
 use crate::Target;
-use group_types::{GroupTypes, LogId, Vote};
+use group_types::{GroupTypes, LogId, Members, Membership, Meta, Vote, log_id};
 use member_list::MemberNode;
 use message_checks::{Known, commit_within};
-use messages::{Envelope, Hello, PreVote};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use openraft::{CommittedLeaderId, EntryPayload, Membership, SnapshotMeta, StoredMembership};
+use messages::{Answer, AppendReply, Candidacy, Envelope, Hello, PreVote, SnapshotChunk};
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use viewcore::Command;
@@ -31,16 +31,16 @@ pub(super) const TARGET: Target = Target { name: "raft_messages", seeds, check }
 const SENDER: u64 = 2;
 
 fn id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    log_id(term, 1, index)
 }
 
 fn seeds() -> Vec<Vec<u8>> {
     let vote = Vote::new_committed(6, SENDER);
     let nodes: BTreeMap<u64, MemberNode> = (1..=3).map(|id| (id, MemberNode::founder("host:1"))).collect();
-    let membership = Membership::new(vec![[1, 2].into(), [1, 2, 3].into()], nodes);
+    let membership = Members::new(vec![[1, 2].into(), [1, 2, 3].into()], nodes).expect("all voters have addresses");
     let payloads = [
         EntryPayload::Blank,
-        EntryPayload::Normal(Command::Activate(Vec::new())),
+        EntryPayload::Normal(Command::Activate(Vec::new()).into()),
         EntryPayload::Membership(membership.clone()),
     ];
     let entry = |(index, payload)| openraft::Entry { log_id: id(6, index), payload };
@@ -50,19 +50,16 @@ fn seeds() -> Vec<Vec<u8>> {
         entries: (10..).zip(payloads).map(entry).collect(),
         leader_commit: Some(id(4, 8)),
     };
-    let meta = SnapshotMeta {
-        last_log_id: Some(id(5, 90)),
-        last_membership: StoredMembership::new(Some(id(1, 0)), membership),
-        snapshot_id: "5-90".into(),
-    };
-    let snapshot = InstallSnapshotRequest::<GroupTypes> { vote, meta, offset: 0, data: vec![1, 2, 3], done: true };
-    let candidate = VoteRequest { vote: Vote::new(6, SENDER), last_log_id: Some(id(4, 9)) };
+    let meta = Meta { last_log_id: Some(id(5, 90)), last_membership: Membership::new(Some(id(1, 0)), membership) };
+    let snapshot = SnapshotChunk { vote, label: meta.into(), offset: 0, data: vec![1, 2, 3], is_last: true };
+    let candidate = Candidacy { vote: Vote::new(6, SENDER), last_log: Some(id(4, 9)) };
     vec![
         message(0, append),
         message(1, candidate),
         message(2, snapshot),
         message(3, PreVote { last_log: Some(id(4, 9)) }),
         message(4, Hello { peers: vec!["host:1".into()] }),
+        message(5, Answer::Ok(AppendReply::HigherVote(vote))),
     ]
 }
 
@@ -105,6 +102,7 @@ fn check(input: &[u8]) {
         }
         Some((3, input)) => drop(decoded::<PreVote>(input)),
         Some((4, input)) => drop(decoded::<Hello>(input)),
+        Some((5, input)) => drop(decoded::<Answer<AppendReply>>(input)),
         _ => {}
     }
 }
