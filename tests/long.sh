@@ -36,7 +36,9 @@ for suite in "${suites[@]}"; do
         model) # every order of events in the small and the large worlds, and a part of two larger ones
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
-            run env SIMULATED_SEEDS=0..100 cargo test -p viewleader simulated_network -- --include-ignored ;;
+            # Nearly all the time goes to generic code of other crates. Unlike --release, this keeps openraft's assertions.
+            run env SIMULATED_SEEDS=0..100 cargo test --config profile.dev.opt-level=1 -p viewleader --test all \
+                simulated_network -- --include-ignored ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;
         fuzz) # damaged input for every decoder, half a minute each
@@ -73,6 +75,7 @@ for suite in "${suites[@]}"; do
             run cargo build --release --locked -p dhtctl
             run tests/upgrade/run.py "$LAST_RELEASE"
             run tests/upgrade/fronts.py "$LAST_RELEASE"
+            run tests/upgrade/viewleaders.py "$LAST_RELEASE"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
