@@ -90,7 +90,11 @@ pub enum Effect {
         after: Option<RecordKey>,
         /// The approximate size of the page. A page has at least one record, unless there are no more.
         bytes_max: usize,
+        /// The page must not wait for the limit on the rate: see [`SnapshotQueue`](crate::SnapshotQueue).
+        is_urgent: bool,
     },
+    /// P59 (known cures): if a page for this receiver still waits to be read, it is urgent now.
+    HurryRead { to: NodeId },
     /// Read the records that match a query, all at one instant that is not before this effect. Answer with
     /// [`Event::Scanned`](crate::Event::Scanned). Include values that are too long for the page.
     ScanState {
@@ -125,6 +129,8 @@ pub enum Effect {
         number: u64,
         /// The records, with the seqs of the entries that wrote them.
         records: Vec<(RecordKey, Record)>,
+        /// Records of earlier chunks to delete. None of them is among `records`.
+        deleted: Vec<RecordKey>,
         /// Set in the last chunk: the entry that the generation then counts as applied. Answer this chunk only when the
         /// whole generation is on disk.
         start: Option<EntryId>,

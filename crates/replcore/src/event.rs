@@ -161,6 +161,8 @@ pub enum Event {
         /// The receiver of the snapshot.
         to: NodeId,
         snapshot: SnapshotId,
+        /// The state contained at least this entry when the reading began.
+        applied: Seq,
         /// The next records in order. No records: the state ends here.
         records: Vec<(RecordKey, Record)>,
     },

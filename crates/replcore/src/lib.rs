@@ -9,7 +9,7 @@
 //!
 //! The *viewleaders* decide which nodes store a partition, and which of its replicas is the *primary*. Each such
 //! decision begins a new *term*. The replicas themselves only move data. `docs/protocol.md` explains the whole
-//! protocol; its rules, P1 to P34, are cited where the code keeps them.
+//! protocol; its rules are cited where the code keeps them.
 //!
 //! **A write** takes one round trip and one fsync. The primary checks the request against everything in its log,
 //! appends an entry, and sends it to the other replicas while its own disk is still busy. As soon as a majority has the
@@ -45,6 +45,7 @@
 //! | `early_messages.rs` | keeps messages about transactions until the replica serves |
 //! | `message_check.rs` | which messages a replica may see at all |
 //! | `memory_budget.rs` | what the replicas of a node may keep in memory, and what they give up first |
+//! | `snapshot_queue.rs` | in which order, and how fast, a node reads for the snapshots that it sends |
 //! | `stamp_window.rs` | which timestamps of requests a partition accepts |
 //! | `starts.rs` | whether a node runs on a stale copy of its data directory |
 //! | `salvage.rs` | what the disks of a stopped cluster contain |
@@ -82,6 +83,7 @@ mod request_digest;
 mod request_list;
 mod salvage;
 mod settings;
+mod snapshot_queue;
 mod snapshot_receiver;
 mod stable_hash;
 mod stamp_window;
@@ -101,6 +103,7 @@ pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};
 pub use message_check::{Verdict, check_message};
+pub use primary::filling::Hindrance;
 pub use primary::scans::ITEM_BYTES;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
 pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
@@ -109,6 +112,7 @@ pub use replica::{Replica, RoleSummary};
 pub use request_digest::RequestDigest;
 pub use salvage::{AdoptedLog, has_all_committed};
 pub use settings::Settings;
+pub use snapshot_queue::{NextPage, SnapshotQueue};
 pub use stamp_window::{StampClock, StampWindow};
 pub use starts::Starts;
 pub use state::{State, StateDamaged};

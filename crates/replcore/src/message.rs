@@ -81,6 +81,8 @@ pub enum Body {
         arrived: u64,
         /// The highest [`Chunk::asked`] that I have seen.
         asked: u64,
+        /// P60 (moves end): I accept chunks with deletions and a later start. Release 0.5 doesn't.
+        takes_changes: bool,
     },
     /// P17 (confirmed reads), from the primary: have you promised a later term than mine?
     Confirm {
@@ -129,10 +131,12 @@ pub struct Chunk {
     pub snapshot: SnapshotId,
     /// Counts the snapshot's chunks from 0.
     pub number: u64,
-    /// The log continues after this committed entry.
+    /// The log continues after this committed entry. A later chunk may name a later one.
     pub start: EntryId,
-    /// The records, in the order in which they were read.
+    /// The records, in the order of their keys. They replace those of earlier chunks.
     pub records: Vec<(RecordKey, Record)>,
+    /// Records that were deleted since earlier chunks.
+    pub deleted: Vec<RecordKey>,
     /// Set in the last chunk: the state is exact once the log is replayed up to here.
     pub settled: Option<Seq>,
     /// How often the sender had repeated a chunk when it sent this one. Late answers can be recognized by it.
@@ -142,7 +146,8 @@ pub struct Chunk {
 impl Chunk {
     /// The size of all names and values.
     pub fn bytes(&self) -> usize {
-        self.records.iter().map(|(key, record)| key.name.len() + record.value.len()).sum()
+        let records = self.records.iter().map(|(key, record)| key.name.len() + record.value.len());
+        records.chain(self.deleted.iter().map(|key| key.name.len())).sum()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::memory_budget::MemoryUse;
 use crate::message::{Body, Message};
 use crate::outbox::Outbox;
 use crate::partition_data::PartitionData;
+use crate::primary::filling::Hindrance;
 use crate::primary::transactions::InDoubt;
 use crate::primary::{Primary, fencing};
 use crate::recovery::Recovered;
@@ -518,6 +519,16 @@ impl Replica {
         let Role::Primary(primary) = &self.role else { return None };
         let learner = self.local.configuration.as_ref()?.learner.filter(|_| primary.is_serving())?;
         (!primary.lagging_followers(&self.local).contains(&learner)).then_some(learner)
+    }
+
+    /// If this is the primary: what keeps the learner from catching up at the moment.
+    pub fn learner_hindrance(&self) -> Option<Hindrance> {
+        if let Role::Primary(primary) = &self.role { primary.learner_hindrance(&self.local) } else { None }
+    }
+
+    /// Whether this is the primary, and a write would have to wait because too few replicas confirm entries.
+    pub fn is_blocked(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.is_blocked(&self.local))
     }
 
     /// P22 (lock lifetime): the transactions that may be acknowledged, although this primary has not committed their writes.

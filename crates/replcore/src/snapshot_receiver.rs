@@ -26,7 +26,7 @@ struct Incoming {
     from: NodeId,
     term: Term,
     id: SnapshotId,
-    /// The log continues after this entry.
+    /// The log continues after this entry, according to the last chunk that has arrived.
     start: EntryId,
     /// The generation being filled.
     generation: Generation,
@@ -43,8 +43,12 @@ struct Incoming {
 
 impl Incoming {
     fn progress(&self) -> Body {
-        Body::ChunkTaken { snapshot: self.id, next: self.installed, arrived: self.arrived, asked: self.asked }
+        chunk_taken(self.id, self.installed, self.arrived, self.asked)
     }
+}
+
+fn chunk_taken(snapshot: SnapshotId, next: u64, arrived: u64, asked: u64) -> Body {
+    Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes: true }
 }
 
 impl SnapshotReceiver {
@@ -60,11 +64,10 @@ impl SnapshotReceiver {
         if self.snapshot.as_ref().is_some_and(is_newer) {
             return; // a late chunk of an earlier snapshot
         }
-        let is_known = |s: &Incoming| (s.from, s.term, s.id, s.start) == (from, term, chunk.snapshot, chunk.start);
+        let is_known = |s: &Incoming| (s.from, s.term, s.id) == (from, term, chunk.snapshot);
         if !self.snapshot.as_ref().is_some_and(is_known) {
             if chunk.number > 0 {
-                let body = Body::ChunkTaken { snapshot: chunk.snapshot, next: 0, arrived: 0, asked: chunk.asked };
-                return local.outbox.send_when_persisted(from, term, body);
+                return local.outbox.send_when_persisted(from, term, chunk_taken(chunk.snapshot, 0, 0, chunk.asked));
             }
             self.begin(local, from, term, &chunk);
         }
@@ -79,7 +82,7 @@ impl SnapshotReceiver {
             return;
         }
         snapshot.arrived += 1;
-        snapshot.settled = chunk.settled;
+        (snapshot.start, snapshot.settled) = (chunk.start, chunk.settled);
         let requests = chunk.records.iter().filter(|(key, _)| key.kind == RecordKind::Requests);
         snapshot.requests.extend(requests.map(|(key, record)| (key.name.clone(), record.value.clone())));
         // The log must know the generation before the state has data of it.
@@ -87,6 +90,7 @@ impl SnapshotReceiver {
             generation: snapshot.generation,
             number: chunk.number,
             records: chunk.records,
+            deleted: chunk.deleted,
             start: chunk.settled.map(|_| snapshot.start),
         });
     }

@@ -18,6 +18,7 @@ pub(crate) struct Takeover {
     /// This node's own promise is on disk.
     has_sealed: bool,
     fetch: Option<Fetch>,
+    /// Time since the beginning, or since the last entries that were fetched.
     ticks: u32,
 }
 
@@ -141,6 +142,8 @@ impl Takeover {
         if !is_news || !local.accept(entries) {
             return false;
         }
+        // P59 (known cures): another primary would not have the entries any sooner.
+        self.ticks = 0;
         if end < last.seq {
             fetch.after = end;
             (fetch.silent_ticks, fetch.repeated) = (0, 0);

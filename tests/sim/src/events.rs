@@ -3,7 +3,7 @@
 use crate::event_queue::Micros;
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{Answer, Apply, CommittedChanges, FeedError, Message, SnapshotId, Token, TransactionMessage};
+use replcore::{Answer, Apply, Body, CommittedChanges, FeedError, Message, SnapshotId, Token, TransactionMessage};
 use std::sync::Arc;
 use types::{
     Epoch, Generation, Incarnation, Mutation, NodeId, Operation, PageQuery, PartitionId, Record, RecordKey, RequestId,
@@ -82,6 +82,20 @@ pub(crate) enum WorldEvent {
     Look,
 }
 
+impl WorldEvent {
+    /// The size of the entries and records in a message. All else is too small to matter.
+    pub(crate) fn data_bytes(&self) -> usize {
+        let WorldEvent::Peer(envelope) = self else { return 0 };
+        match &envelope.message.body {
+            Body::Prepare { entries, .. } | Body::Fetched { entries, .. } => {
+                entries.iter().map(|entry| entry.payload.len()).sum()
+            }
+            Body::Chunk(chunk) => chunk.bytes(),
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Envelope {
     pub(crate) from: NodeId,
@@ -105,6 +119,8 @@ pub(crate) enum ProcessEvent {
     },
     /// The engine has finished a job.
     State(StateJob),
+    /// Time to ask which page of a snapshot is next.
+    NextPage,
     ViewOnDisk(Arc<View>),
     /// Time to save the engine's state.
     Checkpoint,
@@ -147,6 +163,7 @@ pub(crate) enum NodeInput {
         partition: PartitionId,
         to: NodeId,
         snapshot: SnapshotId,
+        applied: Seq,
         records: Vec<(RecordKey, Record)>,
     },
     View(Arc<View>),

@@ -1,5 +1,6 @@
 //! What a primary knows about each other replica and about the learner.
 
+use super::lag::Lag;
 use super::resend_timer::ResendTimer;
 use super::snapshot_sender::SnapshotSender;
 use std::collections::VecDeque;
@@ -13,6 +14,8 @@ pub(crate) struct FollowerProgress {
     pub(super) votes: bool,
     /// Its log on disk equals this one up to here.
     pub(super) matched: Seq,
+    /// Of `matched` behind the commits.
+    pub(super) lag: Lag,
     /// The next entry to send.
     pub(super) next: Seq,
     /// Messages with entries that are not answered yet, in order.
@@ -31,6 +34,19 @@ pub(crate) struct FollowerProgress {
     pub(super) snapshot_start: Seq,
     /// The snapshot that it is being sent, because it needs entries that are trimmed here.
     pub(crate) snapshot: Option<SnapshotSender>,
+    /// From the beginning of its snapshot until it has caught up with the log.
+    pub(super) filling: Option<Filling>,
+}
+
+/// P60 (moves end): how well the filling of a follower goes.
+#[derive(Clone, Hash, Debug, Default)]
+pub(super) struct Filling {
+    /// Time in which the follower owed an answer, and confirmed nothing new.
+    pub(super) silent_ticks: u32,
+    /// Time in which the changes left no room for another page.
+    pub(super) crowded_ticks: u32,
+    /// The most pages that an earlier snapshot had sent when it fell too far behind the log.
+    pub(super) wasted_pages: Option<u64>,
 }
 
 /// A message with entries.
@@ -47,6 +63,7 @@ impl FollowerProgress {
             node,
             votes,
             matched: Seq(0),
+            lag: Lag::default(),
             next,
             in_flight: VecDeque::new(),
             told_committed: Seq(0),
@@ -57,6 +74,7 @@ impl FollowerProgress {
             round_timer: ResendTimer::new(resend_ticks),
             snapshot_start: Seq(0),
             snapshot: None,
+            filling: None,
         }
     }
 
@@ -65,6 +83,21 @@ impl FollowerProgress {
         self.in_flight.clear();
         self.entries_timer.reset();
         self.snapshot = Some(snapshot);
+        self.filling.get_or_insert_default();
+    }
+
+    /// A snapshot of so many pages was sent in vain.
+    pub(super) fn note_waste(&mut self, pages: u64) {
+        if let Some(filling) = &mut self.filling {
+            filling.wasted_pages = filling.wasted_pages.max(Some(pages));
+        }
+    }
+
+    /// It has confirmed something new.
+    pub(super) fn note_progress(&mut self) {
+        if let Some(filling) = &mut self.filling {
+            filling.silent_ticks = 0;
+        }
     }
 
     /// It has the snapshot. The log follows after `start`.

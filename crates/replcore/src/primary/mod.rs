@@ -7,13 +7,15 @@
 //! - `reads.rs`: confirms reads and answers them
 //! - `scans.rs`, `key_expiry.rs`, `fencing.rs`, `transactions/`: what clients can do beyond single writes and reads
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
-//! - `snapshot_sender.rs`: fills replicas that need more than the log
+//! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
 
 mod expired_keys;
 mod fence_records;
 pub(crate) mod fencing;
+pub(crate) mod filling;
 mod follower_progress;
 mod key_expiry;
+mod lag;
 mod mutations;
 mod read_queue;
 mod reads;
@@ -31,6 +33,7 @@ use crate::state::{State, StateDamaged};
 use fence_records::FenceRecords;
 use follower_progress::FollowerProgress;
 use key_expiry::KeyExpiry;
+use lag::Lag;
 use read_queue::{ReadKind, ReadQueue};
 use rustc_hash::FxHashSet;
 use scans::Scans;
@@ -61,6 +64,10 @@ pub(crate) struct Primary {
     fence_records: FenceRecords,
     /// Time without progress while something waits.
     stuck_ticks: u32,
+    /// Time without a commit while entries wait, even if a follower is catching up meanwhile.
+    waiting_ticks: u32,
+    /// Of the commits behind the end of the log.
+    commit_lag: Lag,
 }
 
 /// A client whose write is appended and not committed yet.
@@ -100,6 +107,8 @@ impl Primary {
             key_expiry: KeyExpiry::default(),
             fence_records: FenceRecords::new(local.settings.fence_records_max),
             stuck_ticks: 0,
+            waiting_ticks: 0,
+            commit_lag: Lag::default(),
         };
         local.data.requests.build_index();
         primary.append(local, Batch::default());
@@ -134,7 +143,9 @@ impl Primary {
     ) -> Result<(), StateDamaged> {
         match event {
             Event::Flush => self.flush(local),
-            Event::StateRead { to, snapshot, records } => self.on_state_read(local, to, snapshot, records),
+            Event::StateRead { to, snapshot, applied, records } => {
+                self.on_state_read(local, (to, snapshot), applied, records)
+            }
             event if !self.is_serving => {
                 let refusal = Answer::Error(ErrorCode::Unavailable);
                 event.request().into_iter().for_each(|token| local.outbox.reply(token, refusal.clone()));
@@ -165,8 +176,8 @@ impl Primary {
             Body::Prepared { seq } => self.on_prepared(local, from, seq),
             Body::Mismatch { last, committed } => self.on_mismatch(local, from, last, committed),
             Body::Confirmed { nonce, .. } => self.on_confirmed(from, nonce),
-            Body::ChunkTaken { snapshot, next, arrived, asked } => {
-                self.on_chunk_taken(local, from, snapshot, ChunkTaken { next, arrived, asked });
+            Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes } => {
+                self.on_chunk_taken(local, from, snapshot, ChunkTaken { next, arrived, asked, takes_changes });
             }
             _ => {}
         }
@@ -277,10 +288,16 @@ impl Primary {
             let is_moving = follower.matched > Seq(0)
                 && follower.next > committed
                 && follower.entries_timer.silent_ticks == 0
+                && !(follower.votes && follower.lag.is_long(follower.matched, committed))
                 && local.is_up(follower.node);
             follower.snapshot.is_some() || follower.matched < committed && !is_moving
         };
         self.followers.iter().filter(lags).map(|follower| follower.node).collect()
+    }
+
+    /// P56 (all right): whether a write would have to wait now, because too few replicas confirm entries.
+    pub(crate) fn is_blocked(&self, local: &LocalReplica) -> bool {
+        !self.has_ready_majority(local) || self.commit_lag.is_long(local.data.committed, self.flushed)
     }
 
     /// How far a follower has confirmed the log. `None` for the learner.

@@ -1,13 +1,13 @@
 //! Replication: sends entries to the followers, counts their votes, commits, and repeats what gets lost.
 
+use super::filling::is_log_overlong;
 use super::follower_progress::{FollowerProgress, InFlight};
-use super::snapshot_sender::{self, ChunkTaken, SnapshotSender};
 use super::{Outcome, Primary};
 use crate::effect::{Answer, Effect};
 use crate::local_replica::LocalReplica;
-use crate::message::{Body, SnapshotId};
+use crate::message::Body;
 use crate::wal_record::PersistRecord;
-use types::{EntryId, NodeId, Record, RecordKey, Seq};
+use types::{EntryId, NodeId, Seq};
 
 /// The approximate size of a log record. A single entry may be longer.
 const RECORD_BYTES_MAX: usize = 8 << 20;
@@ -25,11 +25,12 @@ impl Primary {
             local.outbox.persist(PersistRecord::Append { entries, committed: local.data.committed });
         }
         self.replicate(local);
+        self.advance_snapshots(local);
         self.begin_round(local);
     }
 
     /// P7 (log matching): sends each follower the entries after those it has, as far as its window allows.
-    fn replicate(&mut self, local: &mut LocalReplica) {
+    pub(super) fn replicate(&mut self, local: &mut LocalReplica) {
         self.update_held_by_all(local);
         let (settings, data) = (local.settings, &local.data);
         let (committed, held_by_all) = (data.committed, data.held_by_all);
@@ -74,13 +75,13 @@ impl Primary {
     }
 
     /// A log that has become too long is trimmed, but only up to here: followers that are keeping up, and those that
-    /// get a snapshot, need the rest. If the log is much too long, or the node needs room, only snapshots count.
+    /// are being filled, need the rest. If the log is much too long, or the node needs room, only the latter count.
     pub(crate) fn needed_by_followers(&self, local: &LocalReplica, make_room: bool) -> Seq {
-        let only_snapshots = make_room || local.data.log.bytes() / 2 > local.settings.log_bytes_max;
+        let only_filling = make_room || local.data.log.bytes() / 2 > local.settings.log_bytes_max;
         let needs_log = |follower: &&FollowerProgress| {
-            local.is_up(follower.node)
-                && follower.needs_after() > Seq(0)
-                && (follower.snapshot.is_some() || !only_snapshots)
+            // P60 (moves end): a snapshot is in vain unless the entries after it arrive too.
+            let is_being_filled = follower.snapshot.is_some() || follower.filling.is_some() && !is_log_overlong(local);
+            local.is_up(follower.node) && follower.needs_after() > Seq(0) && (is_being_filled || !only_filling)
         };
         self.followers.iter().filter(needs_log).map(FollowerProgress::needs_after).min().unwrap_or(Seq(u64::MAX))
     }
@@ -102,6 +103,14 @@ impl Primary {
         }
         // If its log reaches beyond the start of the snapshot, it no longer needs one.
         follower.snapshot.take_if(|snapshot| snapshot.start.seq <= seq);
+        follower.note_progress();
+        if follower.votes && follower.matched < local.data.committed {
+            // P59 (known cures): it is catching up, and would have to do so for another primary too.
+            self.stuck_ticks = 0;
+        }
+        if seq >= local.data.committed && follower.snapshot.is_none() {
+            follower.filling = None;
+        }
         follower.entries_timer.reset();
         follower.matched = seq;
         follower.next = follower.next.max(seq.next());
@@ -127,7 +136,7 @@ impl Primary {
             (follower.matched, follower.snapshot_start) = (shared, Seq(0));
         }
         if let Some(snapshot) = &follower.snapshot {
-            if shared < snapshot.start.seq {
+            if shared < snapshot.first_start {
                 return; // said before the snapshot began
             }
             follower.snapshot = None;
@@ -172,7 +181,7 @@ impl Primary {
         let newly_committed = local.data.committed.next().max(self.start).0..=by_majority.0;
         let freed = newly_committed.filter_map(|seq| local.data.log.get(Seq(seq))).map(|entry| entry.payload.len());
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(freed.sum());
-        self.stuck_ticks = 0;
+        (self.stuck_ticks, self.waiting_ticks) = (0, 0);
         let begins_to_serve = !std::mem::replace(&mut self.is_serving, true);
         if begins_to_serve {
             local.outbox.push(Effect::Serving { term: Some(self.term) });
@@ -191,53 +200,6 @@ impl Primary {
         self.on_transactions_committed(local);
         if begins_to_serve {
             self.list_expiring_keys(local);
-        }
-    }
-
-    // ------------------------------------------------------------------------------------------ snapshots
-
-    /// Begins a snapshot for a follower. This may happen before the primary serves, because it may need that follower's
-    /// vote.
-    fn begin_snapshot(&mut self, local: &mut LocalReplica, to: NodeId) {
-        let snapshot = SnapshotSender::begin(local, self.term, to);
-        if let Some(follower) = self.follower_mut(to) {
-            follower.begin_snapshot(snapshot);
-        }
-    }
-
-    /// The driver has read a page of the state for a snapshot.
-    pub(super) fn on_state_read(
-        &mut self,
-        local: &mut LocalReplica,
-        to: NodeId,
-        snapshot: SnapshotId,
-        page: Vec<(RecordKey, Record)>,
-    ) {
-        if let Some(sender) = self.follower_mut(to).and_then(|follower| follower.snapshot.as_mut()) {
-            sender.on_state_read(local, snapshot, page);
-        }
-    }
-
-    /// A follower tells how much of its snapshot it has.
-    pub(super) fn on_chunk_taken(
-        &mut self,
-        local: &mut LocalReplica,
-        from: NodeId,
-        snapshot: SnapshotId,
-        taken: ChunkTaken,
-    ) {
-        // This primary may be unable to commit until the snapshot is complete. Another one would not be faster.
-        self.stuck_ticks = 0;
-        let Some(follower) = self.follower_mut(from) else { return };
-        let Some(sender) = &mut follower.snapshot else { return };
-        match sender.on_chunk_taken(local, snapshot, taken) {
-            snapshot_sender::Outcome::Continues => {}
-            snapshot_sender::Outcome::Lost => self.begin_snapshot(local, from),
-            snapshot_sender::Outcome::Complete => {
-                let start = sender.start.seq;
-                follower.end_snapshot(start);
-                self.replicate(local);
-            }
         }
     }
 
@@ -265,13 +227,7 @@ impl Primary {
         self.repeat_entries(local);
         self.check_progress(local);
         self.repeat_round(local);
-        for follower in &mut self.followers {
-            if follower.snapshot.as_ref().is_some_and(|snapshot| snapshot.keeps_too_much(local)) {
-                follower.snapshot = None;
-            } else if let Some(snapshot) = &mut follower.snapshot {
-                snapshot.on_tick(local);
-            }
-        }
+        self.tick_fillings(local);
         if self.is_serving {
             self.tick_transactions(local);
         }
@@ -318,7 +274,13 @@ impl Primary {
     /// P19 (failover): reports this primary if something has waited too long.
     fn check_progress(&mut self, local: &mut LocalReplica) {
         let settings = local.settings;
-        let waits = !self.is_serving || local.data.committed < self.flushed || self.reads.needs_tick();
+        let entries_wait = !self.is_serving || local.data.committed < self.flushed;
+        self.waiting_ticks = if entries_wait { settings.resend_ticks.min(self.waiting_ticks + 1) } else { 0 };
+        self.commit_lag.tick(local.data.committed, self.flushed, settings.stuck_ticks);
+        for follower in &mut self.followers {
+            follower.lag.tick(follower.matched, local.data.committed, settings.stuck_ticks);
+        }
+        let waits = entries_wait || self.reads.needs_tick();
         self.stuck_ticks = if waits { self.stuck_ticks + 1 } else { 0 };
         if self.stuck_ticks > 0 && self.stuck_ticks.is_multiple_of(settings.stuck_ticks) {
             let open_round = self.reads.open_round();

@@ -28,6 +28,11 @@ impl ResendTimer {
         }
     }
 
+    /// Whether a message was repeated since the last [`ResendTimer::reset`].
+    pub(crate) fn has_run_out(&self) -> bool {
+        self.interval_ticks > self.first_ticks
+    }
+
     /// Another tick without an answer. Returns whether to repeat the message now.
     pub(crate) fn tick(&mut self) -> bool {
         self.silent_ticks += 1;

@@ -6,6 +6,10 @@
 //! every record that has changed in between again, so at `settled` its state is exact. All of these changes are
 //! committed.
 //!
+//! P60 (moves end): the log of a long snapshot would not fit into memory. So `start` follows the applied entries, and their
+//! changes go into chunks too, before any further page. Only changes of records that were already sent are needed. The other
+//! records are still to be read, from a state that contains `start`.
+//!
 //! A few chunks are in flight at a time. They are kept until the receiver's state contains them, and repeated after a
 //! broken stream. The receiver tells both how many chunks have arrived and how many its state contains, because the
 //! state may be slow. A snapshot begins anew only if the receiver has restarted and lost chunks. An answer that was
@@ -16,13 +20,11 @@ use super::resend_timer::ResendTimer;
 use crate::effect::Effect;
 use crate::local_replica::LocalReplica;
 use crate::message::{Body, Chunk, SnapshotId};
-use std::collections::VecDeque;
-use types::{EntryId, NodeId, Record, RecordKey, Seq, Term};
+use std::collections::{BTreeMap, VecDeque};
+use types::{Batch, EntryId, NodeId, Record, RecordKey, Seq, Term};
 
 /// Chunks in flight at a time.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// A snapshot is given up if the log kept for it grows to this many times its normal limit.
-const PINNED_TIMES_MAX: usize = 8;
 
 /// A snapshot on its way to one replica.
 #[derive(Clone, Hash, Debug)]
@@ -32,10 +34,17 @@ pub(crate) struct SnapshotSender {
     term: Term,
     /// The log is kept after this entry.
     pub(crate) start: EntryId,
+    /// `start` as the first chunk names it.
+    pub(super) first_start: Seq,
+    /// The receiver has said that it accepts a later `start`.
+    takes_changes: bool,
     /// The last record that was read from the state.
     after: Option<RecordKey>,
-    /// The driver is reading the next page.
-    is_reading: bool,
+    reading: Reading,
+    /// How many pages were sent.
+    pub(super) pages: u64,
+    /// P59 (known cures): the partition commits nothing until this snapshot is complete.
+    is_urgent: bool,
     stage: Stage,
     next_number: u64,
     /// Chunks that the receiver's state is not known to contain, in order.
@@ -52,6 +61,15 @@ pub(crate) struct SnapshotSender {
     asked: u64,
     oldest_when_asked: u64,
     first_asked: u64,
+}
+
+/// Whether the driver is reading the next page.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Reading {
+    No,
+    Yes,
+    /// `start` had overtaken the first attempt. It waits for this one.
+    Again,
 }
 
 /// What is sent next.
@@ -71,27 +89,34 @@ pub(crate) struct ChunkTaken {
     pub(crate) next: u64,
     pub(crate) arrived: u64,
     pub(crate) asked: u64,
+    pub(crate) takes_changes: bool,
 }
 
 /// What an answer means for the snapshot.
 pub(super) enum Outcome {
     Continues,
+    /// The receiver has more than before.
+    Advances,
     /// The receiver has lost what it had.
     Lost,
     Complete,
 }
 
 impl SnapshotSender {
-    /// Begins a snapshot of what the state contains now.
+    /// A snapshot of what the state contains now. [`SnapshotSender::advance`] begins to read.
     pub(super) fn begin(local: &mut LocalReplica, term: Term, to: NodeId) -> SnapshotSender {
         local.snapshots_begun += 1;
-        let mut snapshot = SnapshotSender {
+        SnapshotSender {
             id: SnapshotId(local.snapshots_begun),
             to,
             term,
             start: local.data.applied,
+            first_start: local.data.applied.seq,
+            takes_changes: false,
             after: None,
-            is_reading: false,
+            reading: Reading::No,
+            pages: 0,
+            is_urgent: false,
             stage: Stage::Records,
             next_number: 0,
             unanswered: VecDeque::new(),
@@ -102,58 +127,129 @@ impl SnapshotSender {
             asked: 0,
             oldest_when_asked: 0,
             first_asked: 0,
-        };
-        snapshot.advance(local);
-        snapshot
+        }
+    }
+
+    /// P59 (known cures): an urgent snapshot is read without a limit on its rate.
+    pub(super) fn set_urgent(&mut self, local: &mut LocalReplica, is_urgent: bool) {
+        if is_urgent && !self.is_urgent && self.reading == Reading::Yes {
+            local.outbox.push(Effect::HurryRead { to: self.to });
+        }
+        self.is_urgent = is_urgent;
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading != Reading::No
+    }
+
+    pub(super) fn awaits_answer(&self) -> bool {
+        !self.unanswered.is_empty()
     }
 
     /// Reads and sends as much as may be in flight.
-    fn advance(&mut self, local: &mut LocalReplica) {
-        let bytes_max = local.settings.chunk_bytes_max;
+    pub(super) fn advance(&mut self, local: &mut LocalReplica) {
         while self.unanswered.len() < CHUNKS_IN_FLIGHT_MAX {
             match self.stage {
-                Stage::Records => {
-                    if !self.is_reading {
-                        self.is_reading = true;
-                        let (to, snapshot, after) = (self.to, self.id, self.after.clone());
-                        let generation = local.data.generation;
-                        local.outbox.push(Effect::ReadState { to, snapshot, generation, after, bytes_max });
-                    }
-                    return;
-                }
-                Stage::Requests { after, settled } => {
-                    let (records, last) = local.data.requests.page(after, self.start.seq, bytes_max);
-                    self.stage = last.map_or(Stage::Complete, |after| Stage::Requests { after, settled });
-                    self.send_new(local, records, if last.is_none() { Some(settled) } else { None });
-                }
                 Stage::Complete => return,
+                _ if self.can_move_start(local) => self.send_changes(local),
+                Stage::Records if self.is_reading() => return,
+                Stage::Records => self.read(local, Reading::Yes),
+                Stage::Requests { after, settled } => {
+                    let (records, last) =
+                        local.data.requests.page(after, self.start.seq, local.settings.chunk_bytes_max);
+                    self.stage = last.map_or(Stage::Complete, |after| Stage::Requests { after, settled });
+                    self.send_new(local, records, Vec::new(), last.is_none().then_some(settled.max(self.start.seq)));
+                }
             }
         }
     }
 
-    fn send_new(&mut self, local: &mut LocalReplica, records: Vec<(RecordKey, Record)>, settled: Option<Seq>) {
+    fn read(&mut self, local: &mut LocalReplica, reading: Reading) {
+        self.reading = reading;
+        local.outbox.push(Effect::ReadState {
+            to: self.to,
+            snapshot: self.id,
+            generation: local.data.generation,
+            after: self.after.clone(),
+            bytes_max: local.settings.chunk_bytes_max,
+            // The first attempt has counted against the rate.
+            is_urgent: self.is_urgent || reading == Reading::Again,
+        });
+    }
+
+    /// Whether the receiver would lack a change of this record if no chunk had it.
+    fn has_passed(&self, key: &RecordKey) -> bool {
+        !matches!(self.stage, Stage::Records) || self.after.as_ref().is_some_and(|after| key <= after)
+    }
+
+    fn can_move_start(&self, local: &LocalReplica) -> bool {
+        let has_sent_nothing = self.next_number == 0 && matches!(self.stage, Stage::Records);
+        (self.takes_changes || has_sent_nothing)
+            && self.reading != Reading::Again
+            && (local.data.log.trim().seq..local.data.applied.seq).contains(&self.start.seq)
+    }
+
+    /// P60 (moves end): moves `start` past some applied entries, and sends those of their changes that no later page will have.
+    fn send_changes(&mut self, local: &mut LocalReplica) {
+        let data = &local.data;
+        let mut changes = BTreeMap::new();
+        for entry in data.log.range(self.start.seq.next(), data.applied.seq, local.settings.message_bytes_max) {
+            let batch = Batch::decode(&entry.payload).expect("an entry is decoded before it is appended");
+            let needed = batch.changes.into_iter().filter(|change| self.has_passed(&change.key));
+            changes.extend(needed.map(|change| (change.key, (entry.id.seq, change.value))));
+            self.start = entry.id;
+        }
+        if changes.is_empty() {
+            return;
+        }
+        let (mut records, mut deleted) = (Vec::new(), Vec::new());
+        for (key, (seq, value)) in changes {
+            match value {
+                Some(value) => records.push((key, Record { seq, value })),
+                None => deleted.push(key),
+            }
+        }
+        self.send_new(local, records, deleted, None);
+    }
+
+    fn send_new(
+        &mut self,
+        local: &mut LocalReplica,
+        records: Vec<(RecordKey, Record)>,
+        deleted: Vec<RecordKey>,
+        settled: Option<Seq>,
+    ) {
         let (snapshot, number, start, asked) = (self.id, self.next_number, self.start, self.asked);
-        let chunk = Chunk { snapshot, number, start, records, settled, asked };
+        if number == 0 {
+            self.first_start = start.seq;
+        }
+        let chunk = Chunk { snapshot, number, start, records, deleted, settled, asked };
         self.next_number += 1;
         self.unanswered.push_back(chunk.clone());
         local.outbox.send(self.to, self.term, Body::Chunk(Box::new(chunk)));
     }
 
-    /// The driver has read a page of the state. An empty page is the end.
+    /// The driver has read a page from a state that contained the entry `applied`. An empty page is the end.
     pub(super) fn on_state_read(
         &mut self,
         local: &mut LocalReplica,
         snapshot: SnapshotId,
+        applied: Seq,
         page: Vec<(RecordKey, Record)>,
     ) {
-        if self.id != snapshot || !self.is_reading {
+        if self.id != snapshot || !self.is_reading() {
             return;
         }
-        self.is_reading = false;
+        if applied < self.start.seq {
+            // The page may lack changes that no chunk has either.
+            return self.read(local, Reading::Again);
+        }
+        self.reading = Reading::No;
         match page.last() {
             Some((last, _)) => {
                 self.after = Some(last.clone());
-                self.send_new(local, page, None);
+                self.pages += 1;
+                self.send_new(local, page, Vec::new(), None);
             }
             None => self.stage = Stage::Requests { after: Seq(0), settled: local.data.visible_through() },
         }
@@ -174,6 +270,8 @@ impl SnapshotSender {
         if next < oldest {
             return if self.has_lost_chunks(&taken) { Outcome::Lost } else { Outcome::Continues };
         }
+        // From now on the first chunk is never repeated, so a receiver that has restarted begins anew.
+        self.takes_changes |= taken.takes_changes && next > 0;
         let after_repetition = std::mem::take(&mut self.has_repeated);
         self.timer.on_answer(after_repetition);
         let is_news = next > oldest || arrived > self.arrived;
@@ -189,7 +287,7 @@ impl SnapshotSender {
             return Outcome::Complete;
         }
         self.advance(local);
-        Outcome::Continues
+        if is_news { Outcome::Advances } else { Outcome::Continues }
     }
 
     /// The first chunk that is not answered, or the next one to be made.
@@ -230,13 +328,6 @@ impl SnapshotSender {
         self.count_repetition();
         self.arrived = self.oldest();
         self.resend_missing(local);
-    }
-
-    /// Whether the log kept for this snapshot has become too long.
-    pub(super) fn keeps_too_much(&self, local: &LocalReplica) -> bool {
-        let data = &local.data;
-        data.log.bytes() / PINNED_TIMES_MAX > local.settings.log_bytes_max
-            && self.start.seq < data.checkpointed.min(data.committed)
     }
 
     /// Repeats one chunk if the receiver has been silent for too long. The answer shows which others are missing.

@@ -43,7 +43,7 @@ fn chunk() -> impl Strategy<Value = Body> {
     (number(), number(), id(), vec(record, 0..3), proptest::option::of(number())).prop_map(
         |(snapshot, number, start, records, settled)| {
             let (snapshot, settled) = (SnapshotId(snapshot), settled.map(Seq));
-            Body::Chunk(Box::new(Chunk { snapshot, number, start, records, settled, asked: 0 }))
+            Body::Chunk(Box::new(Chunk { snapshot, number, start, records, deleted: Vec::new(), settled, asked: 0 }))
         },
     )
 }
@@ -61,7 +61,7 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (number(), id()).prop_map(|(after, last)| Body::Fetch { after: Seq(after), last }),
         1 => number().prop_map(|promised| Body::Fenced { promised: Term(promised) }),
         1 => (number(), number(), number()).prop_map(|(snapshot, next, arrived)| {
-            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked: 0 }
+            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked: 0, takes_changes: true }
         }),
         1 => number().prop_map(|nonce| Body::Confirm { nonce }),
         1 => number().prop_map(|nonce| Body::Confirmed { nonce, promises: PromiseCount(nonce) }),

@@ -59,6 +59,8 @@ scripts![
     scenario_13_deposed_primary_fetches,
     scenario_14_late_prepared_confirms_no_read,
     scenario_16_returning_learner,
+    snapshot_follows_writes,
+    snapshot_for_a_majority,
     snapshot_late_answers,
     snapshot_lost_chunks,
     snapshot_to_learner,

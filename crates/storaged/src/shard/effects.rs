@@ -41,19 +41,21 @@ impl Shard {
                 }
                 Effect::Serving { term } => self.on_serving(slot, partition, term),
                 Effect::DeleteData { generation } => self.context.applier.delete(Keyspace { partition, generation }),
-                Effect::ReadState { to, snapshot, generation, after, bytes_max } => {
+                Effect::ReadState { to, snapshot, generation, after, bytes_max, is_urgent } => {
                     let keyspace = Keyspace { partition, generation };
-                    let page = SnapshotPage { keyspace, to, snapshot, after, bytes_max };
+                    let page = SnapshotPage { keyspace, to, snapshot, after, bytes_max, is_urgent };
                     self.context.snapshot_reader.read(page, self.completions.clone());
                 }
+                Effect::HurryRead { to } => self.context.snapshot_reader.hurry(partition, to),
                 Effect::ScanState { token, generation, query } => {
                     let page = ScanPage { keyspace: Keyspace { partition, generation }, token, query };
                     self.context.scan_reader.read(page, self.completions.clone());
                 }
                 Effect::StartKeyTimer { key, expiry } => self.start_timer(slot, &key, expiry),
                 Effect::StopKeyTimers { keys } => self.expiry.timers.over(slot, &keys),
-                Effect::Install { generation, number, records, start } => {
-                    let part = SnapshotPart { keyspace: Keyspace { partition, generation }, number, records, start };
+                Effect::Install { generation, number, records, deleted, start } => {
+                    let part =
+                        SnapshotPart { keyspace: Keyspace { partition, generation }, number, records, deleted, start };
                     self.context.applier.install(part, self.completions.clone());
                 }
             }

@@ -247,8 +247,8 @@ async fn an_invalid_message_ends_only_its_session() {
     assert!(matches!(unregistered.next().await, Some(ToNode::Refused(_))));
     assert_eq!(unregistered.next().await, None);
 
-    let serving = vec![v1::Serving { partition: 16, term: 1, behind: vec![], filled: 0 }];
-    let many_behind = vec![v1::Serving { partition: 0, term: 1, behind: (1..=1000).collect(), filled: 0 }];
+    let serving = vec![v1::Serving { partition: 16, term: 1, ..Default::default() }];
+    let many_behind = vec![v1::Serving { partition: 0, term: 1, behind: (1..=1000).collect(), ..Default::default() }];
     for invalid in [
         FromNode::Register(node.register.clone()),
         FromNode::Heartbeat(v1::Heartbeat { serving, ..Default::default() }),

@@ -23,6 +23,7 @@ fn seeds() -> Vec<Vec<u8>> {
         number: 2,
         start: id(3, 9),
         records: vec![(RecordKey::user("key".into()), record)],
+        deleted: vec![RecordKey::user("gone".into())],
         settled: Some(Seq(11)),
         asked: 12,
     };

@@ -36,7 +36,7 @@ fn seeds() -> Vec<Vec<u8>> {
     };
     let heartbeat = v1::Heartbeat {
         epoch: 7,
-        serving: vec![v1::Serving { partition: 0, term: 5, behind: vec![2], filled: 3 }],
+        serving: vec![v1::Serving { partition: 0, term: 5, behind: vec![2], filled: 3, blocked: true, hindrance: 1 }],
         sizes: vec![v1::PartitionSize { partition: 1, keys: 5, bytes: 500 }],
         doubts: vec!["slow".into()],
         low_space: true,

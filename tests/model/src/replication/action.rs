@@ -444,6 +444,7 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
         | Effect::WantView
         | Effect::WantEndedGrants
         | Effect::ReadState { .. }
+        | Effect::HurryRead { .. }
         | Effect::Install { .. }
         | Effect::ScanState { .. }
         | Effect::SendToPartition { .. }

@@ -133,18 +133,23 @@ impl Node {
             }
             StateJob::Read { partition, to, snapshot, generation, after, bytes_max } => {
                 let records = disk.page(partition, generation, after.as_ref(), bytes_max);
-                self.take(ctx, NodeInput::StateRead { partition, to, snapshot, records });
+                let applied = disk.live(partition, generation).map_or(Seq(0), |kept| kept.applied.seq);
+                self.page_read(ctx, &records);
+                self.arrive_late(ctx, NodeInput::StateRead { partition, to, snapshot, applied, records });
             }
             StateJob::Scan { partition, token, generation, query } => {
                 let (applied, records, ended) = disk.scan(partition, generation, &query);
-                // Scans run on another thread, so this may arrive after a later change.
-                let input = NodeInput::Scanned { partition, token, applied, records, ended };
-                let delay = ctx.random.between(1, ctx.plan.apply_max);
-                if let Some(start) = self.start_number() {
-                    ctx.process(delay, self.machine, start, ProcessEvent::Input(input));
-                }
+                self.arrive_late(ctx, NodeInput::Scanned { partition, token, applied, records, ended });
             }
             StateJob::Delete { partition, generation } => disk.delete(partition, generation),
+        }
+    }
+
+    /// Reads run on other threads, so their results may arrive after a later change.
+    fn arrive_late(&self, ctx: &mut Context, input: NodeInput) {
+        let delay = ctx.random.between(1, ctx.plan.apply_max);
+        if let Some(start) = self.start_number() {
+            ctx.process(delay, self.machine, start, ProcessEvent::Input(input));
         }
     }
 
@@ -256,12 +261,19 @@ impl Node {
             Effect::StartKeyTimer { key, expiry } => self.key_expires(ctx, partition, key, expiry),
             Effect::StopKeyTimers { keys } => self.expiry_over(ctx, partition, keys),
             Effect::DeleteData { generation } => self.order(ctx, StateJob::Delete { partition, generation }),
-            Effect::ReadState { to, snapshot, generation, after, bytes_max } => {
+            Effect::ReadState { to, snapshot, generation, after, bytes_max, is_urgent } => {
                 ctx.counts.snapshots += u64::from(after.is_none());
-                self.order(ctx, StateJob::Read { partition, to, snapshot, generation, after, bytes_max });
+                let job = StateJob::Read { partition, to, snapshot, generation, after, bytes_max };
+                process.pages.push((partition, to), snapshot, is_urgent, job);
+                self.read_next_page(ctx);
             }
-            Effect::Install { generation, number, records, start } => {
-                let changes = records.into_iter().map(|(key, record)| (key, Some(record.value), record.seq)).collect();
+            Effect::HurryRead { to } => {
+                process.pages.hurry((partition, to));
+                self.read_next_page(ctx);
+            }
+            Effect::Install { generation, number, records, deleted, start } => {
+                let written = records.into_iter().map(|(key, record)| (key, Some(record.value), record.seq));
+                let changes = deleted.into_iter().map(|key| (key, None, Seq(0))).chain(written).collect();
                 let apply = Apply { generation, through: start.unwrap_or_default(), changes };
                 let last = start.is_some();
                 self.order(ctx, StateJob::Install { partition, number, last, apply });
@@ -356,6 +368,9 @@ fn describe(body: &Body) -> String {
         Body::Prepare { prev, entries, committed, .. } => {
             let ids: Vec<_> = entries.iter().map(|entry| entry.id).collect();
             format!("prepare {ids:?} after {prev:?}, committed {committed}")
+        }
+        Body::Chunk(chunk) if chunk.bytes() > 200 => {
+            format!("chunk {} of {:?} from {:?}, {} bytes", chunk.number, chunk.snapshot, chunk.start, chunk.bytes())
         }
         other => format!("{other:?}"),
     }

@@ -85,8 +85,8 @@ impl Node {
             NodeInput::Installed { partition, generation, number } => {
                 one(self, ctx, partition, Event::Installed { generation, number });
             }
-            NodeInput::StateRead { partition, to, snapshot, records } => {
-                one(self, ctx, partition, Event::StateRead { to, snapshot, records });
+            NodeInput::StateRead { partition, to, snapshot, applied, records } => {
+                one(self, ctx, partition, Event::StateRead { to, snapshot, applied, records });
             }
             NodeInput::Expire { partition, token } => {
                 if self.process.as_ref().is_some_and(|process| process.requests.contains_key(&token)) {

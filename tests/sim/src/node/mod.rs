@@ -7,15 +7,16 @@
 mod clocks;
 mod effects;
 mod inbox;
+mod snapshot_pages;
 mod viewleader_session;
 mod watches_and_expiry;
 
 use crate::context::Context;
 use crate::event_queue::{BEGINNING_MS, MS, Micros};
-use crate::events::{Envelope, NodeInput, ProcessEvent, Request, Subscription};
+use crate::events::{Envelope, NodeInput, ProcessEvent, Request, StateJob, Subscription};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{NodeRounds, PromiseCount, Recovered, Replica, Token, TransactionMessage};
+use replcore::{NodeRounds, PromiseCount, Recovered, Replica, SnapshotQueue, Token, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -52,6 +53,12 @@ struct RunningProcess {
     saving: bool,
     /// When the engine will have finished its current work.
     state_busy_until: Micros,
+    /// Pages of snapshots that wait to be read.
+    pages: SnapshotQueue<StateJob>,
+    /// A page is being read.
+    is_reading: bool,
+    /// When the queue is asked again.
+    next_page_at: Micros,
     /// The newest view that is being written to disk.
     writing_view: Epoch,
     /// The last view that the replicas have heard of.
@@ -150,6 +157,9 @@ impl Node {
             syncing: false,
             saving: false,
             state_busy_until: 0,
+            pages: SnapshotQueue::default(),
+            is_reading: false,
+            next_page_at: 0,
             writing_view: Epoch(0),
             told_view: None,
             requests: BTreeMap::new(),
@@ -263,6 +273,7 @@ impl Node {
             }
             ProcessEvent::Synced { end } => self.synced(ctx, end),
             ProcessEvent::State(job) => self.job_done(ctx, job),
+            ProcessEvent::NextPage => self.read_next_page(ctx),
             ProcessEvent::ViewOnDisk(view) => {
                 if ctx.disks[self.machine].view.as_ref().is_none_or(|there| there.epoch < view.epoch) {
                     self.meet(ctx, start, &view);

@@ -24,7 +24,9 @@ pub(crate) fn message(message: &Message) -> String {
         Body::Fetch { after, last } => format!("fetch after {after} to {last:?}"),
         Body::Fetched { prev, entries: sent, last } => format!("fetched {} after {prev:?} of {last:?}", entries(sent)),
         Body::Chunk(chunk) => {
-            let records: Vec<_> = chunk.records.iter().map(|(key, record)| self::record(key, record)).collect();
+            let deleted = chunk.deleted.iter().map(|key| format!("delete {}", key.name.escape_ascii()));
+            let records: Vec<_> =
+                chunk.records.iter().map(|(key, record)| self::record(key, record)).chain(deleted).collect();
             let end = chunk.settled.map(|seq| format!(", the last chunk, exact from {seq}")).unwrap_or_default();
             let (snapshot, number, start) = (chunk.snapshot.0, chunk.number, chunk.start);
             format!("snapshot {snapshot} of {start:?}, chunk {number} [{}]{end}", records.join(", "))
@@ -134,11 +136,12 @@ pub(crate) fn effect(effect: &Effect) -> String {
         Effect::WantEndedGrants => "asks which grants have ended".into(),
         Effect::ReportActivated { term } => format!("reports that {term} is ready to be activated"),
         Effect::ReportDamaged => "reports that it is damaged".into(),
-        Effect::ReadState { to, generation, after, .. } => {
+        Effect::ReadState { to, generation, after, is_urgent, .. } => {
             let from =
                 after.as_ref().map_or("from the beginning".into(), |key| format!("after {}", key.name.escape_ascii()));
-            format!("reads {generation} {from} for {to}")
+            format!("reads {generation} {from} for {to}{}", if *is_urgent { ", urgently" } else { "" })
         }
+        Effect::HurryRead { to } => format!("hurries its reading for {to}"),
         Effect::Install { generation, number, start, .. } => {
             let end = start.map(|start| format!(", the last chunk of {start:?}")).unwrap_or_default();
             format!("installs chunk {number} in {generation}{end}")

@@ -30,6 +30,7 @@ pub(super) enum Job {
         generation: Generation,
         number: u64,
         records: Vec<(RecordKey, Record)>,
+        deleted: Vec<RecordKey>,
         start: Option<EntryId>,
     },
     Delete {
@@ -47,11 +48,11 @@ pub(super) enum Job {
 impl Job {
     pub(super) fn of(effect: &Effect) -> Option<Job> {
         Some(match effect.clone() {
-            Effect::ReadState { to, snapshot, generation, after, bytes_max } => {
+            Effect::ReadState { to, snapshot, generation, after, bytes_max, .. } => {
                 Job::Read { to, snapshot, generation, after, bytes_max }
             }
-            Effect::Install { generation, number, records, start } => {
-                Job::Install { generation, number, records, start }
+            Effect::Install { generation, number, records, deleted, start } => {
+                Job::Install { generation, number, records, deleted, start }
             }
             Effect::ScanState { token, generation, query } => Job::Scan { token, generation, query },
             Effect::DeleteData { generation } => Job::Delete { generation },
@@ -105,11 +106,12 @@ impl States {
         match job {
             Job::Read { to, snapshot, generation, after, bytes_max } => {
                 let records = self.page(generation, after.as_ref(), bytes_max);
-                Some(Event::StateRead { to, snapshot, records })
+                Some(Event::StateRead { to, snapshot, applied: self.applied(generation).seq, records })
             }
-            Job::Install { generation, number, records, start } => {
+            Job::Install { generation, number, records, deleted, start } => {
                 let memory = self.0.entry(generation).or_default();
                 memory.records.extend(records);
+                memory.records.retain(|key, _| !deleted.contains(key));
                 memory.applied = start.unwrap_or_default();
                 Some(Event::Installed { generation, number })
             }

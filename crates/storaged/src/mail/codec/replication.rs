@@ -37,8 +37,8 @@ pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessa
             last: Some(last.into()),
         }),
         Body::Chunk(chunk) => Wire::Chunk(chunk_to_wire(*chunk)),
-        Body::ChunkTaken { snapshot, next, arrived, asked } => {
-            Wire::ChunkTaken(v1::ChunkTaken { snapshot: snapshot.0, next, arrived, asked })
+        Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes } => {
+            Wire::ChunkTaken(v1::ChunkTaken { snapshot: snapshot.0, next, arrived, asked, takes_changes })
         }
         Body::Confirm { nonce } => Wire::Confirm(v1::Confirm { nonce }),
         Body::Confirmed { nonce, promises } => Wire::Confirmed(v1::Confirmed { nonce, promises: promises.0 }),
@@ -87,8 +87,8 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
             }
         }
         Wire::Chunk(chunk) => Body::Chunk(Box::new(chunk_from_wire(chunk)?)),
-        Wire::ChunkTaken(v1::ChunkTaken { snapshot, next, arrived, asked }) => {
-            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked }
+        Wire::ChunkTaken(v1::ChunkTaken { snapshot, next, arrived, asked, takes_changes }) => {
+            Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked, takes_changes }
         }
         Wire::BetweenPartitions(_) => {
             return Err(Malformed("a transaction message in place of a replication message".into()));
@@ -112,7 +112,7 @@ pub(crate) fn wire_bytes(message: &v1::PeerMessage) -> usize {
         Some(Wire::Fetched(fetched)) => &fetched.entries,
         Some(Wire::Chunk(chunk)) => {
             let bytes = |record: &v1::StateRecord| record.name.len() + record.value.len() + ENTRY_OVERHEAD_BYTES;
-            return MESSAGE_OVERHEAD_BYTES + chunk.records.iter().map(bytes).sum::<usize>();
+            return MESSAGE_OVERHEAD_BYTES + chunk.records.iter().chain(&chunk.deleted).map(bytes).sum::<usize>();
         }
         Some(Wire::BetweenPartitions(between)) => return MESSAGE_OVERHEAD_BYTES + transactions::wire_bytes(between),
         _ => return MESSAGE_OVERHEAD_BYTES,
@@ -121,7 +121,8 @@ pub(crate) fn wire_bytes(message: &v1::PeerMessage) -> usize {
 }
 
 fn chunk_to_wire(chunk: Chunk) -> v1::Chunk {
-    let Chunk { snapshot, number, start, records, settled, asked } = chunk;
+    let Chunk { snapshot, number, start, records, deleted, settled, asked } = chunk;
+    let without_value = |key| (key, Record { seq: Seq(0), value: Bytes::new() });
     let record = |(key, record): (RecordKey, Record)| v1::StateRecord {
         kind: u32::from(key.kind as u8),
         name: key.name,
@@ -133,6 +134,7 @@ fn chunk_to_wire(chunk: Chunk) -> v1::Chunk {
         number,
         start: Some(start.into()),
         records: records.into_iter().map(record).collect(),
+        deleted: deleted.into_iter().map(without_value).map(record).collect(),
         settled: settled.map(|settled| settled.0),
         asked,
     }
@@ -155,6 +157,7 @@ fn chunk_from_wire(chunk: v1::Chunk) -> Result<Chunk, Malformed> {
         number: chunk.number,
         start: required(chunk.start, "chunk.start")?.into(),
         records: chunk.records.into_iter().map(record).collect::<Result<_, Malformed>>()?,
+        deleted: chunk.deleted.into_iter().map(|it| Ok(record(it)?.0)).collect::<Result<_, Malformed>>()?,
         settled: chunk.settled.map(Seq),
         asked: chunk.asked,
     })
@@ -198,10 +201,11 @@ mod tests {
                     RecordKey::user(Bytes::from_static(b"k")),
                     Record { seq: Seq(8), value: Bytes::from_static(b"v") },
                 )],
+                deleted: vec![RecordKey::user(Bytes::from_static(b"gone"))],
                 settled: Some(Seq(11)),
                 asked: 12,
             })),
-            Body::ChunkTaken { snapshot: SnapshotId(6), next: 3, arrived: 5, asked: 13 },
+            Body::ChunkTaken { snapshot: SnapshotId(6), next: 3, arrived: 5, asked: 13, takes_changes: true },
             Body::Confirm { nonce: 77 },
             Body::Confirmed { nonce: 78, promises: PromiseCount(4) },
             Body::CountPromises { round: 79 },

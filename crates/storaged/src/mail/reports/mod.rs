@@ -71,10 +71,10 @@ mod tests {
         let reports = Reports::new();
         let Reports { serving, incidents, .. } = &reports;
         serving.set_term(PartitionId(3), Some((Term(7), Followers::default())), Instant::now());
-        let followers = Followers { behind: vec![NodeId(2)], confirmed: Vec::new(), filled: Some(NodeId(4)) };
+        let followers = Followers { behind: vec![NodeId(2)], filled: Some(NodeId(4)), ..Followers::default() };
         serving.set_followers(PartitionId(3), followers, Instant::now());
         incidents.suspect(NodeId(9));
-        let expected = vec![v1::Serving { partition: 3, term: 7, behind: vec![2], filled: 4 }];
+        let expected = vec![v1::Serving { partition: 3, term: 7, behind: vec![2], filled: 4, ..Default::default() }];
         for _ in 0..2 {
             reports.send_again();
             assert_eq!(serving.take(), expected);
@@ -83,7 +83,7 @@ mod tests {
         }
         incidents.trust(NodeId(9));
         serving.set_term(PartitionId(3), None, Instant::now());
-        assert_eq!(serving.take(), [v1::Serving { partition: 3, term: 0, behind: vec![], filled: 0 }]);
+        assert_eq!(serving.take(), [v1::Serving { partition: 3, ..Default::default() }]);
         reports.send_again();
         assert!(serving.take().is_empty() && incidents.take(usize::MAX).is_empty());
     }

@@ -1,6 +1,6 @@
 //! The partitions that this node serves as primary, and how their followers keep up.
 
-use replcore::Replica;
+use replcore::{Hindrance, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -36,6 +36,8 @@ struct Served {
     /// [`Followers::confirmed`], and since when.
     confirmed: Vec<(NodeId, Seq, Instant)>,
     filled: Option<NodeId>,
+    is_blocked: bool,
+    hindrance: Option<Hindrance>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,13 +47,18 @@ pub(crate) struct Followers {
     pub(crate) confirmed: Vec<(NodeId, Seq)>,
     /// The learner that has caught up.
     pub(crate) filled: Option<NodeId>,
+    /// Too few of them confirm entries.
+    pub(crate) is_blocked: bool,
+    /// What keeps the learner from catching up.
+    pub(crate) hindrance: Option<Hindrance>,
 }
 
 impl Followers {
     pub(crate) fn of(primary: &Replica) -> Followers {
         let behind = primary.lagging_followers();
         let confirmed = behind.iter().filter_map(|node| Some((*node, primary.confirmed_by(*node)?))).collect();
-        Followers { behind, confirmed, filled: primary.caught_up_learner() }
+        let (is_blocked, hindrance) = (primary.is_blocked(), primary.learner_hindrance());
+        Followers { behind, confirmed, filled: primary.caught_up_learner(), is_blocked, hindrance }
     }
 }
 
@@ -78,7 +85,8 @@ impl Serving {
     pub(crate) fn set_followers(&self, partition: PartitionId, followers: Followers, now: Instant) {
         let state = &mut *self.lock();
         let Some(served) = state.served.get_mut(&partition) else { return };
-        if (&served.behind, served.filled) != (&followers.behind, followers.filled) {
+        let sent = (&served.behind, served.filled, served.is_blocked, served.hindrance);
+        if sent != (&followers.behind, followers.filled, followers.is_blocked, followers.hindrance) {
             state.changed.insert(partition);
         }
         // The viewleader waits for a learner to catch up.
@@ -121,6 +129,13 @@ impl Serving {
                 term: served.map_or(0, |served| served.term.0),
                 behind: served.map_or_else(Vec::new, |served| nodes_to_wire(&served.behind)),
                 filled: served.and_then(|served| served.filled).unwrap_or_default().0,
+                blocked: served.is_some_and(|served| served.is_blocked),
+                hindrance: match served.and_then(|served| served.hindrance) {
+                    None => v1::Hindrance::None,
+                    Some(Hindrance::Silent) => v1::Hindrance::Silent,
+                    Some(Hindrance::Outrun) => v1::Hindrance::Outrun,
+                }
+                .into(),
             }
         });
         sent.collect()
@@ -133,13 +148,13 @@ impl Serving {
 }
 
 impl Served {
-    fn follow(&mut self, Followers { behind, confirmed, filled }: Followers, now: Instant) {
+    fn follow(&mut self, Followers { behind, confirmed, filled, is_blocked, hindrance }: Followers, now: Instant) {
         let with_time = |(node, seq)| {
             self.confirmed.iter().copied().find(|known| (known.0, known.1) == (node, seq)).unwrap_or((node, seq, now))
         };
         self.confirmed = confirmed.into_iter().map(with_time).collect();
         self.behind_since = self.behind_since.or(Some(now)).filter(|_| !behind.is_empty());
-        (self.behind, self.filled) = (behind, filled);
+        (self.behind, self.filled, self.is_blocked, self.hindrance) = (behind, filled, is_blocked, hindrance);
     }
 }
 

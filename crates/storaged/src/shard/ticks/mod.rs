@@ -40,7 +40,7 @@ impl Shard {
             hosted.ticking = hosted.replica.needs_tick();
             let still_ticking = hosted.ticking;
             // A follower that is down causes no ticks, so the last tick must report it.
-            if report || !still_ticking || !hosted.reported.behind.is_empty() {
+            if report || !still_ticking || !hosted.reported.behind.is_empty() || hosted.reported.is_blocked {
                 self.report_followers(slot);
             }
             if still_ticking {

@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use types::{EntryId, PartitionId, Record, RecordKey};
+use types::{EntryId, PartitionId, Record, RecordKey, Seq};
 
 /// Snapshots that are complete wait for others, so that one checkpoint serves all; after this many jobs they wait no more.
 const JOBS_PER_CHECKPOINT: usize = 32;
@@ -46,6 +46,8 @@ pub(crate) struct SnapshotPart {
     pub(crate) keyspace: Keyspace,
     pub(crate) number: u64,
     pub(crate) records: Vec<(RecordKey, Record)>,
+    /// Records of earlier parts to delete.
+    pub(crate) deleted: Vec<RecordKey>,
     /// With the last part: the entry that the state corresponds to. The part is answered once all parts are durable.
     pub(crate) start: Option<EntryId>,
 }
@@ -118,7 +120,12 @@ impl Store<'_> {
 
     /// Adds a part of a snapshot. Only the last part moves `applied`.
     fn load(&self, part: SnapshotPart) -> Result<(), EngineError> {
-        let SnapshotPart { keyspace, number: _, records, start } = part;
+        let SnapshotPart { keyspace, number: _, records, deleted, start } = part;
+        for keys in deleted.chunks(CHANGES_PER_CALL) {
+            let changes =
+                keys.iter().map(|key| VersionedChange { key: key.clone(), value: None, seq: Seq(0) }).collect();
+            self.apply(&[ApplyBatch { keyspace, through: EntryId::ZERO, changes }])?;
+        }
         let bytes = records.iter().map(|(key, record)| key.name.len() + record.value.len());
         self.progress.write(bytes.sum(), || self.engine.load(keyspace, records, start.unwrap_or(EntryId::ZERO)))
     }
@@ -324,7 +331,7 @@ mod tests {
     use bytes::Bytes;
     use doubles::{EngineCall, EngineFault, FaultyEngine, MemoryEngine};
     use tokio::sync::mpsc::unbounded_channel;
-    use types::{Generation, Seq, Term};
+    use types::{Generation, Term};
 
     const KEYSPACE: Keyspace = Keyspace { partition: PartitionId(3), generation: Generation(2) };
 
@@ -335,6 +342,7 @@ mod tests {
             keyspace: KEYSPACE,
             number,
             records: (0..keys).map(|at| (key(at), record.clone())).collect(),
+            deleted: Vec::new(),
             start,
         }
     }

@@ -1,27 +1,23 @@
 //! P23 (snapshots): reads the state for snapshots that this node sends, no faster than the cluster allows.
 //!
-//! One thread reads for all snapshots, so that the throttle holds for the node as a whole. Each snapshot has at most one
-//! page waiting here. The snapshot that began first is read first: a complete one can be put to use, and the receiver's
-//! engine takes neighbouring records faster than a little of everything.
+//! One thread reads for all snapshots, so that the limit holds for the node as a whole. [`SnapshotQueue`] decides what is next.
 
 use super::{ReplyTo, reply, report_damage, spawn};
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
 use crate::mail::shard_inbox::Completion;
 use engine::{Engine, EngineError, Keyspace};
-use replcore::{Event, SnapshotId};
-use std::collections::BTreeMap;
+use replcore::{Event, NextPage, SnapshotId, SnapshotQueue};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use types::{NodeId, PartitionId, Record, RecordKey, RecordKind};
+use types::{NodeId, PartitionId, Record, RecordKey, RecordKind, Seq};
 
 const PAGE_RECORDS_MAX: usize = 4096;
-/// The throttle looks this often whether the allowed rate has changed.
+/// The thread looks this often whether the allowed rate has changed.
 const NAP_MAX: Duration = Duration::from_millis(50);
-/// After a pause, this many seconds' worth of the allowed rate may be read at once.
-const BURST_SECONDS: f64 = 0.1;
 
 /// One page to read.
 #[derive(Debug)]
@@ -33,12 +29,19 @@ pub(crate) struct SnapshotPage {
     /// The last record of the page before.
     pub(crate) after: Option<RecordKey>,
     pub(crate) bytes_max: usize,
+    pub(crate) is_urgent: bool,
+}
+
+#[derive(Debug)]
+enum Job {
+    Read(SnapshotPage, ReplyTo),
+    Hurry(PartitionId, NodeId),
 }
 
 /// Sends pages to the thread, which ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotReader {
-    pages: mpsc::Sender<(SnapshotPage, ReplyTo)>,
+    jobs: mpsc::Sender<Job>,
     bytes_per_second_max: Arc<AtomicU64>,
     sent_bytes: Arc<AtomicU64>,
 }
@@ -50,21 +53,25 @@ impl SnapshotReader {
         engine: Arc<dyn Engine>,
         failure: Arc<NodeFailure>,
     ) -> Result<(SnapshotReader, JoinHandle<()>), Error> {
-        let (pages, queue) = mpsc::channel();
+        let (jobs, queue) = mpsc::channel();
         let (bytes_per_second_max, sent_bytes) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let throttle = Throttle {
-            bytes_per_second_max: bytes_per_second_max.clone(),
-            allowance_bytes: 0.0,
-            since: Instant::now(),
-        };
-        let counter = sent_bytes.clone();
-        let thread = spawn("snapshot-reader", failure, move || work(engine.as_ref(), &queue, throttle, &counter))?;
-        Ok((SnapshotReader { pages, bytes_per_second_max, sent_bytes }, thread))
+        let (rate, counter) = (bytes_per_second_max.clone(), sent_bytes.clone());
+        let thread = spawn("snapshot-reader", failure, move || work(engine.as_ref(), &queue, &rate, &counter))?;
+        Ok((SnapshotReader { jobs, bytes_per_second_max, sent_bytes }, thread))
     }
 
     pub(crate) fn read(&self, page: SnapshotPage, reply_to: ReplyTo) {
+        self.send(Job::Read(page, reply_to));
+    }
+
+    /// See [`replcore::Effect::HurryRead`].
+    pub(crate) fn hurry(&self, partition: PartitionId, to: NodeId) {
+        self.send(Job::Hurry(partition, to));
+    }
+
+    fn send(&self, job: Job) {
         // The thread ends early only after a failure that ends the node.
-        let _ended = self.pages.send((page, reply_to));
+        let _ended = self.jobs.send(job);
     }
 
     /// Limits the rate from now on. 0: no limit.
@@ -80,63 +87,57 @@ impl SnapshotReader {
 
 fn work(
     engine: &dyn Engine,
-    queue: &mpsc::Receiver<(SnapshotPage, ReplyTo)>,
-    mut throttle: Throttle,
+    jobs: &mpsc::Receiver<Job>,
+    bytes_per_second_max: &AtomicU64,
     sent_bytes: &AtomicU64,
 ) -> Result<(), EngineError> {
-    let mut waiting = WaitingPages::default();
-    while let Some((page, reply_to)) = waiting.next(queue) {
-        match read(engine, &page) {
-            Ok(records) => {
-                let bytes: usize = records.iter().map(|(key, record)| key.name.len() + record.value.len()).sum();
+    let (mut queue, began) = (SnapshotQueue::default(), Instant::now());
+    let mut pause = Duration::MAX;
+    loop {
+        let first = match jobs.recv_timeout(pause) {
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            received => received.ok(),
+        };
+        for job in first.into_iter().chain(jobs.try_iter()) {
+            match job {
+                Job::Read(page, reply_to) => {
+                    queue.push((page.keyspace.partition, page.to), page.snapshot, page.is_urgent, (page, reply_to));
+                }
+                Job::Hurry(partition, to) => queue.hurry((partition, to)),
+            }
+        }
+        pause = match queue.next(began.elapsed().as_micros() as u64, bytes_per_second_max.load(Ordering::Relaxed)) {
+            NextPage::Idle => Duration::MAX,
+            NextPage::Wait(wait_us) => Duration::from_micros(wait_us).min(NAP_MAX),
+            NextPage::Read((page, reply_to)) => {
+                let bytes = answer(engine, &page, &reply_to)?;
+                queue.count(bytes);
                 sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 metrics::counter!("storaged_snapshot_read_bytes_total").increment(bytes as u64);
                 metrics::counter!("storaged_fill_bytes_total").increment(bytes as u64);
-                throttle.wait_for(bytes);
-                let event = Event::StateRead { to: page.to, snapshot: page.snapshot, records };
-                reply(&reply_to, Completion::ForReplica(page.keyspace.partition, Box::new(event)));
-            }
-            Err(EngineError::Corrupt { keyspace: Some(damaged), what }) => report_damage(&reply_to, damaged, &what),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-/// Pages to read, by the order in which their snapshots began.
-#[derive(Default)]
-struct WaitingPages {
-    pages: BTreeMap<u64, (SnapshotPage, ReplyTo)>,
-    /// For each partition and receiver: the last snapshot, and its place in the order.
-    places: BTreeMap<(PartitionId, NodeId), (SnapshotId, u64)>,
-    begun: u64,
-}
-
-impl WaitingPages {
-    /// Waits for a page. `None` when no sender is left.
-    fn next(&mut self, queue: &mpsc::Receiver<(SnapshotPage, ReplyTo)>) -> Option<(SnapshotPage, ReplyTo)> {
-        if self.pages.is_empty() {
-            self.add(queue.recv().ok()?);
-        }
-        while let Ok(page) = queue.try_recv() {
-            self.add(page);
-        }
-        self.pages.pop_first().map(|(_, page)| page)
-    }
-
-    fn add(&mut self, (page, reply_to): (SnapshotPage, ReplyTo)) {
-        let receiver = (page.keyspace.partition, page.to);
-        let known = self.places.get(&receiver).filter(|(snapshot, _)| *snapshot == page.snapshot);
-        let place = match known {
-            Some((_, place)) => *place,
-            None => {
-                let place = self.begun;
-                self.begun += 1;
-                self.places.insert(receiver, (page.snapshot, place));
-                place
+                Duration::ZERO
             }
         };
-        self.pages.insert(place, (page, reply_to));
+    }
+}
+
+/// Reads a page for its replica. Returns its size.
+fn answer(engine: &dyn Engine, page: &SnapshotPage, reply_to: &ReplyTo) -> Result<usize, EngineError> {
+    // In this order, the records are at least as new as `applied`.
+    let read: Result<(Seq, _), _> =
+        engine.applied(page.keyspace).and_then(|applied| Ok((applied.seq, read(engine, page)?)));
+    match read {
+        Ok((applied, records)) => {
+            let bytes = records.iter().map(|(key, record)| key.name.len() + record.value.len()).sum();
+            let event = Event::StateRead { to: page.to, snapshot: page.snapshot, applied, records };
+            reply(reply_to, Completion::ForReplica(page.keyspace.partition, Box::new(event)));
+            Ok(bytes)
+        }
+        Err(EngineError::Corrupt { keyspace: Some(damaged), what }) => {
+            report_damage(reply_to, damaged, &what);
+            Ok(0)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -155,33 +156,4 @@ fn read(engine: &dyn Engine, page: &SnapshotPage) -> Result<Vec<(RecordKey, Reco
         after = None;
     }
     Ok(Vec::new())
-}
-
-/// A bucket of bytes that fills at the allowed rate.
-struct Throttle {
-    bytes_per_second_max: Arc<AtomicU64>,
-    /// What may be read now. Below 0: what was read ahead of time.
-    allowance_bytes: f64,
-    since: Instant,
-}
-
-impl Throttle {
-    fn wait_for(&mut self, bytes: usize) {
-        self.allowance_bytes -= bytes as f64;
-        loop {
-            let rate = self.bytes_per_second_max.load(Ordering::Relaxed) as f64;
-            let now = Instant::now();
-            if rate == 0.0 {
-                (self.allowance_bytes, self.since) = (0.0, now);
-                return;
-            }
-            let earned = now.duration_since(self.since).as_secs_f64() * rate;
-            self.allowance_bytes = (self.allowance_bytes + earned).min(rate * BURST_SECONDS);
-            self.since = now;
-            if self.allowance_bytes >= 0.0 {
-                return;
-            }
-            std::thread::sleep(Duration::from_secs_f64(-self.allowance_bytes / rate).min(NAP_MAX));
-        }
-    }
 }
