@@ -1,4 +1,4 @@
-# Waits until all viewleaders answer and every replica is up to date. Then any one server can stop without an interruption.
+# Waits until all viewleaders answer and every replica is up to date. With three of each, any one server can then stop unnoticed.
 # Gives up early if `server` crashes again and again.
 
 - name: Wait until dhtctl status says that nothing is missing

@@ -6,7 +6,8 @@ use types::{NodeId, PartitionId};
 
 /// The first wait after a stuck partition got another primary. It doubles each time.
 const WAIT_MIN_MS: u64 = 500;
-const WAIT_MAX_MS: u64 = 30_000;
+/// P59 (known cures): this much of an earlier trouble may delay the failover for the next one.
+const WAIT_MAX_MS: u64 = 2_000;
 /// After this time without another report, the wait starts from the minimum again.
 const WAIT_RESET_AFTER_MS: u64 = 120_000;
 /// A node that restarts this often within this time leads no partitions for a while.
@@ -55,6 +56,11 @@ impl Backoff {
         }
     }
 
+    /// The node's last restarts. Passing them to [`Backoff::restarted`] has the same effect as all of them had.
+    pub fn last_restarts_ms(&self, node: NodeId) -> &[u64] {
+        self.restarts_ms.get(&node).map_or(&[], |all| &all[all.len().saturating_sub(RESTARTS_MAX)..])
+    }
+
     /// Nodes that should not lead partitions now, if others can.
     pub fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
         self.avoided_until_ms.iter().filter(|(_, until)| now_ms < **until).map(|(node, _)| *node).collect()
@@ -74,7 +80,7 @@ mod tests {
         let mut backoff = Backoff::default();
         let mut now_ms = 1_000;
         let mut waits_ms = Vec::new();
-        for _ in 0..9 {
+        for _ in 0..5 {
             backoff.moved(PARTITION, now_ms);
             let wait_ms = backoff.waits[&PARTITION].wait_ms;
             assert!(!backoff.may_move(PARTITION, now_ms + wait_ms - 1));
@@ -82,7 +88,7 @@ mod tests {
             waits_ms.push(wait_ms);
             now_ms += wait_ms;
         }
-        assert_eq!(waits_ms, [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000, 30_000]);
+        assert_eq!(waits_ms, [500, 1_000, 2_000, 2_000, 2_000]);
         let last_ms = backoff.waits[&PARTITION].since_ms;
         let mut just_before = backoff.clone();
         just_before.moved(PARTITION, last_ms + WAIT_RESET_AFTER_MS - 1);

@@ -200,6 +200,6 @@ pub(crate) fn can_serve(configuration: &Configuration, is_usable: impl Fn(NodeId
         && (configuration.is_activated() || has_majority(&configuration.prior, &is_usable))
 }
 
-fn has_majority(members: &[NodeId], is_usable: impl Fn(NodeId) -> bool) -> bool {
+pub(crate) fn has_majority(members: &[NodeId], is_usable: impl Fn(NodeId) -> bool) -> bool {
     members.iter().filter(|node| is_usable(**node)).count() >= Configuration::majority_of(members)
 }

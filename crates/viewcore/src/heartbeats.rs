@@ -63,7 +63,7 @@ pub struct PartitionSize {
 }
 
 /// A partition that a node serves as its primary.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Serving {
     pub partition: PartitionId,
     /// The term in which the node serves it; 0 if it has stopped.
@@ -72,6 +72,18 @@ pub struct Serving {
     pub behind: BTreeSet<NodeId>,
     /// The learner, once its log has caught up.
     pub filled: Option<NodeId>,
+    /// A write would have to wait now, because too few replicas confirm entries.
+    pub is_blocked: bool,
+    pub hindrance: Option<Hindrance>,
+}
+
+/// P60 (moves end): what keeps a learner from catching up at the moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hindrance {
+    /// It confirms nothing of what it is sent.
+    Silent,
+    /// The partition's writes are faster than the copy.
+    Outrun,
 }
 
 /// Everything that nodes have reported to one leader.
@@ -182,7 +194,8 @@ impl Heartbeats {
         self.serving(partition, primary, term)?.filled
     }
 
-    fn serving(&self, partition: PartitionId, primary: NodeId, term: Term) -> Option<&Serving> {
+    /// The last report of `primary`, if it serves the partition in this term.
+    pub fn serving(&self, partition: PartitionId, primary: NodeId, term: Term) -> Option<&Serving> {
         self.serving.get(&(partition, primary)).filter(|serving| serving.term == term)
     }
 }

@@ -71,12 +71,6 @@ pub enum What {
     Settings,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Awaited {
-    term: Term,
-    since_ms: u64,
-}
-
 /// A takeover that is not complete yet.
 #[derive(Clone, Debug)]
 struct Takeover {
@@ -94,7 +88,7 @@ pub struct History {
     entries: VecDeque<Entry>,
     leads: bool,
     /// Partitions whose primary has not reported that it serves in the present term.
-    awaited: BTreeMap<PartitionId, Awaited>,
+    awaited: BTreeMap<PartitionId, Term>,
     takeover: Option<Takeover>,
 }
 
@@ -104,19 +98,12 @@ impl History {
         self.entries.iter()
     }
 
-    /// Partitions that have been without a serving primary for longer than `patience_ms`. Only the leader knows any.
-    pub fn overdue(&self, now_ms: u64, patience_ms: u64) -> impl Iterator<Item = PartitionId> + '_ {
-        let is_overdue = move |awaited: &Awaited| now_ms.saturating_sub(awaited.since_ms) > patience_ms;
-        self.awaited.iter().filter(move |(_, awaited)| is_overdue(awaited)).map(|(partition, _)| *partition)
-    }
-
     /// This member leads from now on, and all primaries will report to it.
-    pub fn begin_leading(&mut self, now_ms: u64) {
+    pub fn begin_leading(&mut self) {
         self.leads = true;
         self.takeover = None;
         let view = self.view.clone();
-        self.awaited =
-            view.iter().flat_map(|view| configurations(view)).map(|(id, now)| (id, awaited(now, now_ms))).collect();
+        self.awaited = view.iter().flat_map(|view| configurations(view)).map(|(id, now)| (id, now.term)).collect();
     }
 
     pub fn end_leading(&mut self) {
@@ -130,7 +117,7 @@ impl History {
         let Some(before) = before.filter(|before| before.epoch < view.epoch) else { return };
         let changed: Vec<Change<'_>> = changes(&before, view);
         if self.leads {
-            self.awaited.extend(changed.iter().map(|change| (change.partition, awaited(change.now, now_ms))));
+            self.awaited.extend(changed.iter().map(|change| (change.partition, change.now.term)));
         }
         let what = describe(&before, view, &changed);
         if what.is_trouble() {
@@ -156,7 +143,7 @@ impl History {
     /// A primary has sent a heartbeat.
     pub fn heard(&mut self, now_ms: u64, heartbeat: &Heartbeat) {
         for serving in &heartbeat.serving {
-            if self.awaited.get(&serving.partition).is_some_and(|awaited| awaited.term <= serving.term) {
+            if self.awaited.get(&serving.partition).is_some_and(|term| *term <= serving.term) {
                 self.awaited.remove(&serving.partition);
                 if let Some(takeover) = &mut self.takeover
                     && takeover.partitions.remove(&serving.partition)
@@ -176,10 +163,6 @@ impl History {
             }
         }
     }
-}
-
-fn awaited(configuration: &Configuration, now_ms: u64) -> Awaited {
-    Awaited { term: configuration.term, since_ms: now_ms }
 }
 
 fn configurations(view: &View) -> impl Iterator<Item = (PartitionId, &Arc<Configuration>)> {

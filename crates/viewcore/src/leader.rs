@@ -9,10 +9,12 @@ use crate::command::{Bootstrap, Change, Command};
 use crate::failure_detector::FailureDetector;
 use crate::heartbeats::{Heartbeat, Heartbeats};
 use crate::lost_changes::LostChanges;
+use crate::notes::{Moment, NodeNotes, Notes};
 use crate::plan::replica_moves::{MoveQueue, PlannedMove};
 use crate::plan::{self, PartitionIndex};
 use crate::rebalance_progress;
 use crate::sickness::{Sickness, Sicknesses};
+use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use types::health::Trouble;
 use types::limits::HEARTBEAT_EVERY;
@@ -33,6 +35,8 @@ const STUCK_REPORT_VALID_MS: u64 = 5_000;
 /// P55 (slow disks): a takeover needs this many writes one after the other, with time to spare. So long may a primary wait.
 const WRITES_PER_STEP: u64 = 10;
 const SLOW_WAIT_MAX_MS: u64 = 30_000;
+/// The time between two looks at all partitions.
+const LOOK_PAUSE_MS: u64 = 500;
 /// The time between two probes of a node.
 const PROBE_PAUSE_MS: u64 = 100;
 /// P19 (failover): the heartbeat of a node that has waited longer for an answer is no sign of life. The node may be able to
@@ -155,8 +159,9 @@ pub struct Leader {
     unrest_ms: u64,
     /// The time of the last change that moved replicas.
     stepped_ms: u64,
-    /// How long nodes have been dead, as far as this leader knows.
     dead_since_ms: BTreeMap<NodeId, u64>,
+    waits: Waits,
+    next_look_ms: u64,
     partitions: PartitionIndex,
     move_queue: MoveQueue,
     lost_changes: LostChanges,
@@ -181,6 +186,8 @@ impl Leader {
             was_alive: None,
             proposing: false,
             dead_since_ms: BTreeMap::new(),
+            waits: Waits::default(),
+            next_look_ms: now_ms,
             partitions: PartitionIndex::default(),
             move_queue: MoveQueue::default(),
             lost_changes: LostChanges::default(),
@@ -188,6 +195,37 @@ impl Leader {
             unrest_ms: now_ms,
             stepped_ms: now_ms,
         }
+    }
+
+    /// P62 (lasting knowledge): takes over what earlier leaders have noted. Call it before the first event.
+    pub fn recall(&mut self, notes: &Notes, now: Moment) {
+        let convert = notes.clock(now);
+        for NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls } in &notes.nodes {
+            self.dead_since_ms.extend(dead_since_ms.map(|since_ms| (*node, convert(since_ms))));
+            restarts_ms.iter().for_each(|at_ms| self.backoff.restarted(*node, convert(*at_ms)));
+            let crashes_ms = Vec::from_iter(crashes_ms.iter().copied().map(convert));
+            self.sicknesses.recall(*node, &crashes_ms, stalls.converted(convert));
+        }
+    }
+
+    /// P62 (lasting knowledge): what the next leader should know about the nodes.
+    pub fn notes(&self, state: &ClusterState) -> Vec<NodeNotes> {
+        let notes = |node: NodeId| {
+            let (crashes_ms, stalls) = self.sicknesses.past(node);
+            let restarts_ms = self.backoff.last_restarts_ms(node).to_vec();
+            NodeNotes { node, dead_since_ms: self.dead_since_ms.get(&node).copied(), restarts_ms, crashes_ms, stalls }
+        };
+        let has_past = |notes: &NodeNotes| *notes != NodeNotes { node: notes.node, ..NodeNotes::default() };
+        state.nodes().map(|info| notes(info.id)).filter(has_past).collect()
+    }
+
+    pub(crate) fn waits(&self) -> &Waits {
+        &self.waits
+    }
+
+    /// `None` if the node is alive.
+    pub fn dead_for_ms(&self, node: NodeId, now_ms: u64) -> Option<u64> {
+        Some(now_ms.saturating_sub(*self.dead_since_ms.get(&node)?))
     }
 
     /// What the nodes have reported.
@@ -198,6 +236,11 @@ impl Leader {
     /// P37 (sick servers).
     pub fn sicknesses(&self) -> &Sicknesses {
         &self.sicknesses
+    }
+
+    /// The nodes whose disks are nearly full. One that has lost its directory has no room either, but for another reason.
+    pub fn low_space(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        &self.heartbeats.low_space() - &self.sicknesses.grave(now_ms)
     }
 
     /// The time since a node was last heard.
@@ -331,12 +374,11 @@ impl Leader {
         self.sicknesses.count_stalls(state, now_ms);
         let answers = |node| self.sessions.contains(&node) && self.detector.answers(node, now_ms);
         self.sicknesses.review(state, answers, now_ms);
-        for node in state.nodes() {
-            if node.alive {
-                self.dead_since_ms.remove(&node.id);
-            } else {
-                self.dead_since_ms.entry(node.id).or_insert(now_ms);
-            }
+        let since_ms = |node: NodeId| (node, self.dead_since_ms.get(&node).copied().unwrap_or(now_ms));
+        self.dead_since_ms = state.nodes().filter(|info| !info.alive).map(|info| since_ms(info.id)).collect();
+        if now_ms >= self.next_look_ms {
+            self.next_look_ms = now_ms + LOOK_PAUSE_MS;
+            self.waits.look(state, &self.heartbeats, now_ms);
         }
         // The port of a node that has just lost its session may still have been open at the first probe.
         let without_session: Vec<NodeId> =
@@ -409,8 +451,9 @@ impl Leader {
             .collect();
         self.held_back = verdict.held_back;
         let avoid = self.avoided(now_ms);
-        let dead = &verdict.dead | &out;
-        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &dead, &returned, &avoid) {
+        let doubtful = &self.held_back | &self.sicknesses.grave(now_ms);
+        let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful };
+        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &findings, &avoid) {
             self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
             self.unrest_ms = now_ms;
             return Some(change);
@@ -475,9 +518,10 @@ impl Leader {
             .collect()
     }
 
-    /// The number of nodes that can fail now, whichever they are. Sick nodes have failed already.
+    /// The number of nodes that can fail now, whichever they are. Sick and silent nodes have failed already.
     pub fn tolerates(&self, now_ms: u64, state: &ClusterState) -> u32 {
-        rebalance_progress::tolerates_now(&state.without(self.sicknesses.all(state, now_ms).into_keys()))
+        let failed = self.sicknesses.all(state, now_ms).into_keys().chain(self.held_back.iter().copied());
+        rebalance_progress::tolerates_now(&state.without(failed))
     }
 
     /// Gives all stuck partitions that need not wait another primary, in one change.
@@ -487,13 +531,17 @@ impl Leader {
             now_ms.saturating_sub(stuck.reported_ms) <= STUCK_REPORT_VALID_MS
                 && view.configuration(*partition).is_some_and(|current| current.term == stuck.term)
         });
+        let answers = |node| self.detector.answers(node, now_ms);
+        // P59 (known cures): the pause protects against guesses. A replica that has the missing entries is none.
+        let has_cure = |partition: PartitionId, stuck: &Stuck| {
+            stuck.report.holder.is_some_and(|holder| state.is_usable(partition, holder) && answers(holder))
+        };
         let stuck: BTreeMap<PartitionId, &plan::StuckReport> = self
             .stuck
             .iter()
-            .filter(|(partition, _)| self.backoff.may_move(**partition, now_ms))
+            .filter(|(partition, stuck)| has_cure(**partition, stuck) || self.backoff.may_move(**partition, now_ms))
             .map(|(partition, stuck)| (*partition, &stuck.report))
             .collect();
-        let answers = |node| self.detector.answers(node, now_ms);
         let change = plan::replace_stuck(state, &self.partitions, &stuck, avoid, answers)?;
         let moved = change.placements.iter().map(|(partition, _)| partition);
         for partition in moved.chain(change.steps.iter().map(|(partition, _)| partition)) {
@@ -525,7 +573,11 @@ impl Leader {
     /// What moves, what will, and what is blocked, for operators. `state` may be a copy in which an operation was tried
     /// out.
     pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
-        let moves = rebalance_progress::moves(state, &self.heartbeats, &self.gone(now_ms, state));
+        let mut moves = rebalance_progress::moves(state, &self.heartbeats, &self.gone(now_ms, state));
+        let stuck: BTreeMap<PartitionId, &str> = self.waits.stuck_moves(now_ms).collect();
+        for moving in moves.underway.iter_mut().filter(|moving| moving.filling && moving.blocked.is_none()) {
+            moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
+        }
         let avoid = self.without_new_work(now_ms);
         let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);

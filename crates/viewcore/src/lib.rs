@@ -19,8 +19,9 @@
 //!
 //! [`Leader`] is the memory of one leadership: events in, proposals and connection probes out. It knows when each node
 //! was last heard ([`FailureDetector`]), what the nodes report ([`Heartbeats`]), which are alive but don't work
-//! ([`sickness`]), and which partitions and nodes to leave alone for a while ([`backoff`]). None of that is replicated. A new leader starts with nothing and learns it
-//! within a second. [`OrderTickets`] keeps operators' orders in their sequence.
+//! ([`sickness`]), and which partitions and nodes to leave alone for a while ([`backoff`]). None of that is in
+//! the Raft log. A new leader learns the present within a second, and the past from the [`notes`] of the last one.
+//! [`OrderTickets`] keeps operators' orders in their sequence.
 //!
 //! [`plan`] decides what should change: the first partition map, failovers, moves of replicas. Only the leader plans.
 //! It proposes the result as a command, and applying that command only checks that the plan still fits the view.
@@ -46,6 +47,7 @@ pub mod heartbeats;
 pub mod history;
 pub mod leader;
 mod lost_changes;
+pub mod notes;
 mod operations;
 mod order_tickets;
 pub mod partition_health;
@@ -62,13 +64,14 @@ pub mod traffic;
 mod user_changes;
 pub mod verdict;
 mod view_change;
+mod waits;
 mod words;
 
 pub use cluster_state::{ClusterState, MoveUnderway, Policy, Recovery};
 pub use command::{Bootstrap, Cause, Change, Command, Done, Outcome, Refusal, Registration, Step};
 pub use coordination::{Coordination, LeaseClock};
 pub use failure_detector::FailureDetector;
-pub use heartbeats::{Heartbeat, Heartbeats, Serving};
+pub use heartbeats::{Heartbeat, Heartbeats, Hindrance, Serving};
 pub use history::History;
 pub use leader::{Effect, Event, Leader, LeaderSettings};
 pub use order_tickets::OrderTickets;

@@ -1,16 +1,16 @@
 //! Which partitions lack something, and how the partitions are spread over the nodes: for operators.
 
-use crate::cluster_state::ClusterState;
-use crate::heartbeats::Heartbeats;
+use crate::cluster_state::{self, ClusterState};
+use crate::heartbeats::{Heartbeats, Serving};
 use std::collections::BTreeMap;
-use types::{NodeId, PartitionId};
+use types::{Configuration, NodeId, PartitionId};
 
 /// Partitions that lack something. All lists are empty before the first partition map.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionHealth {
     /// Too few usable replicas for a majority: nothing can be written.
     pub without_quorum: Vec<PartitionId>,
-    /// The primary has not reported that it serves in the present term.
+    /// The primary has not reported that it serves in the present term, or it can't commit.
     pub not_serving: Vec<PartitionId>,
     /// Fewer usable replicas than the cluster's replication asks for.
     pub under_replicated: Vec<PartitionId>,
@@ -28,7 +28,7 @@ pub fn check(state: &ClusterState, heartbeats: &Heartbeats) -> PartitionHealth {
         }
         let behind =
             configuration.primary().and_then(|primary| heartbeats.behind(partition, primary, configuration.term));
-        if behind.is_none() {
+        if !is_served(heartbeats, partition, configuration, |node| state.is_usable(partition, node)) {
             health.not_serving.push(partition);
         }
         let usable: Vec<_> = configuration.replicas.iter().filter(|node| state.is_usable(partition, **node)).collect();
@@ -41,6 +41,30 @@ pub fn check(state: &ClusterState, heartbeats: &Heartbeats) -> PartitionHealth {
         }
     }
     health
+}
+
+/// The last report of the partition's primary, if it serves in the present term.
+pub(crate) fn report<'a>(
+    heartbeats: &'a Heartbeats,
+    partition: PartitionId,
+    configuration: &Configuration,
+) -> Option<&'a Serving> {
+    heartbeats.serving(partition, configuration.primary()?, configuration.term)
+}
+
+/// P56 (all right): whether a write would be committed now. That takes a primary that serves, and a majority that has the log.
+pub(crate) fn is_served(
+    heartbeats: &Heartbeats,
+    partition: PartitionId,
+    configuration: &Configuration,
+    is_usable: impl Fn(NodeId) -> bool,
+) -> bool {
+    report(heartbeats, partition, configuration).is_some_and(|serving| {
+        let confirms = |node: NodeId| is_usable(node) && !serving.behind.contains(&node);
+        !serving.is_blocked
+            && configuration.primary().is_some_and(&is_usable)
+            && cluster_state::has_majority(&configuration.replicas, confirms)
+    })
 }
 
 /// What a node holds.

@@ -133,6 +133,9 @@ pub fn blocked(
     if configuration.is_activated() && heartbeats.behind(partition, primary, configuration.term).is_none() {
         return Some(format!("{primary} does not serve {partition} yet: see dhtctl status"));
     }
+    if heartbeats.serving(partition, primary, configuration.term).is_some_and(|serving| serving.is_blocked) {
+        return Some(format!("too few replicas confirm the writes to {partition}: see dhtctl status"));
+    }
     None
 }
 

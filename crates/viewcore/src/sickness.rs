@@ -183,6 +183,16 @@ impl Sicknesses {
         crashes_ms.drain(..crashes_ms.len().saturating_sub(CRASHES_MIN));
     }
 
+    /// P62 (lasting knowledge): the node's latest crashes, and its stalls. No heartbeat tells a new leader of those.
+    pub(crate) fn past(&self, node: NodeId) -> (Vec<u64>, Stalls) {
+        self.charts.get(&node).map(|chart| (chart.crashes_ms.clone(), chart.stalls.clone())).unwrap_or_default()
+    }
+
+    pub(crate) fn recall(&mut self, node: NodeId, crashes_ms: &[u64], stalls: Stalls) {
+        crashes_ms.iter().for_each(|at_ms| self.crashed(node, *at_ms));
+        self.charts.entry(node).or_default().stalls = stalls;
+    }
+
     /// P55 (slow disks): how long a write takes on the slowest disk of the fastest majority of these nodes. 0 if too few are alive.
     pub(crate) fn majority_write_ms(&self, state: &ClusterState, nodes: &[NodeId]) -> u64 {
         let alive = nodes.iter().filter(|node| state.is_alive(**node));

@@ -3,6 +3,8 @@
 //! A **stall** is a time in which one process of a node is of no use: it is silent, its sickness puts it out, or its disk alone is
 //! very slow. Each one makes clients wait until the node's partitions have other primaries.
 
+use serde::{Deserialize, Serialize};
+
 /// Stalls that follow each other within this time are a series.
 const PAUSE_MAX_MS: u64 = 60_000;
 /// After this many, the node leads nothing. So clients don't wait for the next one.
@@ -28,7 +30,7 @@ pub(crate) enum Activity {
 }
 
 /// The stalls of one node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Stalls {
     /// Of the one that is under way.
     began_ms: Option<u64>,
@@ -40,6 +42,11 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
+    /// The same stalls, by another clock.
+    pub(crate) fn converted(&self, convert: impl Fn(u64) -> u64) -> Stalls {
+        Stalls { began_ms: self.began_ms.map(&convert), last_ended_ms: convert(self.last_ended_ms), ..*self }
+    }
+
     pub(crate) fn observe(&mut self, activity: Activity, now_ms: u64) {
         match (activity, self.began_ms) {
             (Activity::Working, Some(began_ms)) => self.end(began_ms, now_ms),
@@ -66,7 +73,7 @@ impl Stalls {
     }
 
     pub(crate) fn is_sick(&self, now_ms: u64) -> bool {
-        let calm_ms = (2 * self.pause_ms).clamp(CALM_MIN_MS, 2 * PAUSE_MAX_MS);
+        let calm_ms = self.pause_ms.saturating_mul(2).clamp(CALM_MIN_MS, 2 * PAUSE_MAX_MS);
         let is_series_long = self.count >= SICK_FROM && now_ms.saturating_sub(self.last_ended_ms) < calm_ms;
         let is_in_third = self.began_ms.is_some_and(|began_ms| self.is_avoided(began_ms));
         is_series_long || is_in_third

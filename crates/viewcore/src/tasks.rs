@@ -6,6 +6,7 @@
 //! The roster is not in the Raft log. Nothing is decided by it, and earlier versions could not read such entries. Each member
 //! keeps a copy, and [merges](Roster::merge) those of the others: for each task, the latest change wins.
 
+use crate::notes::{FrontNotes, Moment, Notes};
 use crate::words::list;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ const DEAD_NAMED_MS: u64 = 3_600_000;
 /// The most fronts or namespaces that one line names.
 const NAMED_MAX: usize = 4;
 const LOST_FRONTS: &str = " has lost all its fronts";
+/// P62 (lasting knowledge): kind and name of the entry with the leader's notes. It counts as done, so it is never listed as a task.
+const NOTES: (&str, &str) = ("leader", "notes");
 const TASKS_MAX: usize = 16_384;
 const PROGRAMS_MAX: usize = 1_024;
 
@@ -80,6 +83,16 @@ impl Roster {
         self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, calendar_ms)
     }
 
+    /// The text of the leader's [`Notes`]; empty if there are none.
+    pub fn notes(&self) -> &str {
+        self.get(NOTES.0, NOTES.1).map_or("", |entry| &entry.note)
+    }
+
+    /// Returns whether the roster has changed.
+    pub fn set_notes(&mut self, note: String, calendar_ms: u64) -> bool {
+        self.set(&Task { note, ..Task::new(NOTES.0, NOTES.1) }, Stage::Done, calendar_ms)
+    }
+
     /// Takes over what another member knows. Returns whether the roster has changed.
     pub fn merge(&mut self, other: &Roster, calendar_ms: u64) -> bool {
         let before = self.clone();
@@ -111,6 +124,12 @@ struct Front {
     /// When it was first heard. 0 once it has taken the place of a front, so that it takes no other.
     new_since_ms: u64,
     heard_ms: u64,
+}
+
+impl Front {
+    fn is_dead(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.heard_ms) > SILENCE_MAX_MS
+    }
 }
 
 impl Programs {
@@ -163,16 +182,42 @@ impl Programs {
         }
     }
 
-    /// The addresses of the fronts that have died since this member began to lead, `leading_ms` ago. A front is replaced by one at its
-    /// address, or by any that has started after its death.
-    pub fn dead_fronts(&self, now_ms: u64, leading_ms: u64) -> Vec<String> {
+    /// The fronts that run, and those that have died lately without a replacement.
+    fn known_fronts(&self, now_ms: u64) -> BTreeMap<u64, Front> {
         let mut fronts = self.fronts.clone();
         forget_replaced(&mut fronts, now_ms);
-        let named_ms = SILENCE_MAX_MS + 1..=leading_ms.min(DEAD_NAMED_MS);
-        let mut dead =
-            Vec::from_iter(fronts.values().filter(|it| named_ms.contains(&now_ms.saturating_sub(it.heard_ms))));
+        fronts.retain(|_, front| now_ms.saturating_sub(front.heard_ms) <= DEAD_NAMED_MS);
+        fronts
+    }
+
+    /// The addresses of the fronts that have died. A front is replaced by one at its address, or by any that has started after
+    /// its death. Only the leader knows.
+    pub fn dead_fronts(&self, now_ms: u64) -> Vec<String> {
+        let mut dead = Vec::from_iter(self.known_fronts(now_ms).into_values().filter(|front| front.is_dead(now_ms)));
         dead.sort_by_key(|front| front.heard_ms);
-        dead.into_iter().map(|front| front.address.clone()).collect()
+        dead.into_iter().map(|front| front.address).collect()
+    }
+
+    /// P62 (lasting knowledge).
+    pub fn notes(&self, now_ms: u64) -> Vec<FrontNotes> {
+        let notes = |(id, front): (u64, Front)| FrontNotes {
+            id,
+            new_since_ms: Some(front.new_since_ms).filter(|since_ms| *since_ms > 0),
+            dead_since_ms: front.is_dead(now_ms).then_some(front.heard_ms),
+            address: front.address,
+        };
+        self.known_fronts(now_ms).into_iter().map(notes).collect()
+    }
+
+    /// This member begins to lead. The fronts that were running get the usual time to report to it.
+    pub fn recall(&mut self, notes: &Notes, now: Moment) {
+        let convert = notes.clock(now);
+        let front = |notes: &FrontNotes| {
+            let heard_ms = notes.dead_since_ms.map_or(now.steady_ms.saturating_sub(1), convert);
+            let new_since_ms = notes.new_since_ms.map_or(0, convert);
+            (notes.id, Front { address: notes.address.clone(), new_since_ms, heard_ms })
+        };
+        self.fronts = notes.fronts.iter().take(PROGRAMS_MAX).map(front).collect();
     }
 
     /// Gives the task the note that the roster is to store.
@@ -247,8 +292,7 @@ fn forget_replaced(fronts: &mut BTreeMap<u64, Front>, now_ms: u64) {
     let mut newcomers = Vec::from_iter(fronts.iter().map(|(id, front)| (front.new_since_ms, *id)));
     newcomers.sort_unstable();
     for (new_since_ms, id) in newcomers {
-        let has_died_before =
-            |front: &Front| front.heard_ms < new_since_ms && now_ms.saturating_sub(front.heard_ms) > SILENCE_MAX_MS;
+        let has_died_before = |front: &Front| front.heard_ms < new_since_ms && front.is_dead(now_ms);
         let last = fronts.iter().filter(|(_, front)| has_died_before(front)).max_by_key(|(_, front)| front.heard_ms);
         if let Some(predecessor) = last.map(|(id, _)| *id) {
             fronts.remove(&predecessor);

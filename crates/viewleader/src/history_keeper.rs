@@ -41,7 +41,7 @@ impl HistoryKeeper {
         if let Some(view) = view {
             history.observe(now_ms, view);
         }
-        history.begin_leading(now_ms);
+        history.begin_leading();
     }
 
     /// A primary has sent a heartbeat to this member, which leads. `view` is the newest one: the primary may have been faster

@@ -8,11 +8,11 @@ use crate::connection_probe::is_refused;
 use crate::history_keeper::HistoryKeeper;
 use crate::lease_expiry::LeaseExpiry;
 use crate::raft::{Group, Leadership};
+use crate::task_keeper::TaskKeeper;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::health::Trouble;
 use types::{BootNonce, NodeId, StartedBy};
@@ -24,6 +24,8 @@ use viewcore::{
 /// The most events that wait for the leader. Senders wait when the queue is full.
 const EVENTS_WAITING_MAX: usize = 4096;
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the notes for the next leader are brought up to date.
+const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a leadership that could not be confirmed is tried again.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
@@ -71,16 +73,11 @@ pub(crate) struct LeaderMemory {
     pub(crate) leader: Leader,
     /// The time of the copy, by the clock that the leader's methods expect.
     pub(crate) now_ms: u64,
+    /// For how long this member has been the leader.
+    pub(crate) leading_ms: u64,
     pub(crate) traffic: Traffic,
     /// How each node was started, if it has said so to this leader.
     pub(crate) started_by: BTreeMap<NodeId, Start>,
-}
-
-impl LeaderMemory {
-    /// The nodes whose disks are nearly full. One that has lost its directory has no room either, but for another reason.
-    pub(crate) fn low_space(&self) -> BTreeSet<NodeId> {
-        &self.leader.heartbeats().low_space() - &self.leader.sicknesses().grave(self.now_ms)
-    }
 }
 
 /// The present leadership of this member. Clones share it.
@@ -107,6 +104,7 @@ pub(crate) async fn lead(
     group: Group,
     settings: LeaderSettings,
     history: HistoryKeeper,
+    tasks: TaskKeeper,
     publish: watch::Sender<Option<LeaderHandle>>,
     stopping: CancellationToken,
 ) -> Result<(), Error> {
@@ -115,7 +113,7 @@ pub(crate) async fn lead(
         let now = leadership.borrow_and_update().clone();
         if now.leads {
             tokio::select! {
-                () = lead_once(&group, &settings, &history, &publish) => {}
+                () = lead_once(&group, &settings, &history, &tasks, &publish) => {}
                 () = until_over(&mut leadership, now.raft_term) => {}
                 () = stopping.cancelled() => {}
             }
@@ -145,6 +143,7 @@ async fn lead_once(
     group: &Group,
     settings: &LeaderSettings,
     history: &HistoryKeeper,
+    tasks: &TaskKeeper,
     publish: &watch::Sender<Option<LeaderHandle>>,
 ) {
     while group.is_moving() {
@@ -158,9 +157,13 @@ async fn lead_once(
     let ended = CancellationToken::new();
     let lease_expiry = LeaseExpiry::begin(group, ended.clone());
     let (news, news_seen) = watch::channel(News::default());
+    let (notes, now) = tasks.recall();
+    let mut leader = Leader::new(settings.clone(), now.steady_ms);
+    leader.recall(&notes, now);
     let task = Task {
-        began: Instant::now(),
-        leader: Leader::new(settings.clone(), 0),
+        began_ms: now.steady_ms,
+        tasks: tasks.clone(),
+        leader,
         state: group.state(),
         group: group.clone(),
         inputs: inputs.clone(),
@@ -189,7 +192,8 @@ pub(crate) fn view_changes(cause: Cause) -> metrics::Counter {
 }
 
 struct Task {
-    began: Instant,
+    began_ms: u64,
+    tasks: TaskKeeper,
     leader: Leader,
     state: watch::Receiver<Arc<ClusterState>>,
     group: Group,
@@ -207,6 +211,8 @@ impl Task {
     async fn run(mut self, mut waiting: mpsc::Receiver<LeaderInput>) {
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut note = tokio::time::interval(NOTE_INTERVAL);
+        note.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut changes = self.state.clone();
         loop {
             tokio::select! {
@@ -214,6 +220,10 @@ impl Task {
                     self.step(Event::Tick);
                     self.tell_news();
                     self.traffic.tick(self.history.now_ms());
+                }
+                _ = note.tick() => {
+                    let nodes = self.leader.notes(&self.state.borrow());
+                    self.tasks.note(nodes);
                 }
                 // An error means that this member is stopping. Then this task is dropped too.
                 Ok(()) = changes.changed() => self.step(Event::Changed),
@@ -226,7 +236,7 @@ impl Task {
     }
 
     fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+        self.tasks.now_ms()
     }
 
     fn handle(&mut self, input: LeaderInput) {
@@ -267,6 +277,7 @@ impl Task {
                 let _cancelled = answer.send(LeaderMemory {
                     leader: self.leader.clone(),
                     now_ms: self.now_ms(),
+                    leading_ms: self.now_ms() - self.began_ms,
                     traffic: self.traffic.clone(),
                     started_by: self.started_by.clone(),
                 });

@@ -173,10 +173,10 @@ async fn run_member(
     let stopping = CancellationToken::new();
     let (publish, leader) = watch::channel(None);
     let history = HistoryKeeper::begin(&group, config.environment.wall_clock_ms());
-    let lead = leader_task::lead(group.clone(), settings, history.clone(), publish, stopping.clone());
+    let tasks = TaskKeeper::open(&directory, config.environment.calendar());
+    let lead = leader_task::lead(group.clone(), settings, history.clone(), tasks.clone(), publish, stopping.clone());
     let lead = tokio::spawn(lead);
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);
-    let tasks = TaskKeeper::open(&directory, config.environment.calendar());
     let keeping_tasks = AbortOnDropHandle::new(tokio::spawn(tasks.clone().keep(directory.clone(), stopping.clone())));
     let environment = config.environment.clone();
     let introductions =

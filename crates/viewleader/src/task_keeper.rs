@@ -9,9 +9,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::health::{Program, Task};
+use viewcore::notes::{Moment, NodeNotes, Notes};
 use viewcore::tasks::{Programs, Roster};
 
 const FILE: &str = "tasks";
+/// Where the steady clock begins. It must be able to express what happened before this member was started.
+const CLOCK_BEGINS_MS: u64 = 1 << 40;
 
 /// Clones share the tasks.
 #[derive(Clone)]
@@ -37,8 +40,30 @@ impl TaskKeeper {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    /// The steady clock, by which the leader counts too.
+    pub(crate) fn now_ms(&self) -> u64 {
+        CLOCK_BEGINS_MS + self.began.elapsed().as_millis() as u64
+    }
+
+    fn moment(&self) -> Moment {
+        Moment { steady_ms: self.now_ms(), calendar_ms: self.calendar.now_ms() }
+    }
+
+    /// P62 (lasting knowledge): this member begins to lead. Returns the notes of earlier leaders, and the present moment.
+    pub(crate) fn recall(&self) -> (Notes, Moment) {
+        let ((roster, programs), now) = (&mut *self.lock(), self.moment());
+        let notes = stored_notes(roster);
+        programs.recall(&notes, now);
+        (notes, now)
+    }
+
+    /// P62 (lasting knowledge): brings the notes up to date. Only the leader does that.
+    pub(crate) fn note(&self, nodes: Vec<NodeNotes>) {
+        self.change(|roster, programs, calendar_ms| {
+            let notes = Notes { written: self.moment(), nodes, fronts: programs.notes(self.now_ms()) };
+            let text = || serde_json::to_string(&notes).expect("notes have only numbers and text");
+            notes.differ_from(&stored_notes(roster)) && roster.set_notes(text(), calendar_ms)
+        });
     }
 
     /// `change` gets the time of day, and returns whether it has changed the roster.
@@ -78,8 +103,8 @@ impl TaskKeeper {
     }
 
     /// See [`Programs::dead_fronts`].
-    pub(crate) fn dead_fronts(&self, leading_ms: u64) -> Vec<String> {
-        self.lock().1.dead_fronts(self.now_ms(), leading_ms)
+    pub(crate) fn dead_fronts(&self) -> Vec<String> {
+        self.lock().1.dead_fronts(self.now_ms())
     }
 
     /// Saves each change, until `stop`.
@@ -96,4 +121,9 @@ impl TaskKeeper {
             }
         }
     }
+}
+
+/// Without readable notes, a leader counts anew.
+fn stored_notes(roster: &Roster) -> Notes {
+    serde_json::from_str(roster.notes()).unwrap_or_default()
 }

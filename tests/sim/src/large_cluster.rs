@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use replcore::{Message, Recovered, Replica, Settings, State, StateDamaged};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use types::{
@@ -117,7 +117,7 @@ impl StorageNode {
                     Effect::Send { to, message } => mail.push_back(Mail { from: self.id, to, partition, message }),
                     Effect::Serving { term } => {
                         let term = term.unwrap_or_default();
-                        self.serving.push(Serving { partition, term, behind: BTreeSet::new(), filled: None });
+                        self.serving.push(Serving { partition, term, ..Serving::default() });
                     }
                     Effect::ScanState { token, .. } => {
                         let applied = replica.applied().seq;
@@ -176,7 +176,7 @@ impl LargeCluster {
             mail: VecDeque::new(),
             costs: ViewleaderCosts::default(),
         };
-        cluster.viewleaders[0].1.begin_leading(0);
+        cluster.viewleaders[0].1.begin_leading();
         cluster.lead(Event::Tick);
         for number in 1..=u64::from(nodes) {
             cluster.register(number);

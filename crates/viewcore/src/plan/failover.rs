@@ -8,10 +8,20 @@ use crate::heartbeats::Heartbeats;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{NodeId, PartitionId};
 
-/// Marks nodes dead and alive, and replaces every primary that is dead, damaged or to be avoided. All of that is one
-/// change of the view, however many partitions it affects. No node may be in both `dead` and `alive`.
+/// What the leader has found out about nodes. No node may be both dead and alive.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Findings {
+    pub dead: BTreeSet<NodeId>,
+    pub alive: BTreeSet<NodeId>,
+    /// Nodes that stay alive although they don't seem to work: too many are silent at once, or a partition needs a sick one.
+    /// P59 (known cures): the partitions that have a majority without them need not wait.
+    pub doubtful: BTreeSet<NodeId>,
+}
+
+/// Marks nodes dead and alive, and replaces every primary that is dead, doubtful, damaged or to be avoided. All of that is one
+/// change of the view, however many partitions it affects.
 ///
-/// The new primary must be usable: alive, and its replica not damaged. Replicas that are behind and nodes to be avoided
+/// The new primary must be usable: alive, not doubtful, and its replica not damaged. Replicas that are behind and nodes to be avoided
 /// are the last choice. Otherwise the node that leads the fewest partitions for its weight is chosen.
 ///
 /// - A primary that is only to be avoided is replaced once it serves. Before that, the leader can't know which replicas
@@ -24,8 +34,7 @@ pub fn failover(
     state: &ClusterState,
     index: &PartitionIndex,
     heartbeats: &Heartbeats,
-    dead: &BTreeSet<NodeId>,
-    alive: &BTreeSet<NodeId>,
+    Findings { dead, alive, doubtful }: &Findings,
     avoid: &BTreeSet<NodeId>,
 ) -> Option<Change> {
     let view = state.view()?;
@@ -33,12 +42,14 @@ pub fn failover(
     let alive: Vec<NodeId> =
         alive.iter().copied().filter(|n| view.nodes.contains_key(n) && !state.is_alive(*n)).collect();
     let is_alive = |node: NodeId| (state.is_alive(node) || alive.contains(&node)) && !dead.contains(&node);
-    let is_usable = |partition, node: NodeId| is_alive(node) && !state.out_of_service.contains_key(&(partition, node));
+    let is_usable = |partition, node: NodeId| {
+        is_alive(node) && !doubtful.contains(&node) && !state.out_of_service.contains_key(&(partition, node))
+    };
     let mut chooser = PrimaryChooser::new(state, index);
     let mut placements = Vec::new();
     let not_alive = state.nodes().filter(|info| !info.alive && !alive.contains(&info.id)).map(|info| info.id);
     // All others keep their primaries.
-    for partition in index.led_by(not_alive.chain(dead.iter().chain(avoid).copied()), state) {
+    for partition in index.led_by(not_alive.chain(dead.iter().chain(doubtful).chain(avoid).copied()), state) {
         let Some(configuration) = view.configuration(partition) else { continue };
         let Some(primary) = configuration.primary() else { continue };
         let usable = |node: NodeId| is_usable(partition, node);
@@ -109,6 +120,8 @@ pub fn replace_stuck(
         let chosen = match holder {
             Some(holder) if replicas.contains(&holder) => Some(holder),
             Some(_) if !configuration.is_activated() => None,
+            // No other replica could commit either.
+            _ if !state.has_majority(*partition, replicas) => None,
             _ => chooser
                 .choose(replicas, |node| reachable(node) && !avoid.contains(&node))
                 .or_else(|| chooser.choose(replicas, reachable))

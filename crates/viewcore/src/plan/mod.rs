@@ -19,7 +19,7 @@ mod primary_choice;
 pub mod replica_moves;
 pub mod weighted_shares;
 
-pub use failover::{StuckReport, failover, replace_stuck};
+pub use failover::{Findings, StuckReport, failover, replace_stuck};
 pub use partition_index::PartitionIndex;
 pub use primary_balance::balance_primaries;
 

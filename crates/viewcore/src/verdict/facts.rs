@@ -27,6 +27,8 @@ pub struct Facts {
     pub replace_after_ms: u64,
     /// A restore has begun, and not ended.
     pub restore: Option<Restore>,
+    /// P60 (moves end): the moves that make no progress, each as a whole line with its cause.
+    pub stuck_moves: Vec<String>,
     /// Everything that no case explains better, each as a whole line. Notices don't change the verdict.
     pub troubles: Vec<Trouble>,
 }
@@ -76,8 +78,12 @@ pub struct Node {
     /// Whether it has told the present leader, in a session that is still open, that it has caught up since its start.
     pub has_reported: bool,
     pub sickness: Option<Sickness>,
+    /// P19 (failover): the leader doesn't hear it, but has no proof that it is dead.
+    pub is_silent: bool,
+    /// Some partition commits nothing until this node has caught up.
+    pub is_awaited: bool,
     pub duty: Duty,
-    /// `None` if it is alive, or died before the present leader was elected.
+    /// `None` if it is alive, or if there is no leader.
     pub dead_for_ms: Option<u64>,
     /// Whether its replicas are being rebuilt on other nodes.
     pub is_replaced: bool,
@@ -102,6 +108,10 @@ pub struct Partitions {
     pub unreported: usize,
     /// Most replicas are alive, but none has served as the primary for some time.
     pub without_primary: usize,
+    /// Most replicas are alive and a primary serves, but for some time too few of them have confirmed its entries.
+    pub without_confirmation: usize,
+    /// They are not known to be served at this moment, for whatever reason.
+    pub unserved: usize,
     /// Most replicas have nearly full disks.
     pub without_room: usize,
     /// Fewer replicas are alive than there should be.

@@ -6,25 +6,31 @@
 mod commands;
 mod facts;
 mod sentence;
+mod service;
 mod sick_servers;
+mod survey;
 mod whole;
 
 pub use facts::{Facts, Node, Partitions, Restore, Viewleader};
 pub use sentence::{Level, Verdict};
+pub use survey::Survey;
 
 use crate::words::{duration, number, partitions};
 use commands::{another_node, elsewhere, host, restart_node, restart_viewleader};
-use sentence::{named, next_failure, next_viewleader_failure, said};
+use sentence::{named, next_failure, next_viewleader_failure, said, what_users_notice};
+use service::{majority_lost, no_confirmation, no_primary, nodes_silent};
 use sick_servers::{node_behind, node_sick, sick_majority, viewleader_sick};
 use types::Duty;
-use types::health::Severity;
+use types::health::{Severity, Trouble};
 
 type Case = fn(&Facts) -> Option<Verdict>;
 
 const CASES: &[Case] = &[
     sick_majority,
     majority_lost,
+    nodes_silent,
     no_primary,
+    no_confirmation,
     no_viewleader_majority,
     changes_halted,
     waiting_for_nodes,
@@ -32,6 +38,7 @@ const CASES: &[Case] = &[
     restore_unfinished,
     users_notice,
     node_sick,
+    move_stuck,
     node_dead,
     viewleader_sick,
     viewleader_missing,
@@ -53,6 +60,16 @@ pub fn verdict(facts: &Facts) -> Verdict {
     CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| whole::unsettled(facts))
 }
 
+/// P56 (all right): alarms for what the verdict says only while nothing is worse.
+pub fn alarms(facts: &Facts) -> Vec<Trouble> {
+    // A member that answers has an alarm in its own words.
+    let silent = facts.missing_viewleaders().filter(|member| sick_servers::why_missing(member).is_none());
+    let missing = silent.map(|Viewleader { id, address, .. }| {
+        format!("viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}")
+    });
+    missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line)).collect()
+}
+
 /// P30 (agreed time): the alarm for a server whose clock differs from those of the others.
 pub fn odd_clock(server: &str, address: &str, ahead_ms: i64) -> String {
     // The difference is measured inexactly, and 2 h should not be rounded up to 3 h.
@@ -61,46 +78,6 @@ pub fn odd_clock(server: &str, address: &str, ahead_ms: i64) -> String {
     format!(
         "the clock of {server} ({address}) is {by} {way} the other servers: synchronise it, for example with chrony"
     )
-}
-
-fn majority_lost(facts: &Facts) -> Option<Verdict> {
-    let Partitions { all, without_majority, .. } = facts.partitions;
-    if without_majority == 0 {
-        return None;
-    }
-    let whose = if without_majority == all { "No key" } else { "Some keys" };
-    let can = if without_majority == all { "can" } else { "can't" };
-    let sentence = format!("{whose} {can} be read or written.");
-    // The one that died last has the newest data, and all the others need it.
-    let Some(last) = facts.dead().min_by_key(|node| node.dead_for_ms.unwrap_or(u64::MAX)) else {
-        let meaning = format!("{} lost most of their replicas to damage.", partitions(without_majority));
-        return Some(said(Level::Bad, sentence, meaning).advise("See which, and what can be saved:", "dhtctl recover"));
-    };
-    let (names, are) = named(facts.dead());
-    let verdict =
-        said(Level::Bad, sentence, format!("{names} {are} dead. Everything acknowledged is still on their disks."));
-    let one = if facts.dead().count() == 1 { "it" } else { "one of them" };
-    Some(match restart_node(facts, last) {
-        Some(command) => verdict
-            .advise(format!("Start {one} again, {}{}:", last.id, host(facts, &last.address)), command)
-            .then("Only if their disks are lost: dhtctl recover"),
-        None => verdict.advise(
-            format!("Start {one} again, {}{}. Only if their disks are lost:", last.id, host(facts, &last.address)),
-            "dhtctl recover",
-        ),
-    })
-}
-
-fn no_primary(facts: &Facts) -> Option<Verdict> {
-    let count = facts.partitions.without_primary;
-    let meaning = || {
-        let have = if count == 1 { "has" } else { "have" };
-        format!("{} {have} no working primary, although most replicas are alive.", partitions(count))
-    };
-    (count > 0).then(|| {
-        said(Level::Bad, "Some keys can't be read or written.", meaning())
-            .advise("See which, and the logs of their nodes:", "dhtctl partitions --lacking")
-    })
 }
 
 fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
@@ -176,12 +153,23 @@ fn users_notice(facts: &Facts) -> Option<Verdict> {
     Some(verdict.advise("For details, and everything else:", "dhtctl status"))
 }
 
+fn move_stuck(facts: &Facts) -> Option<Verdict> {
+    let sentence = match facts.stuck_moves.len() {
+        0 => return None,
+        1 => "A move of data is stuck.".to_owned(),
+        count => format!("{} moves of data are stuck.", number(count)),
+    };
+    let verdict = said(Level::Care, sentence, facts.stuck_moves.first()?);
+    Some(verdict.advise("For all moves:", "dhtctl rebalance status"))
+}
+
 fn node_dead(facts: &Facts) -> Option<Verdict> {
     let first = facts.dead().min_by_key(|node| (node.is_replaced, node.dead_for_ms))?;
     let (names, are) = named(facts.dead());
     let Partitions { all, incomplete, .. } = facts.partitions;
+    let users = what_users_notice(facts);
     let complete = format!(
-        "Users notice nothing. {} of {} have all {} replicas again.",
+        "{users} {} of {} have all {} replicas again.",
         number(all - incomplete),
         partitions(all),
         facts.replication
@@ -191,8 +179,7 @@ fn node_dead(facts: &Facts) -> Option<Verdict> {
         return Some(verdict.advise("Nothing to do. To watch it in a terminal:", "dhtctl rebalance status --watch"));
     }
     let next = next_failure(facts);
-    let verdict =
-        said(Level::Care, format!("{names} {are} dead. Nothing is lost."), format!("Users notice nothing. {next}"));
+    let verdict = said(Level::Care, format!("{names} {are} dead. Nothing is lost."), format!("{users} {next}"));
     if facts.has_spare_nodes() && !first.is_replaced {
         let verdict = verdict.advise("If it won't come back, replace it:", format!("dhtctl node remove {}", first.id));
         let left_ms = facts.replace_after_ms.saturating_sub(first.dead_for_ms.unwrap_or(0));
@@ -210,9 +197,8 @@ fn node_dead(facts: &Facts) -> Option<Verdict> {
 
 fn viewleader_missing(facts: &Facts) -> Option<Verdict> {
     let first = facts.missing_viewleaders().next()?;
-    let next = next_viewleader_failure(facts);
-    let verdict =
-        said(Level::Care, format!("Viewleader {} is missing.", first.name()), format!("Users notice nothing. {next}"));
+    let (users, next) = (what_users_notice(facts), next_viewleader_failure(facts));
+    let verdict = said(Level::Care, format!("Viewleader {} is missing.", first.name()), format!("{users} {next}"));
     let start = format!("Start it again{}", host(facts, &first.address));
     Some(match restart_viewleader(facts, first) {
         Some(command) => verdict.advise(format!("{start}:"), command),
@@ -227,7 +213,10 @@ fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {
     let first = full.first()?;
     let (names, _) = named(full.iter().copied());
     let (disks, are, they) = if full.len() == 1 { ("disk", "is", "It takes") } else { ("disks", "are", "They take") };
-    let meaning = format!("{they} no new values. Other replicas do, so users notice nothing.");
+    let meaning = match facts.partitions.unserved {
+        0 => format!("{they} no new values. Other replicas do, so users notice nothing."),
+        _ => format!("{they} no new values. {}", what_users_notice(facts)),
+    };
     let place = if full.len() == 1 { host(facts, &first.address) } else { " there".to_owned() };
     let verdict = said(Level::Care, format!("The {disks} of {names} {are} nearly full."), meaning);
     let advice = format!("Free some space{place}, or add a storage node{}:", elsewhere(facts));
@@ -235,7 +224,7 @@ fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {
 }
 
 fn moves_paused(facts: &Facts) -> Option<Verdict> {
-    let meaning = "Users notice nothing. But new nodes stay empty, and failed ones are not replaced.";
+    let meaning = format!("{} New nodes stay empty, and failed ones are not replaced.", what_users_notice(facts));
     facts
         .is_paused
         .then(|| said(Level::Care, "Moving data is paused.", meaning).advise("To continue:", "dhtctl rebalance resume"))

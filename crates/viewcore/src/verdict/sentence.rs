@@ -64,11 +64,17 @@ pub(super) fn named<'a>(nodes: impl Iterator<Item = &'a Node>) -> (String, &'sta
     (list(&names, NAMED_MAX, "nodes"), if names.len() == 1 { "is" } else { "are" })
 }
 
+/// P56 (all right): users notice nothing only if every partition is known to be served.
+pub(super) fn what_users_notice(facts: &Facts) -> &'static str {
+    if facts.partitions.unserved == 0 { "Users notice nothing." } else { "Requests for some keys have to wait." }
+}
+
 /// What happens if one more storage node fails.
 pub(super) fn next_failure(facts: &Facts) -> &'static str {
     match facts.tolerates {
         0 if facts.partitions.incomplete == facts.partitions.all => "If another node fails now, reads and writes stop.",
         0 => "If another node fails now, some keys can't be read or written.",
+        _ if facts.partitions.unsettled > 0 || facts.awaits_reports() => "Stop no other node until all have caught up.",
         _ => "Another node could fail as well.",
     }
 }

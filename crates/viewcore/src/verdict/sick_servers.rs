@@ -51,7 +51,7 @@ fn remedy(facts: &Facts, node: &Node, sickness: &Sickness) -> String {
         }
         Sickness::Crashing => format!("Look into the log of {id}{place}, and check its memory."),
         Sickness::Stalling => format!("Check the disk, the network and the load{place}. {id} leads nothing meanwhile."),
-        Sickness::Damaged => format!("{id} repairs that by itself. If it doesn't, `dhtctl verify` says why."),
+        Sickness::Damaged => format!("{id} repairs that by itself, unless an alarm says why it can't."),
         Sickness::Behind => format!("Wait if {id} has just returned. Otherwise check its disk and its network{place}."),
     }
 }

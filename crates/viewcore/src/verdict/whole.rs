@@ -1,7 +1,7 @@
 //! P56 (all right): what must be known to be good before the verdict says so.
 
 use super::facts::{Facts, Node, Partitions, Viewleader};
-use super::sentence::{Level, Verdict, named, next_failure, said};
+use super::sentence::{Level, Verdict, named, next_failure, said, what_users_notice};
 use crate::words::partitions;
 use types::health::Severity;
 
@@ -20,16 +20,36 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         is_paused,
         replace_after_ms: _,
         restore,
+        stuck_moves,
         troubles,
     } = facts;
-    let Partitions { all: _, without_majority, unreported, without_primary, without_room, incomplete, unsettled } =
-        *partitions;
+    let Partitions {
+        all: _,
+        without_majority,
+        unreported,
+        without_primary,
+        without_confirmation,
+        unserved,
+        without_room,
+        incomplete,
+        unsettled,
+    } = *partitions;
     let votes = |viewleader: &Viewleader| viewleader.is_reachable && !viewleader.is_joining;
-    let works = |node: &Node| node.alive && node.has_reported && node.sickness.is_none() && !node.low_space;
+    let works =
+        |node: &Node| node.alive && node.has_reported && !node.is_silent && node.sickness.is_none() && !node.low_space;
     let group_works = *has_leader && !halted && viewleaders.iter().all(votes);
     let nodes_work = nodes.iter().all(works) && facts.has_spare_nodes() && !is_paused;
-    let lacking = [without_majority, unreported, without_primary, without_room, incomplete, unsettled];
-    let data_is_whole = *has_map && lacking == [0; 6] && restore.is_none();
+    let lacking = [
+        without_majority,
+        unreported,
+        without_primary,
+        without_confirmation,
+        unserved,
+        without_room,
+        incomplete,
+        unsettled,
+    ];
+    let data_is_whole = *has_map && lacking == [0; 8] && restore.is_none() && stuck_moves.is_empty();
     group_works && nodes_work && data_is_whole && troubles.iter().all(|trouble| trouble.severity == Severity::Notice)
 }
 
@@ -47,7 +67,7 @@ pub(super) fn replicas_missing(facts: &Facts) -> Option<Verdict> {
 pub(super) fn viewleader_joining(facts: &Facts) -> Option<Verdict> {
     let joining = facts.viewleaders.iter().find(|viewleader| viewleader.is_joining)?;
     let verdict =
-        said(Level::Care, format!("Viewleader {} doesn't vote yet.", joining.name()), "Users notice nothing.");
+        said(Level::Care, format!("Viewleader {} doesn't vote yet.", joining.name()), what_users_notice(facts));
     Some(verdict.advise("Stop no other viewleader meanwhile. If it takes more than a minute, read its log.", ""))
 }
 

@@ -15,7 +15,7 @@ fn serving(state: &ClusterState, node: u64, served_for_ms: u64) -> Heartbeat {
         partition,
         term: configuration.term,
         behind: Default::default(),
-        filled: None,
+        ..Serving::default()
     });
     Heartbeat { serving: serving.collect(), served_for_ms, ..Heartbeat::default() }
 }
@@ -37,17 +37,14 @@ fn fail_over(state: &mut ClusterState) {
 fn a_takeover_lasts_until_the_last_partition_is_served() {
     let (mut state, mut history) = (cluster(3), History::default());
     history.observe(0, state.view().unwrap());
-    history.begin_leading(0);
+    history.begin_leading();
     history.heard(50, &serving(&state, 1, 40));
-    assert_eq!(history.overdue(9_000, 2_000).count(), 0);
     fail_over(&mut state);
     history.observe(10_000, state.view().unwrap());
     history.heard(10_080, &serving(&state, 2, 61));
     assert_eq!(lines(&history)[0], "e6–6 n1 died; n2 and n3 took over 4 partitions");
-    assert_eq!(history.overdue(12_081, 2_000).collect::<Vec<_>>(), [PartitionId(1), PartitionId(3)]);
     history.heard(10_100, &serving(&state, 3, 88));
     assert_eq!(lines(&history)[0], "e6–6 n1 died; n2 and n3 took over 4 partitions in 19 ms");
-    assert_eq!(history.overdue(99_000, 2_000).count(), 0);
     assert!(history.entries().next().unwrap().what.is_trouble());
 }
 
@@ -59,11 +56,6 @@ fn followers_know_the_history_too() {
     fail_over(&mut state);
     history.observe(10, state.view().unwrap());
     assert_eq!(lines(&history), ["e6–6 n1 died; n2 and n3 took over 4 partitions"]);
-    assert_eq!(history.overdue(99_000, 2_000).count(), 0, "a follower hears no primaries");
-    history.begin_leading(20);
-    assert_eq!(history.overdue(99_000, 2_000).count(), 4);
-    history.end_leading();
-    assert_eq!(history.overdue(99_000, 2_000).count(), 0);
 }
 
 /// Guards against a rebalancing whose hundreds of epochs hide everything else.

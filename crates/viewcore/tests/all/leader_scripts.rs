@@ -314,7 +314,8 @@ impl goldenscript::Runner for World {
                     }
                     let filled = configuration.learner.filter(|_| filled);
                     let term = configuration.term;
-                    let serving = vec![Serving { partition, term, behind: behind.clone(), filled }];
+                    let serving =
+                        vec![Serving { partition, term, behind: behind.clone(), filled, ..Serving::default() }];
                     self.step(Event::Heartbeat(primary, self.heartbeat(primary, serving)), &mut out);
                 }
             }

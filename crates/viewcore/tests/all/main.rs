@@ -7,6 +7,7 @@ mod leader_scripts;
 mod lease_ages;
 mod leases_and_locks;
 mod new_starts;
+mod notes;
 mod operations;
 mod placement;
 mod primaries;

@@ -231,7 +231,7 @@ fn only_the_last_report_about_serving_counts() {
     let mut heartbeats = Heartbeats::default();
     let serving = |term| {
         let (behind, filled) = (BTreeSet::from([NodeId(2)]), Some(NodeId(4)));
-        let serving = vec![Serving { partition, term: Term(term), behind, filled }];
+        let serving = vec![Serving { partition, term: Term(term), behind, filled, ..Serving::default() }];
         Heartbeat { serving, ..Heartbeat::default() }
     };
     heartbeats.add(node, serving(5));

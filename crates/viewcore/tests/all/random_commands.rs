@@ -7,7 +7,7 @@ use types::{Epoch, NodeId, PartitionId, Term, View};
 use viewcore::plan::placement::{Holder, place_all};
 use viewcore::plan::primary_balance::{balanced, first_choice};
 use viewcore::plan::replica_moves::{MoveQueue, next_steps};
-use viewcore::plan::{self, PartitionIndex, StuckReport};
+use viewcore::plan::{self, Findings, PartitionIndex, StuckReport};
 use viewcore::{Cause, Change, ClusterState, Command, Heartbeats};
 
 /// A cluster with this many nodes and its first partition map.
@@ -140,7 +140,14 @@ fn command(step: &Step, state: &ClusterState) -> Option<Command> {
     match step {
         Step::Fail { dead, alive, avoid } => {
             let index = PartitionIndex::of(state);
-            plan::failover(state, &index, &Heartbeats::default(), dead, alive, avoid).map(Command::Change)
+            plan::failover(
+                state,
+                &index,
+                &Heartbeats::default(),
+                &Findings { alive: alive.clone(), ..deaths(dead) },
+                avoid,
+            )
+            .map(Command::Change)
         }
         Step::Stuck { partition, unreachable } => {
             let report = StuckReport { unreachable: unreachable.clone(), holder: None };
@@ -154,6 +161,10 @@ fn command(step: &Step, state: &ClusterState) -> Option<Command> {
         Step::Command(command) => Some(command.clone()),
         other => members_step(other, state),
     }
+}
+
+fn deaths(dead: &BTreeSet<NodeId>) -> Findings {
+    Findings { dead: dead.clone(), ..Findings::default() }
 }
 
 proptest! {
@@ -221,7 +232,7 @@ proptest! {
             followed.follow(&state);
             let new = PartitionIndex::of(&state);
             for dead in (1..=6).map(|node| BTreeSet::from([NodeId(node)])) {
-                let plan = |index| plan::failover(&state, index, &heartbeats, &dead, &nobody, &nobody);
+                let plan = |index| plan::failover(&state, index, &heartbeats, &deaths(&dead), &nobody);
                 prop_assert_eq!(plan(&followed), plan(&new));
             }
             let plan = |index| next_steps(&state, index, &heartbeats, &nobody, &nobody, &mut MoveQueue::default());
@@ -236,7 +247,7 @@ proptest! {
         let mut state = cluster(64, 3, count);
         let heartbeats = all_serve(&state);
         let plan = |state: &ClusterState| {
-            plan::failover(state, &PartitionIndex::of(state), &heartbeats, &dead, &BTreeSet::new(), &avoid)
+            plan::failover(state, &PartitionIndex::of(state), &heartbeats, &deaths(&dead), &avoid)
         };
         if let Some(change) = plan(&state) {
             state.apply(&Command::Change(change)).unwrap();
@@ -259,7 +270,7 @@ proptest! {
     fn the_survivors_share_the_partitions_of_a_dead_primary(count in 3u64..9) {
         let mut state = cluster(256, 3, count);
         let (index, dead, nobody) = (PartitionIndex::of(&state), BTreeSet::from([NodeId(1)]), BTreeSet::new());
-        let change = plan::failover(&state, &index, &Heartbeats::default(), &dead, &nobody, &nobody).unwrap();
+        let change = plan::failover(&state, &index, &Heartbeats::default(), &deaths(&dead), &nobody).unwrap();
         state.apply(&Command::Change(change)).unwrap();
         let mut led: BTreeMap<NodeId, u32> = BTreeMap::new();
         for (_, configuration) in state.configurations() {

@@ -74,7 +74,7 @@ pub fn configuration(state: &ClusterState, partition: u32) -> &Configuration {
 pub fn report_serving(heartbeats: &mut Heartbeats, state: &ClusterState, partition: u32, behind: &[u64]) {
     let configuration = configuration(state, partition);
     let behind: BTreeSet<NodeId> = behind.iter().copied().map(NodeId).collect();
-    let serving = Serving { partition: PartitionId(partition), term: configuration.term, behind, filled: None };
+    let serving = Serving { partition: PartitionId(partition), term: configuration.term, behind, ..Serving::default() };
     heartbeats.add(configuration.primary().unwrap(), Heartbeat { serving: vec![serving], ..Heartbeat::default() });
 }
 

@@ -125,7 +125,7 @@ fn front_at(id: u64, address: &str) -> Program {
 #[test]
 fn a_dead_front_is_named_until_it_is_replaced() {
     let mut member = Member::default();
-    let dead = |member: &Member, now_ms| member.programs.dead_fronts(now_ms, u64::MAX).join(" ");
+    let dead = |member: &Member, now_ms| member.programs.dead_fronts(now_ms).join(" ");
     for now_ms in [0, 1_000] {
         (1..=3).for_each(|id| member.hear(front_at(id, &format!("host{id}:1")), now_ms));
     }
@@ -134,10 +134,6 @@ fn a_dead_front_is_named_until_it_is_replaced() {
     assert_eq!(dead(&member, 20_000), "host2:1");
     assert_eq!(dead(&member, 30_000), "host2:1 host1:1");
     assert_eq!(dead(&member, 3_700_000), "");
-    assert!(
-        member.programs.dead_fronts(20_000, 10_000).is_empty(),
-        "it may have left while another member was leading"
-    );
     member.hear(front_at(4, "host1:1"), 30_000);
     assert_eq!(dead(&member, 30_000), "host2:1", "a restart replaces only its own predecessor");
     member.hear(front_at(5, "host5:1"), 31_000);
@@ -152,9 +148,9 @@ fn a_series_of_fronts_leaves_only_its_last_one() {
         for now_ms in (0..10 * lifetime_ms).step_by(500) {
             let id = now_ms / lifetime_ms;
             member.hear(front_at(id, &format!("host{id}:1")), now_ms);
-            assert!(member.programs.dead_fronts(now_ms, u64::MAX).is_empty(), "{lifetime_ms}, {now_ms}");
+            assert!(member.programs.dead_fronts(now_ms).is_empty(), "{lifetime_ms}, {now_ms}");
         }
-        assert_eq!(member.programs.dead_fronts(1_000_000, u64::MAX), ["host9:1"]);
+        assert_eq!(member.programs.dead_fronts(1_000_000), ["host9:1"]);
     }
 }
 

@@ -294,6 +294,10 @@ const FLAWS: &[fn(&mut Facts, usize)] = &[
     |facts, at| facts.partitions.without_majority = 1 + at,
     |facts, at| facts.partitions.unreported = 1 + at,
     |facts, at| facts.partitions.without_primary = 1 + at,
+    |facts, at| facts.partitions.without_confirmation = 1 + at,
+    |facts, at| facts.partitions.unserved = 1 + at,
+    |facts, at| facts.nodes[at].is_silent = true,
+    |facts, _| facts.stuck_moves.push("the move of p1 to n4 makes no progress".into()),
     |facts, at| facts.partitions.without_room = 1 + at,
     |facts, at| facts.partitions.incomplete = 1 + at,
     |facts, at| facts.partitions.unsettled = 1 + at,
@@ -321,5 +325,7 @@ proptest! {
         let verdict = verdict(&facts);
         prop_assert_eq!(verdict.level == Level::Fine, flaws.is_empty(), "{:?}", verdict);
         prop_assert_eq!(verdict.sentence == "Everything is all right.", flaws.is_empty());
+        let is_calm = verdict.meaning.to_lowercase().contains("users notice nothing");
+        prop_assert!(!is_calm || facts.partitions.unserved == 0, "{:?}", verdict);
     }
 }

@@ -14,7 +14,7 @@ const AUTHORITY_EXPIRES_SOON_DAYS: u64 = 90;
 const CERTIFICATE_EXPIRES_SOON_HOURS: u64 = 48;
 
 impl LeadersService {
-    /// The worst first. `memory` is `None` if this member does not lead.
+    /// `memory` is `None` if this member does not lead.
     pub(super) fn troubles(
         &self,
         state: &ClusterState,
@@ -48,7 +48,6 @@ impl LeadersService {
         }
         troubles.extend(viewcore::tasks::lines(tasks, dead_fronts));
         troubles.splice(..0, alarms.into_iter().map(|alarm| Severity::Warning.because(alarm)));
-        troubles.sort_by_key(|trouble| std::cmp::Reverse(trouble.severity));
         troubles
     }
 
@@ -120,7 +119,7 @@ fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u6
              so its data directory is probably damaged: start it with an empty --data-dir"
         )
     });
-    let low_space = memory.map(LeaderMemory::low_space).unwrap_or_default();
+    let low_space = memory.map(|memory| memory.leader.low_space(memory.now_ms)).unwrap_or_default();
     let full = state.nodes().filter(|node| low_space.contains(&node.id)).map(|node| {
         format!(
             "the disk of {} ({}) is nearly full: it takes no new values. Free some space there, or add a storage node",

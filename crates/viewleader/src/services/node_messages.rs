@@ -6,7 +6,7 @@ use types::{BootNonce, Epoch, Incarnation, NodeId, PartitionCount, PartitionId, 
 use viewcore::cluster_state::NODES_MAX as CLUSTER_NODES_MAX;
 use viewcore::heartbeats::{NodeReport, PartitionSize};
 use viewcore::traffic::NodeTraffic;
-use viewcore::{Heartbeat, Registration, Serving, Symptoms};
+use viewcore::{Heartbeat, Hindrance, Registration, Serving, Symptoms};
 use wire::convert::{Malformed, cluster_from_wire};
 use wire::v1;
 
@@ -54,9 +54,14 @@ pub(super) fn nodes(nodes: Vec<u64>) -> Result<BTreeSet<NodeId>, Malformed> {
 
 pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Result<Heartbeat, Malformed> {
     let serving = heartbeat.serving.into_iter().map(|serving| {
+        let hindrance = match serving.hindrance() {
+            v1::Hindrance::None => None,
+            v1::Hindrance::Silent => Some(Hindrance::Silent),
+            v1::Hindrance::Outrun => Some(Hindrance::Outrun),
+        };
         let filled = (serving.filled != 0).then_some(NodeId(serving.filled));
         let (partition, behind) = (existing(serving.partition, count)?, nodes(serving.behind)?);
-        Ok(Serving { partition, term: Term(serving.term), behind, filled })
+        Ok(Serving { partition, term: Term(serving.term), behind, filled, is_blocked: serving.blocked, hindrance })
     });
     let sizes = heartbeat
         .sizes

@@ -58,7 +58,8 @@ impl LeadersService {
     }
 
     fn own_overview(&self, memory: Option<&LeaderMemory>) -> Overview {
-        let Assessment { state, facts, programs, tasks, .. } = self.assess(memory, &known_members(&self.introductions));
+        let Assessment { state, overdue, facts, programs, tasks, .. } =
+            self.assess(memory, &known_members(&self.introductions));
         let (alarms, notices) = alarms_and_notices(&facts);
         let now_ms = self.history.now_ms();
         let overview = json!({
@@ -74,7 +75,7 @@ impl LeadersService {
             "fronts": programs.iter().filter(|program| program.kind == Program::FRONT).map(front).collect::<Vec<_>>(),
             "tenants": tenants(&tasks),
             "backups": tasks.iter().filter(|task| task.kind == Task::BACKUP).map(|task| backup(task, now_ms)).collect::<Vec<_>>(),
-            "stuck": self.stuck(&state, memory),
+            "stuck": stuck(&state, memory, &overdue),
             "history": self.history_json(),
             "traffic": memory.map(traffic).unwrap_or_default(),
             "locks": self.locks(now_ms),
@@ -86,21 +87,6 @@ impl LeadersService {
             Value::Object(overview) => overview,
             _ => Map::new(),
         }
-    }
-
-    /// Why partitions have had no working primary for some time.
-    fn stuck(&self, state: &ClusterState, memory: Option<&LeaderMemory>) -> Vec<String> {
-        let Some(memory) = memory else { return Vec::new() };
-        let overdue = self.overdue(state);
-        let why = |partition: &PartitionId| {
-            let configuration = state.view()?.configuration(*partition)?;
-            rebalance_progress::blocked(state, memory.leader.heartbeats(), *partition, configuration)
-        };
-        let mut lines: Vec<String> = overdue.iter().filter_map(why).take(STUCK_MAX).collect();
-        if overdue.len() > lines.len() {
-            lines.push(format!("{} more partitions: dhtctl partitions --lacking", overdue.len() - lines.len()));
-        }
-        lines
     }
 
     fn history_json(&self) -> Vec<Value> {
@@ -158,6 +144,20 @@ fn verdict_json(verdict: &viewcore::Verdict) -> Value {
     })
 }
 
+/// Why partitions have not been served for some time.
+fn stuck(state: &ClusterState, memory: Option<&LeaderMemory>, overdue: &[PartitionId]) -> Vec<String> {
+    let Some(memory) = memory else { return Vec::new() };
+    let why = |partition: &PartitionId| {
+        let configuration = state.view()?.configuration(*partition)?;
+        rebalance_progress::blocked(state, memory.leader.heartbeats(), *partition, configuration)
+    };
+    let mut lines: Vec<String> = overdue.iter().filter_map(why).take(STUCK_MAX).collect();
+    if overdue.len() > lines.len() {
+        lines.push(format!("{} more partitions: dhtctl partitions --lacking", overdue.len() - lines.len()));
+    }
+    lines
+}
+
 /// Without a leader, nobody knows sizes and requests: they are null.
 fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now_ms: u64) -> Vec<Value> {
     let loads = partition_health::loads(state);
@@ -165,7 +165,8 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
     let node = |(info, known): (&types::NodeInfo, &verdict::Node)| {
         let load = loads.get(&info.id).copied().unwrap_or_default();
         let size = stored.as_ref().map(|stored| stored.get(&info.id).copied().unwrap_or_default());
-        let silent_ms = memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms));
+        let silent_ms =
+            memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms)).or(known.dead_for_ms);
         let duty = match info.duty {
             Duty::Active => "active",
             Duty::Cordoned => "cordoned",

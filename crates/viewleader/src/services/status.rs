@@ -42,7 +42,7 @@ impl LeadersService {
                 (member.name, member.role) = (known.introduction.name.clone(), UNREACHABLE.to_owned());
             }
         }
-        let Assessment { state, health, facts, programs, tasks, dead_fronts } = self.assess(memory, &members);
+        let Assessment { state, health, facts, programs, tasks, dead_fronts, .. } = self.assess(memory, &members);
         let (alarms, notices) = alarms_and_notices(&facts);
         let numbers = |partitions: Vec<PartitionId>| partitions.into_iter().map(|partition| partition.0).collect();
         let stored = match memory {
@@ -93,7 +93,9 @@ fn nodes(
         let stored = stored.get(&node.id).copied().unwrap_or_default();
         v1::NodeStatus {
             node: Some(node.into()),
-            heartbeat_age_ms: memory.and_then(|memory| memory.leader.silent_for_ms(node.id, memory.now_ms)),
+            heartbeat_age_ms: memory
+                .and_then(|memory| memory.leader.silent_for_ms(node.id, memory.now_ms))
+                .or(known.dead_for_ms),
             partitions: load.replicas,
             primaries: load.primaries,
             keys: stored.keys,

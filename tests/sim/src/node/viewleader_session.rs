@@ -6,13 +6,13 @@ use crate::event_queue::{MS, Micros};
 use crate::events::{FromViewleaders, NodeInput, ProcessEvent, ToViewleaders, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{Event, Replica};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::health::Severity;
 use types::witnesses::watched_by;
-use types::{BootNonce, ClusterId, Epoch, Incarnation, NodeId, PartitionId, View};
+use types::{BootNonce, ClusterId, Epoch, Incarnation, NodeId, PartitionId, Term, View};
 use viewcore::heartbeats::{NodeReport, Serving};
-use viewcore::{Heartbeat, Refusal, Registration, Symptoms};
+use viewcore::{Heartbeat, Hindrance, Refusal, Registration, Symptoms};
 
 const REGISTER_EVERY: Micros = 80 * MS;
 /// A node whose disk is slower than this says that it hangs.
@@ -59,14 +59,8 @@ impl Node {
         let Some(process) = &mut self.process else { return };
         ctx.process(ctx.plan.heartbeat_every, self.machine, process.start, ProcessEvent::Heartbeat);
         let (Some(id), false, true) = (ctx.disks[self.machine].id, self.paused, process.session) else { return };
-        let mut serving = Vec::new();
-        for partition in (0..ctx.plan.partitions).map(PartitionId) {
-            let term = process.serving.get(&partition).copied().unwrap_or_default();
-            let replica = process.replicas.get(partition.0 as usize);
-            let behind = replica.map(Replica::lagging_followers).unwrap_or_default().into_iter().collect();
-            // Send the complete list each time, because heartbeats can be lost here.
-            serving.push(Serving { partition, term, behind, filled: replica.and_then(Replica::caught_up_learner) });
-        }
+        // Send the complete list each time, because heartbeats can be lost here.
+        let serving = process.replicas.iter().map(|replica| serving(replica, &process.serving)).collect();
         let epoch = ctx.disks[self.machine].view.as_ref().map_or(Epoch(0), |view| view.epoch);
         let report = NodeReport { epoch, is_preferred: self.machine < ctx.plan.preferred, ..NodeReport::default() };
         let silent_peers = silent_peers(ctx, self.machine, id);
@@ -191,6 +185,20 @@ impl Node {
         let start = process.start;
         let delay = ctx.random.between(50, ctx.plan.view_write_max);
         ctx.process(delay, self.machine, start, ProcessEvent::ViewOnDisk(view));
+    }
+}
+
+fn serving(replica: &Replica, terms: &BTreeMap<PartitionId, Term>) -> Serving {
+    Serving {
+        partition: replica.partition(),
+        term: terms.get(&replica.partition()).copied().unwrap_or_default(),
+        behind: replica.lagging_followers().into_iter().collect(),
+        filled: replica.caught_up_learner(),
+        is_blocked: replica.is_blocked(),
+        hindrance: replica.learner_hindrance().map(|hindrance| match hindrance {
+            replcore::Hindrance::Silent => Hindrance::Silent,
+            replcore::Hindrance::Outrun => Hindrance::Outrun,
+        }),
     }
 }
 

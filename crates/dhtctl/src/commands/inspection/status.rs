@@ -47,7 +47,8 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
         return Err(failure);
     }
     // The exit code tells scripts whether every key can be read and written.
-    Ok(if status.has_map && status.without_quorum.is_empty() { Exit::Done } else { Exit::Unavailable })
+    let is_served = status.not_serving.is_empty() || !users_notice(&status);
+    Ok(if status.has_map && status.without_quorum.is_empty() && is_served { Exit::Done } else { Exit::Unavailable })
 }
 
 /// The most serious problem, in one word.
@@ -62,7 +63,7 @@ pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'stati
         "under-replicated"
     } else if !details.sick.is_empty() {
         "sick"
-    } else if status.verdict.as_ref().is_some_and(|verdict| verdict.level == "bad") {
+    } else if users_notice(status) {
         "failing"
     } else if !details.dead_fronts.is_empty() {
         "front-missing"
@@ -73,12 +74,16 @@ pub(crate) fn health(status: &ClusterStatus, details: &StatusDetails) -> &'stati
     }
 }
 
+fn users_notice(status: &ClusterStatus) -> bool {
+    status.verdict.as_ref().is_some_and(|verdict| verdict.level == "bad")
+}
+
 fn has_leader(status: &ClusterStatus) -> bool {
     status.members.iter().any(|member| member.role == "leader")
 }
 
-/// Whether nothing is missing, so that any one server can be restarted: all viewleaders vote, and every replica is up to
-/// date. Upgrades wait for this between two servers.
+/// Whether nothing is missing: all viewleaders vote, and every replica is up to date. Upgrades wait for this between two
+/// servers. That the next one may stop unnoticed also takes three replicas and three viewleaders.
 fn is_whole(status: &ClusterStatus, details: &StatusDetails) -> bool {
     let problems = [&status.without_quorum, &status.not_serving, &status.under_replicated, &status.catching_up];
     let all_vote = status.members.iter().all(|member| matches!(member.role.as_str(), "leader" | "follower"));

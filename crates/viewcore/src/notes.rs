@@ -1,0 +1,72 @@
+//! P62 (lasting knowledge): what a leader leaves for the next one.
+//!
+//! A new leader learns the present from heartbeats and reports. It can't learn the past that way: since when a node has been
+//! dead, how often a node has stalled or crashed, and which fronts there were. So the leader keeps [`Notes`] in the
+//! [`Roster`](crate::tasks::Roster), which all members exchange and store.
+//!
+//! Notes are not in the Raft log, so those of the last second can be lost. Safety depends on none of them.
+
+use crate::stalls::Stalls;
+use serde::{Deserialize, Serialize};
+use types::NodeId;
+
+/// A calendar that has moved against the steady clock by less than this has not jumped.
+const DRIFT_MAX_MS: u64 = 2_000;
+
+/// One moment by both clocks of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Moment {
+    /// By the clock that the leader's methods expect. It must be large enough to express times before the member's start.
+    pub steady_ms: u64,
+    /// The agreed time of day, which relates the steady clocks of two members.
+    pub calendar_ms: u64,
+}
+
+/// All times are by the steady clock of the member that wrote the notes.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Notes {
+    pub written: Moment,
+    pub nodes: Vec<NodeNotes>,
+    pub fronts: Vec<FrontNotes>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NodeNotes {
+    pub(crate) node: NodeId,
+    pub(crate) dead_since_ms: Option<u64>,
+    pub(crate) restarts_ms: Vec<u64>,
+    pub(crate) crashes_ms: Vec<u64>,
+    pub(crate) stalls: Stalls,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FrontNotes {
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    /// When it was first heard, unless it has taken the place of another front.
+    pub(crate) new_since_ms: Option<u64>,
+    /// When it was last heard, if it has died.
+    pub(crate) dead_since_ms: Option<u64>,
+}
+
+impl Notes {
+    /// Whether these notes say anything that `stored` doesn't. A jump of the calendar is news, too.
+    pub fn differ_from(&self, stored: &Notes) -> bool {
+        let expected_ms = stored.written.convert(stored.written.steady_ms, self.written);
+        (&self.nodes, &self.fronts) != (&stored.nodes, &stored.fronts)
+            || expected_ms.abs_diff(stored.written.steady_ms) > DRIFT_MAX_MS
+    }
+
+    /// Converts a time in these notes to the steady clock of `now`. A wrong calendar can't put it into the future.
+    pub(crate) fn clock(&self, now: Moment) -> impl Fn(u64) -> u64 + Copy {
+        let written = self.written;
+        move |at_ms| written.convert(at_ms, now).min(now.steady_ms)
+    }
+}
+
+impl Moment {
+    fn convert(self, at_ms: u64, other: Moment) -> u64 {
+        let ahead = |moment: Moment| i128::from(moment.steady_ms) - i128::from(moment.calendar_ms);
+        (i128::from(at_ms) - ahead(self) + ahead(other)).clamp(0, u64::MAX.into()) as u64
+    }
+}

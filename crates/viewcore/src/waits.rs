@@ -1,0 +1,68 @@
+//! For how long partitions have not been served, and moves have not advanced. Both are normal for a moment.
+
+use crate::cluster_state::ClusterState;
+use crate::heartbeats::{Heartbeats, Hindrance};
+use crate::{partition_health, rebalance_progress};
+use std::collections::BTreeMap;
+use types::PartitionId;
+
+/// A partition that is served again within this time is not worth a word.
+const SERVICE_PATIENCE_MS: u64 = 1_500;
+/// A new primary may take this long to find that it can't commit either. A shorter time of service doesn't end a wait.
+const RELAPSE_MS: u64 = 1_500;
+/// P60 (moves end): the same for a move that is hindered.
+const MOVE_PATIENCE_MS: u64 = 10_000;
+
+/// What one leader has seen at its looks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Waits {
+    /// The first and the last look at which each partition was not served.
+    unserved_ms: BTreeMap<PartitionId, (u64, u64)>,
+    /// Since when each move has been hindered, and by what at the last look.
+    hindered: BTreeMap<PartitionId, (u64, String)>,
+}
+
+impl Waits {
+    pub(crate) fn look(&mut self, state: &ClusterState, heartbeats: &Heartbeats, now_ms: u64) {
+        self.unserved_ms.retain(|_, (_, last_ms)| now_ms <= *last_ms + RELAPSE_MS);
+        for (partition, configuration) in state.configurations() {
+            let is_usable = |node| state.is_usable(partition, node);
+            if !partition_health::is_served(heartbeats, partition, configuration, is_usable) {
+                self.unserved_ms.entry(partition).or_insert((now_ms, now_ms)).1 = now_ms;
+            }
+        }
+        let before = std::mem::take(&mut self.hindered);
+        for partition in state.moves().keys() {
+            if let Some(cause) = hindrance(state, heartbeats, *partition) {
+                let since_ms = before.get(partition).map_or(now_ms, |(since_ms, _)| *since_ms);
+                self.hindered.insert(*partition, (since_ms, cause));
+            }
+        }
+    }
+
+    /// For a partition that is not served now.
+    pub(crate) fn is_overdue(&self, partition: PartitionId) -> bool {
+        self.unserved_ms.get(&partition).is_some_and(|(first_ms, last_ms)| *last_ms >= first_ms + SERVICE_PATIENCE_MS)
+    }
+
+    /// The moves that make no progress, each with a line that says why.
+    pub(crate) fn stuck_moves(&self, now_ms: u64) -> impl Iterator<Item = (PartitionId, &str)> {
+        let lasting = self.hindered.iter().filter(move |(_, (since_ms, _))| now_ms >= since_ms + MOVE_PATIENCE_MS);
+        lasting.map(|(partition, (_, cause))| (*partition, cause.as_str()))
+    }
+}
+
+fn hindrance(state: &ClusterState, heartbeats: &Heartbeats, partition: PartitionId) -> Option<String> {
+    let configuration = state.view()?.configuration(partition)?;
+    let (from, to) = (configuration.primary()?, configuration.learner?);
+    let cause = match rebalance_progress::blocked(state, heartbeats, partition, configuration) {
+        Some(cause) => cause,
+        None => match partition_health::report(heartbeats, partition, configuration)?.hindrance? {
+            Hindrance::Silent => format!("{to} confirms nothing that {from} sends; check its disk and its network"),
+            Hindrance::Outrun => format!(
+                "clients write faster than {from} can copy; check the disk and the network of {to}, or write less to {partition}"
+            ),
+        },
+    };
+    Some(format!("the move of {partition} to {to} makes no progress: {cause}"))
+}

@@ -1,0 +1,82 @@
+//! P62 (lasting knowledge): what a leader leaves for the next one.
+
+use crate::support::cluster;
+use types::health::Program;
+use types::{ClusterId, NodeId, PartitionCount};
+use viewcore::notes::{Moment, Notes};
+use viewcore::tasks::{Programs, Roster};
+use viewcore::{Bootstrap, ClusterState, Event, Leader, LeaderSettings};
+
+const HOUR_MS: u64 = 3_600_000;
+/// When n3 died, by the clocks of the first leader.
+const DEATH: Moment = Moment { steady_ms: 50 * HOUR_MS, calendar_ms: 1_000 * HOUR_MS };
+
+fn leader(now_ms: u64) -> Leader {
+    let partition_count = PartitionCount::new(8).unwrap();
+    let bootstrap = Bootstrap { cluster: ClusterId(1), partition_count, replication: 3, expected_nodes: 3 };
+    Leader::new(LeaderSettings { node_timeout_ms: 1_000, replace_after_ms: 60_000, bootstrap }, now_ms)
+}
+
+fn notes_of_a_death(state: &ClusterState) -> Notes {
+    let mut first = leader(DEATH.steady_ms);
+    first.step(DEATH.steady_ms, Event::Tick, state);
+    Notes { written: DEATH, nodes: first.notes(state), fronts: Vec::new() }
+}
+
+/// Guards against a node that is never replaced because the leader changes often, and against a calendar that puts a death into
+/// the future.
+#[test]
+fn a_death_keeps_its_time_under_another_clock() {
+    let state = cluster(3).without([NodeId(3)]);
+    let dead_for_ms = |calendar_ms, state: &ClusterState| {
+        let now = Moment { steady_ms: 7 * HOUR_MS, calendar_ms };
+        let mut next = leader(now.steady_ms);
+        next.recall(&notes_of_a_death(&cluster(3).without([NodeId(3)])), now);
+        next.step(now.steady_ms, Event::Tick, state);
+        (next.dead_for_ms(NodeId(3), now.steady_ms + 10), next.gone(now.steady_ms, state).len())
+    };
+    assert_eq!(dead_for_ms(DEATH.calendar_ms + 70_000, &state), (Some(70_010), 1));
+    assert_eq!(dead_for_ms(DEATH.calendar_ms - HOUR_MS, &state), (Some(10), 0), "the calendar was set back");
+    assert_eq!(dead_for_ms(DEATH.calendar_ms + 70_000, &cluster(3)), (None, 0), "the node has returned");
+}
+
+/// Guards against a file that is written all the time, and against times that a jump of the calendar has made wrong.
+#[test]
+fn notes_are_written_again_only_for_news() {
+    let stored = notes_of_a_death(&cluster(3).without([NodeId(3)]));
+    let later = |calendar_ahead_ms: u64| {
+        let calendar_ms = DEATH.calendar_ms + HOUR_MS + calendar_ahead_ms;
+        Notes { written: Moment { steady_ms: DEATH.steady_ms + HOUR_MS, calendar_ms }, ..stored.clone() }
+    };
+    assert!(!later(500).differ_from(&stored));
+    assert!(later(HOUR_MS).differ_from(&stored));
+    assert!(Notes { nodes: Vec::new(), ..later(0) }.differ_from(&stored));
+}
+
+/// Guards against a front that dies together with the leader, and is never missed.
+#[test]
+fn the_next_leader_misses_a_front_that_it_has_never_heard() {
+    let front =
+        |id: u64| Program { id, kind: Program::FRONT.into(), address: format!("host{id}:1"), ..Program::default() };
+    let (mut first, mut next, mut roster) = (Programs::default(), Programs::default(), Roster::default());
+    for id in [1, 2] {
+        first.report(front(id), &mut roster, DEATH.steady_ms, DEATH.calendar_ms);
+    }
+    let now = Moment { steady_ms: HOUR_MS, calendar_ms: DEATH.calendar_ms + 20_000 };
+    next.recall(&Notes { written: DEATH, nodes: Vec::new(), fronts: first.notes(DEATH.steady_ms) }, now);
+    assert!(next.dead_fronts(now.steady_ms + 5_000).is_empty(), "both may still be looking for the leader");
+    next.report(front(2), &mut roster, now.steady_ms + 5_000, now.calendar_ms + 5_000);
+    assert_eq!(next.dead_fronts(now.steady_ms + 9_000), ["host1:1"]);
+}
+
+/// Guards against notes that other members drop, or that `status` lists as a task.
+#[test]
+fn the_roster_carries_the_newest_notes() {
+    let (mut own, mut other) = (Roster::default(), Roster::default());
+    own.set_notes("old".into(), DEATH.calendar_ms);
+    other.merge(&own, DEATH.calendar_ms);
+    other.set_notes("new".into(), DEATH.calendar_ms - HOUR_MS);
+    own.merge(&other, DEATH.calendar_ms);
+    assert_eq!(own.notes(), "new");
+    assert!(Programs::default().tasks(&own, (0, DEATH.calendar_ms), true).is_empty());
+}
