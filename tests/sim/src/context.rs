@@ -135,6 +135,12 @@ impl Context {
 
     /// Sends over the network, which may lose, delay or duplicate the message.
     pub(crate) fn send(&mut self, from: Endpoint, to: Endpoint, event: WorldEvent) {
+        if let (Some(bandwidth), Endpoint::Node(_), Endpoint::Node(_)) = (self.plan.bandwidth, from, to) {
+            if let Some(delay) = self.network.transmit(self.now, (from, to), event.data_bytes(), bandwidth) {
+                self.after(delay, event);
+            }
+            return;
+        }
         match self.network.delays(&mut self.random, from, to) {
             [Some(delay), Some(again)] => {
                 self.after(delay, event.clone());

@@ -23,7 +23,8 @@ pub(crate) struct EventQueue<T> {
 struct Due<T> {
     at: Micros,
     number: u64,
-    what: T,
+    /// Events are large, and the heap moves its items often.
+    what: Box<T>,
 }
 
 impl<T> EventQueue<T> {
@@ -33,12 +34,12 @@ impl<T> EventQueue<T> {
 
     pub(crate) fn put(&mut self, at: Micros, what: T) {
         self.put_in += 1;
-        self.heap.push(Reverse(Due { at, number: self.put_in, what }));
+        self.heap.push(Reverse(Due { at, number: self.put_in, what: Box::new(what) }));
     }
 
     /// The next event, and when it is due.
     pub(crate) fn take(&mut self) -> Option<(Micros, T)> {
-        self.heap.pop().map(|Reverse(due)| (due.at, due.what))
+        self.heap.pop().map(|Reverse(due)| (due.at, *due.what))
     }
 }
 

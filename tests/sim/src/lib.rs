@@ -11,6 +11,7 @@
 //! - `node` is a storage node, with its `disk` and the `network`. `viewleaders` stands for the viewleader group.
 //! - `client` reads and writes, `transaction_client` has its transactions, and `readers` scan and watch.
 //! - [`crash_matrix`] crashes a node at every kind of step, by means of [`crash_trap`].
+//! - `availability` is the second kind of run, with the same parts: it judges how long clients wait, and what `status` says.
 //! - [`large_cluster`] is a simulation of its own: it counts what one death costs the others.
 //!
 //! The simulator uses no clock, no threads, no random source but [`random`], and never iterates over a hash table. So
@@ -19,6 +20,7 @@
 //! Left out: the files of the write-ahead log and of the engine, and Raft within the viewleader group. They have tests
 //! of their own.
 
+mod availability;
 mod client;
 mod context;
 pub mod crash_matrix;

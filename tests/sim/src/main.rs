@@ -24,10 +24,14 @@ struct Arguments {
     /// Seeds to run: a number, or FIRST..END without END.
     #[arg(long, default_value = "0..1000", value_parser = seeds)]
     seeds: (u64, u64),
+    /// Begin no further seed after so many minutes.
+    #[arg(long)]
+    minutes: Option<u64>,
     /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
     /// Which faults occur: calm, network, crashes, pauses, viewleader, damage or storm. By default each seed chooses.
+    /// `availability` is the other kind of run, which judges how long clients wait and what `status` says.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
     /// Print everything that happens.
@@ -103,7 +107,7 @@ fn main() -> ExitCode {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end {
+                    if seed >= end || arguments.minutes.is_some_and(|most| began.elapsed().as_secs() / 60 >= most) {
                         return;
                     }
                     RUNNING.set(Some((seed, arguments.scenario)));
@@ -180,7 +184,9 @@ fn run(seed: u64, arguments: &Arguments) -> Report {
         return sim::run(seed, arguments.scenario, TraceDetail::Everything);
     }
     let report = sim::run(seed, arguments.scenario, TraceDetail::Nothing);
-    if report.violation.is_some() { sim::run(seed, arguments.scenario, TraceDetail::Tail(TAIL)) } else { report }
+    // A run of availability takes minutes of simulated time, and its last lines would explain nothing.
+    let wants_tail = report.violation.is_some() && report.scenario != Scenario::Availability;
+    if wants_tail { sim::run(seed, arguments.scenario, TraceDetail::Tail(TAIL)) } else { report }
 }
 
 /// Where two runs of the same seed differ.

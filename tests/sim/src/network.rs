@@ -1,7 +1,7 @@
 //! The network: messages are delayed, lost, duplicated and reordered, and links can be cut in one direction.
 //!
 //! A message that was sent before a cut still arrives. Connections of clients and viewleaders may break or be slow, but
-//! never duplicate a message.
+//! never duplicate a message. If links have a bandwidth, a message between nodes waits for those before it.
 
 use crate::event_queue::{MS, Micros};
 use crate::plan::LinkQuality;
@@ -24,7 +24,14 @@ pub(crate) struct Network {
     cut: BTreeSet<(Endpoint, Endpoint)>,
     /// Extra delay of links that are slow.
     lagging: BTreeMap<(Endpoint, Endpoint), Micros>,
+    /// Until when each link is busy with earlier messages.
+    busy_until: BTreeMap<(Endpoint, Endpoint), Micros>,
+    /// Links to these receivers have so many times less bandwidth.
+    narrowed: BTreeMap<Endpoint, u64>,
 }
+
+/// A message that would have to wait longer for its link is dropped, as by a full queue.
+const BACKLOG_MAX: Micros = 3_000 * MS;
 
 impl Network {
     pub(crate) fn new(between_nodes: LinkQuality) -> Network {
@@ -35,7 +42,36 @@ impl Network {
             straggle_permille: between_nodes.straggle_permille.min(20),
             ..between_nodes
         };
-        Network { between_nodes, streams, cut: BTreeSet::new(), lagging: BTreeMap::new() }
+        let (lagging, busy_until, narrowed) = Default::default();
+        Network { between_nodes, streams, cut: BTreeSet::new(), lagging, busy_until, narrowed }
+    }
+
+    /// The delay of a message on a link with this bandwidth. `None` if it is lost.
+    pub(crate) fn transmit(
+        &mut self,
+        now: Micros,
+        link: (Endpoint, Endpoint),
+        bytes: usize,
+        bandwidth: u64,
+    ) -> Option<Micros> {
+        let backlog = self.backlog(now, link);
+        if self.cut.contains(&link) || backlog > BACKLOG_MAX {
+            return None;
+        }
+        let narrowed = self.narrowed.get(&link.1).copied().unwrap_or(1);
+        let sent_after = backlog + bytes as u64 * narrowed * 1_000 * MS / bandwidth;
+        self.busy_until.insert(link, now + sent_after);
+        Some(sent_after + self.between_nodes.delay_max)
+    }
+
+    /// For how long the link is busy with earlier messages.
+    pub(crate) fn backlog(&self, now: Micros, link: (Endpoint, Endpoint)) -> Micros {
+        self.busy_until.get(&link).map_or(0, |until| until.saturating_sub(now))
+    }
+
+    /// Divides the bandwidth of all links to this receiver from now on. 1 ends that.
+    pub(crate) fn narrow(&mut self, receiver: Endpoint, divisor: u64) {
+        self.narrowed.insert(receiver, divisor);
     }
 
     /// The delays after which a message arrives: none if it is lost, two if it is duplicated.
@@ -81,6 +117,7 @@ impl Network {
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
         self.lagging.clear();
+        self.narrowed.clear();
         for quality in [&mut self.between_nodes, &mut self.streams] {
             *quality = LinkQuality { delay_min: quality.delay_min, delay_max: quality.delay_max, ..Default::default() };
         }

@@ -27,10 +27,13 @@ pub enum Scenario {
     Damage,
     /// All of the above.
     Storm,
+    /// Another kind of run: many nodes, data that takes time to copy, and judges of waiting times and of `status`. A seed never
+    /// chooses it by itself.
+    Availability,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 7] = [
+    pub const ALL: [Scenario; 8] = [
         Scenario::Calm,
         Scenario::Network,
         Scenario::Crashes,
@@ -38,6 +41,7 @@ impl Scenario {
         Scenario::Viewleader,
         Scenario::Damage,
         Scenario::Storm,
+        Scenario::Availability,
     ];
 
     /// The name on the command line.
@@ -50,6 +54,7 @@ impl Scenario {
             Scenario::Viewleader => "viewleader",
             Scenario::Damage => "damage",
             Scenario::Storm => "storm",
+            Scenario::Availability => "availability",
         }
     }
 
@@ -145,6 +150,8 @@ pub(crate) struct Plan {
     pub(crate) heal_max: Micros,
     /// Links between nodes.
     pub(crate) link: LinkQuality,
+    /// Bytes per second of each such link. Messages then arrive in order, as on a stream. `None`: sizes take no time.
+    pub(crate) bandwidth: Option<u64>,
     /// Shortest and longest time of an fsync.
     pub(crate) sync: (Micros, Micros),
     /// Longest time that the engine takes to apply a change.
@@ -164,12 +171,18 @@ pub(crate) struct Plan {
     pub(crate) view_write_max: Micros,
     /// A node that is silent for longer counts as dead.
     pub(crate) node_timeout_ms: u64,
+    /// A node that is dead for longer is replaced.
+    pub(crate) replace_after_ms: u64,
     /// Longest time between two faults.
     pub(crate) fault_every: Micros,
     pub(crate) faults: FaultWeights,
 }
 
 impl Plan {
+    pub(crate) fn partition_count(&self) -> PartitionCount {
+        PartitionCount::new(self.partitions).expect("a plan's partitions are a power of two").with_hash_tags()
+    }
+
     /// Draws a plan, for this scenario or for a random one.
     pub(crate) fn draw(random: &mut Random, scenario: Option<Scenario>) -> Plan {
         let drawn = [
@@ -225,6 +238,8 @@ impl Plan {
             busy: random.between(1_500, 3_500) * MS,
             heal_max: 120_000 * MS,
             link: link(random, scenario, fast),
+            bandwidth: None,
+            replace_after_ms: 600_000,
             sync: [(50, 300), (200, 6 * MS), (200, 40 * MS)][random.index(3)],
             apply_max: [100, 2 * MS, 40 * MS][random.index(3)],
             checkpoint_every: random.between(50, 900) * MS,
@@ -272,7 +287,7 @@ fn faults(random: &mut Random, scenario: Scenario) -> FaultWeights {
     let none = FaultWeights { members: random.between(1, 5), wrong_clock, ..FaultWeights::default() };
     let mut maybe = |weight: u64| if random.chance(600) { weight } else { 0 };
     match scenario {
-        Scenario::Calm => none,
+        Scenario::Calm | Scenario::Availability => none,
         Scenario::Network => FaultWeights { one_way: 3, isolate: 3, split: maybe(2), lag: maybe(4), ..none },
         Scenario::Crashes => FaultWeights {
             crash: 4,

@@ -3,16 +3,23 @@
 //! or may not be applied, and its proposer never learns which.
 
 use crate::context::Context;
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{CALENDAR_MS, MS, Micros};
 use crate::events::{Fault, FromViewleaders, Proposer, ToViewleaders, ViewleaderEvent, WorldEvent};
 use crate::network::Endpoint;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use types::{ClusterId, NodeId, PartitionCount, View};
+use types::health::Program;
+use types::{ClusterId, NodeId, View};
 use viewcore::leader::{Effect, Event, Leader, LeaderSettings};
+use viewcore::notes::{Moment, Notes};
+use viewcore::tasks::{Programs, Roster};
+use viewcore::verdict::Survey;
 use viewcore::{Bootstrap, ClusterState, Command, Done, Step};
 
 const TICK_EVERY: Micros = 50 * MS;
+/// P62 (lasting knowledge): how often the leader takes notes, and how many of the last ones the next leader may have missed.
+const NOTE_EVERY_TICKS: u64 = 5;
+const NOTES_MISSED_MAX: usize = 4;
 const COMMIT: (Micros, Micros) = (MS, 12 * MS);
 
 #[derive(Debug)]
@@ -23,20 +30,72 @@ pub(crate) struct Viewleaders {
     leadership: u64,
     sessions: BTreeMap<NodeId, (usize, u64)>,
     settings: LeaderSettings,
+    /// How far the leader's steady clock is ahead of the simulation's.
+    ahead_ms: u64,
+    programs: Programs,
+    /// The latest notes, the newest first.
+    notes: VecDeque<Notes>,
 }
 
 impl Viewleaders {
     pub(crate) fn new(ctx: &mut Context) -> Viewleaders {
         let bootstrap = Bootstrap {
             cluster: ClusterId(7),
-            partition_count: PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two"),
+            partition_count: ctx.plan.partition_count(),
             replication: ctx.plan.replication,
             expected_nodes: ctx.plan.founders as u32,
         };
-        let settings =
-            LeaderSettings { node_timeout_ms: ctx.plan.node_timeout_ms, replace_after_ms: 600_000, bootstrap };
+        let (node_timeout_ms, replace_after_ms) = (ctx.plan.node_timeout_ms, ctx.plan.replace_after_ms);
+        let settings = LeaderSettings { node_timeout_ms, replace_after_ms, bootstrap };
         ctx.after(0, WorldEvent::Viewleaders(ViewleaderEvent::NewLeader));
-        Viewleaders { state: ClusterState::default(), leader: None, leadership: 0, sessions: BTreeMap::new(), settings }
+        Viewleaders {
+            state: ClusterState::default(),
+            leader: None,
+            leadership: 0,
+            sessions: BTreeMap::new(),
+            settings,
+            ahead_ms: 0,
+            programs: Programs::default(),
+            notes: VecDeque::new(),
+        }
+    }
+
+    fn moment(&self, ctx: &Context) -> Moment {
+        Moment { steady_ms: self.ahead_ms + ctx.now / MS, calendar_ms: CALENDAR_MS + ctx.now / MS }
+    }
+
+    /// What `status` is based on, and the fronts that it reports as dead. `None` without a leader.
+    pub(crate) fn survey(&self, ctx: &Context) -> Option<(Survey, Vec<String>)> {
+        let now_ms = self.moment(ctx).steady_ms;
+        Some((Survey::new(&self.state, self.leader.as_ref()?, now_ms), self.programs.dead_fronts(now_ms)))
+    }
+
+    /// A front reports to the leader.
+    pub(crate) fn hear(&mut self, ctx: &Context, program: Program) {
+        let Moment { steady_ms, calendar_ms } = self.moment(ctx);
+        if self.has_leader() {
+            self.programs.report(program, &mut Roster::default(), steady_ms, calendar_ms);
+        }
+    }
+
+    /// Another member leads, with its own clock and with the notes that have reached it.
+    fn elect(&mut self, ctx: &mut Context) {
+        self.leadership += 1;
+        self.ahead_ms = ctx.between(1 << 30, 1 << 40);
+        let missed = ctx.random.index(NOTES_MISSED_MAX + 1).min(self.notes.len().saturating_sub(1));
+        let (notes, now) = (self.notes.remove(missed).unwrap_or_default(), self.moment(ctx));
+        let leader = self.leader.insert(Leader::new(self.settings.clone(), now.steady_ms));
+        leader.recall(&notes, now);
+        self.programs = Programs::default();
+        self.programs.recall(&notes, now);
+        self.notes = [notes].into();
+    }
+
+    fn take_notes(&mut self, ctx: &Context) {
+        let (Some(leader), written) = (&self.leader, self.moment(ctx)) else { return };
+        let (nodes, fronts) = (leader.notes(&self.state), self.programs.notes(written.steady_ms));
+        self.notes.push_front(Notes { written, nodes, fronts });
+        self.notes.truncate(NOTES_MISSED_MAX + 1);
     }
 
     pub(crate) fn view(&self) -> Option<&Arc<View>> {
@@ -61,6 +120,7 @@ impl Viewleaders {
     pub(crate) fn replace(&mut self, state: ClusterState) {
         self.lose_leader();
         self.state = state;
+        self.notes.clear();
     }
 
     pub(crate) fn receive(&mut self, ctx: &mut Context, what: ToViewleaders) {
@@ -106,12 +166,14 @@ impl Viewleaders {
     pub(crate) fn handle(&mut self, ctx: &mut Context, what: ViewleaderEvent) {
         match what {
             ViewleaderEvent::NewLeader => {
-                self.leadership += 1;
-                self.leader = Some(Leader::new(self.settings.clone(), ctx.now / MS));
+                self.elect(ctx);
                 ctx.after(0, WorldEvent::Viewleaders(ViewleaderEvent::Tick { leadership: self.leadership }));
             }
             ViewleaderEvent::Tick { leadership } if leadership == self.leadership => {
                 self.step(ctx, Event::Tick);
+                if (ctx.now / TICK_EVERY).is_multiple_of(NOTE_EVERY_TICKS) {
+                    self.take_notes(ctx);
+                }
                 ctx.after(TICK_EVERY, WorldEvent::Viewleaders(ViewleaderEvent::Tick { leadership }));
             }
             ViewleaderEvent::Commit { leadership, command, proposer } => {
@@ -146,7 +208,7 @@ impl Viewleaders {
         if !heard && ctx.random.chance(500) {
             return;
         }
-        let known: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
+        let known: BTreeMap<NodeId, u64> = self.state.nodes().map(|node| (node.id, node.incarnation.0)).collect();
         let epoch = self.state.epoch();
         let outcome = self.state.apply(command);
         if let (Command::Change(change), Ok(_)) = (command, &outcome) {
@@ -180,7 +242,10 @@ impl Viewleaders {
                         self.sessions.insert(id, (node, start));
                     }
                     ctx.tell(node, start, FromViewleaders::Accepted { id, accepted_at, view });
-                    self.step(ctx, Event::Registered { node: id, restarted: known.contains(&id) && open != start });
+                    self.step(
+                        ctx,
+                        Event::Registered { node: id, restarted: known.get(&id).is_some_and(|it| *it < start) },
+                    );
                 }
             }
             // The node repeats its registration if it was refused for a temporary reason.
@@ -203,8 +268,9 @@ impl Viewleaders {
     }
 
     fn step(&mut self, ctx: &mut Context, event: Event) {
+        let now_ms = self.moment(ctx).steady_ms;
         let Some(leader) = &mut self.leader else { return };
-        for effect in leader.step(ctx.now / MS, event, &self.state) {
+        for effect in leader.step(now_ms, event, &self.state) {
             match effect {
                 Effect::Propose(command) => {
                     let delay = ctx.between(COMMIT.0, COMMIT.1);

@@ -1,5 +1,6 @@
 //! One simulated cluster, from its start until it has settled after the last fault.
 
+use crate::availability;
 use crate::checker::{self, Checked};
 use crate::client::Client;
 use crate::context::{Context, Counts};
@@ -42,17 +43,20 @@ pub struct Report {
     pub checked: Checked,
 }
 
-struct World {
-    ctx: Context,
-    nodes: Vec<Node>,
-    viewleaders: Viewleaders,
+pub(crate) struct World {
+    pub(crate) ctx: Context,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) viewleaders: Viewleaders,
     clients: Vec<Client>,
     readers: Vec<Reader>,
     finished: bool,
 }
 
 pub fn run(seed: u64, scenario: Option<Scenario>, detail: TraceDetail) -> Report {
-    run_trapped(seed, scenario, detail, CrashTrap::default()).0
+    match scenario {
+        Some(Scenario::Availability) => availability::run(seed, detail),
+        _ => run_trapped(seed, scenario, detail, CrashTrap::default()).0,
+    }
 }
 
 /// Like [`run`], but a process dies where the trap says.
@@ -67,13 +71,15 @@ pub(crate) fn run_trapped(
     let scenario = plan.scenario;
     let mut world = World::new(random, plan, detail);
     world.ctx.trap = trap;
+    world.ctx.after(QUIET_START, WorldEvent::NextFault);
+    world.ctx.after(QUIET_START + world.ctx.plan.busy, WorldEvent::Heal);
     world.run();
     let trap = std::mem::take(&mut world.ctx.trap);
     (world.report(seed, scenario), trap)
 }
 
 impl World {
-    fn new(random: Random, plan: Plan, detail: TraceDetail) -> World {
+    pub(crate) fn new(random: Random, plan: Plan, detail: TraceDetail) -> World {
         let mut ctx = Context::new(random, plan, Trace::new(detail));
         let numbers = [ctx.plan.nodes as u64, ctx.plan.partitions.into(), ctx.plan.clients as u64];
         let plan = ctx.plan.clone();
@@ -94,16 +100,15 @@ impl World {
             let delay = ctx.between(QUIET_START / 2, QUIET_START);
             ctx.after(delay, WorldEvent::Reader(reader));
         }
-        ctx.after(QUIET_START, WorldEvent::NextFault);
-        let busy = ctx.plan.busy;
-        ctx.after(QUIET_START + busy, WorldEvent::Heal);
         World { ctx, nodes, viewleaders, clients, readers, finished: false }
     }
 
-    fn run(&mut self) {
+    /// Until the cluster has settled after [`WorldEvent::Heal`], or something is wrong.
+    pub(crate) fn run(&mut self) {
+        let events_max = self.ctx.counts.events + EVENTS_MAX;
         while !self.finished && self.ctx.invariants.violation().is_none() {
             let Some(event) = self.ctx.next() else { return };
-            if self.ctx.counts.events > EVENTS_MAX {
+            if self.ctx.counts.events > events_max {
                 let what = format!("not settled after {EVENTS_MAX} events: {:?}", self.unsettled());
                 self.ctx.invariants.violated("settled", what);
             }
@@ -111,7 +116,7 @@ impl World {
         }
     }
 
-    fn handle(&mut self, event: WorldEvent) {
+    pub(crate) fn handle(&mut self, event: WorldEvent) {
         let World { ctx, nodes, viewleaders, clients, readers, .. } = self;
         match event {
             WorldEvent::Process { node, start, what } => nodes[node].handle(ctx, start, what),
@@ -132,7 +137,12 @@ impl World {
             WorldEvent::Receipt { client, receipt } => clients[client].receive_receipt(ctx, receipt),
             WorldEvent::Answered { client, number, attempt, answer } => match clients.get_mut(client) {
                 Some(client) => client.receive(ctx, number, attempt, answer),
-                None => readers[client - ctx.plan.clients].receive(ctx, number, answer),
+                // The writers of `availability` are neither. They have stopped before the world runs by itself.
+                None => {
+                    if let Some(reader) = readers.get_mut(client - ctx.plan.clients) {
+                        reader.receive(ctx, number, answer);
+                    }
+                }
             },
             WorldEvent::Subscribe { node, subscription } => nodes[node].subscribe(ctx, subscription),
             WorldEvent::Fed { watcher, partition, number, after, fed } => {
@@ -218,7 +228,7 @@ impl World {
         }
     }
 
-    fn report(self, seed: u64, scenario: Scenario) -> Report {
+    pub(crate) fn report(self, seed: u64, scenario: Scenario) -> Report {
         let World { mut ctx, clients, readers, .. } = self;
         let mut history: Vec<_> = clients
             .into_iter()

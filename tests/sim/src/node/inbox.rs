@@ -12,7 +12,7 @@ use replcore::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionCount, PartitionId, Seq, Stamp};
+use types::{EndedGrants, Epoch, ErrorCode, FencingToken, NodeId, PartitionId, Seq, Stamp};
 
 impl Node {
     pub(super) fn run(&mut self, ctx: &mut Context) {
@@ -233,8 +233,7 @@ impl Node {
                 Event::Mutate { token, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
             }
             RequestBody::Transact { id, stamp, transaction } => {
-                let count = PartitionCount::new(ctx.plan.partitions).expect("a plan's partitions are a power of two");
-                let (id, stamp, parts) = (*id, *stamp, transaction.split(count));
+                let (id, stamp, parts) = (*id, *stamp, transaction.split(ctx.plan.partition_count()));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
                 let digest = RequestDigest::of_transaction(transaction, on_failure);
                 let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before });

@@ -17,11 +17,28 @@ fn two_hundred_seeds_violate_nothing() {
     }
 }
 
+/// Guards against clients that wait without a cause, moves that never end, and a `status` that misleads.
+#[test]
+fn twenty_seeds_keep_the_promises_of_availability() {
+    let mut all = Counts::default();
+    for seed in 0..20 {
+        let report = sim::run(seed, Some(Scenario::Availability), TraceDetail::Nothing);
+        if let Some(violation) = report.violation {
+            panic!(
+                "seed {seed} violated {violation}\n\
+                 repeat with: cargo run --release -p sim -- --seeds {seed} --scenario availability --trace"
+            );
+        }
+        all = all.plus(report.counts);
+    }
+    assert!(all.crashes > 20 && all.snapshots > 40 && all.moved > 40 && all.transactions > 5_000, "{all:?}");
+}
+
 /// Guards against a source of randomness other than the seed: a clock, an address, the order of a hash table.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for scenario in Scenario::ALL {
-        for seed in 0..8 {
+        for seed in 0..if scenario == Scenario::Availability { 1 } else { 8 } {
             let first = sim::run(seed, Some(scenario), TraceDetail::Everything);
             let second = sim::run(seed, Some(scenario), TraceDetail::Everything);
             assert!(first.trace == second.trace, "{scenario} {seed}: two runs of the same seed differ");

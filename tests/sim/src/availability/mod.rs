@@ -1,0 +1,247 @@
+//! The second kind of run: how long do clients wait, and does `status` tell the truth?
+//!
+//! Nodes, viewleaders and invariants are those of the other runs. But here the timers are those of production, there are up to
+//! 30 nodes in zones, and data takes time to copy. A run has four phases:
+//!
+//! 1. Writers fill partitions of unequal size, and keep writing.
+//! 2. Outages begin and end, leaders change, and an operator adds and drains nodes.
+//! 3. A majority of each partition is repaired. All other outages stay, and the moves must end all the same.
+//! 4. Everything is repaired, and all replicas must become equal.
+//!
+//! The judges know the true state of the world, and look at it throughout the first three phases:
+//!
+//! | Judge | Its promise |
+//! | --- | --- |
+//! | `service` | P59 (known cures): a partition with a working majority is served within a bounded time |
+//! | `moves` | P60 (moves end): a move ends if it can, and is an alarm if it can't |
+//! | `truth` | P56 (all right): each claim of the verdict holds |
+//! | `memory` | P62 (lasting knowledge): a new leader knows what the last one has said |
+
+mod fronts;
+mod memory;
+mod moves;
+mod outages;
+mod plan;
+mod service;
+mod troubles;
+mod truth;
+mod writers;
+
+use crate::event_queue::{MS, Micros};
+use crate::events::{ToViewleaders, WorldEvent};
+use crate::plan::Scenario;
+use crate::random::Random;
+use crate::trace::TraceDetail;
+use crate::world::{Report, World};
+use fronts::Fronts;
+use outages::Outages;
+use plan::Load;
+use replcore::Replica;
+use troubles::Troubles;
+use types::{Configuration, Configure, NodeId, Operation, PartitionId};
+use writers::Writers;
+
+const SECOND: Micros = 1_000 * MS;
+/// How often the writers act, and after how many such steps the judges look.
+const STEP: Micros = 10 * MS;
+const STEPS_PER_LOOK: u64 = 10;
+/// The outages that stay must last at least this long, and no move may have run for the second time.
+const LASTING_MIN: Micros = 15 * SECOND;
+const QUIET_MIN: Micros = 3 * SECOND;
+/// No plan needs more time for all its moves, and no cluster for its first data.
+const PHASE_MAX: Micros = 900 * SECOND;
+
+/// `Err` says what is wrong.
+type Finding = Result<(), String>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Filling,
+    Troubled,
+    Lasting,
+    Over,
+}
+
+/// The true state of the world, as the judges see it.
+#[derive(Clone, Copy)]
+struct Scene<'a> {
+    world: &'a World,
+    load: &'a Load,
+    outages: &'a Outages,
+    writers: &'a Writers,
+}
+
+impl<'a> Scene<'a> {
+    fn now(self) -> Micros {
+        self.world.ctx.now
+    }
+
+    fn configurations(self) -> impl Iterator<Item = (PartitionId, &'a Configuration)> {
+        self.world.viewleaders.state().configurations().map(|(partition, it)| (partition, it.as_ref()))
+    }
+
+    fn configuration(self, partition: PartitionId) -> Option<&'a Configuration> {
+        self.world.viewleaders.view()?.configuration(partition).map(AsRef::as_ref)
+    }
+
+    /// `None` if the node has lost its disk.
+    fn machine(self, node: NodeId) -> Option<usize> {
+        self.world.ctx.machine_of.get(&node).copied()
+    }
+
+    fn replica(self, partition: PartitionId, node: NodeId) -> Option<&'a Replica> {
+        self.world.nodes[self.machine(node)?].replica(partition)
+    }
+
+    /// Whether the node runs, and nothing is wrong with it or its links.
+    fn works(self, node: NodeId) -> bool {
+        self.machine(node).is_some_and(|at| self.outages.kind(at).is_none() && self.world.nodes[at].is_accepted())
+    }
+
+    fn has_working_majority(self, configuration: &Configuration) -> bool {
+        has_majority(configuration, |node| self.works(node))
+    }
+
+    /// Whether the replica lacks entries that another one has trimmed.
+    fn needs_snapshot(self, partition: PartitionId, configuration: &Configuration, node: NodeId) -> bool {
+        let Some(own) = self.replica(partition, node) else { return true };
+        let mut others = members(configuration).filter_map(|other| self.replica(partition, other));
+        others.any(|other| own.last().seq.next() < other.first_kept())
+    }
+}
+
+fn members(configuration: &Configuration) -> impl Iterator<Item = NodeId> {
+    configuration.replicas.iter().chain(&configuration.prior).copied().chain(configuration.learner)
+}
+
+fn has_majority(configuration: &Configuration, counts: impl Fn(NodeId) -> bool) -> bool {
+    let suffice = |nodes: &[NodeId]| 2 * nodes.iter().filter(|node| counts(**node)).count() > nodes.len();
+    suffice(&configuration.replicas) && (configuration.is_activated() || suffice(&configuration.prior))
+}
+
+#[derive(Default)]
+struct Judges {
+    service: service::Service,
+    moves: moves::Moves,
+    truth: truth::Truth,
+    memory: memory::Memory,
+}
+
+struct Run {
+    world: World,
+    load: Load,
+    outages: Outages,
+    troubles: Troubles,
+    writers: Writers,
+    fronts: Fronts,
+    judges: Judges,
+    phase: Phase,
+    phase_began: Micros,
+}
+
+pub(crate) fn run(seed: u64, detail: TraceDetail) -> Report {
+    let mut random = Random::new(seed);
+    let (plan, load) = plan::draw(&mut random);
+    let (writers, outages) = (Writers::new(&load, plan.partition_count()), Outages::new(plan.nodes));
+    let troubles = Troubles::draw(&mut random);
+    let mut world = World::new(random, plan, detail);
+    world.ctx.trace.note(0, &[], || format!("{load:?} {troubles:?}"));
+    world.ctx.after(STEP, WorldEvent::Look);
+    let (fronts, judges) = Default::default();
+    let mut run =
+        Run { world, load, outages, troubles, writers, fronts, judges, phase: Phase::Filling, phase_began: 0 };
+    while run.phase != Phase::Over && run.world.ctx.invariants.violation().is_none() {
+        match run.world.ctx.next() {
+            Some(WorldEvent::Look) => run.step(),
+            Some(WorldEvent::Answered { client, number, answer, .. }) => {
+                run.writers.receive(&mut run.world, &run.outages, (client, number), &answer);
+            }
+            Some(event) => run.world.handle(event),
+            None => break,
+        }
+    }
+    run.settle().report(seed, Scenario::Availability)
+}
+
+fn set_rate(world: &mut World, bytes_per_second: u64) {
+    let configure = Configure { fill_bytes_per_second: Some(bytes_per_second), ..Configure::default() };
+    world.ctx.after(0, WorldEvent::ToViewleaders(ToViewleaders::Operate(Operation::Configure(configure))));
+}
+
+impl Run {
+    fn step(&mut self) {
+        self.writers.step(&mut self.world, &self.outages);
+        let scene = Scene { world: &self.world, load: &self.load, outages: &self.outages, writers: &self.writers };
+        let finding = self.judges.service.look_at_transactions(scene);
+        self.note("transactions", finding);
+        if (self.world.ctx.now / STEP).is_multiple_of(STEPS_PER_LOOK) {
+            self.judge();
+            self.fronts.report(&mut self.world);
+            self.outages.end_due(&mut self.world);
+            self.advance_phase();
+        }
+        if self.phase != Phase::Over {
+            self.world.ctx.after(STEP, WorldEvent::Look);
+        }
+    }
+
+    fn judge(&mut self) {
+        let scene = Scene { world: &self.world, load: &self.load, outages: &self.outages, writers: &self.writers };
+        let status = truth::Status::ask(scene);
+        let Judges { service, moves, truth, memory } = &mut self.judges;
+        let findings = [
+            ("service", service.look(scene)),
+            ("moves", moves.look(scene, status.as_ref())),
+            ("truth", truth.look(scene, status.as_ref())),
+            ("memory", memory.look(scene, status.as_ref(), &self.fronts)),
+        ];
+        let (now, said) = (scene.now(), status.map(|status| status.verdict));
+        self.world.ctx.trace.note(now, &[], || format!("status: {said:?}"));
+        findings.into_iter().for_each(|(judge, finding)| self.note(judge, finding));
+    }
+
+    fn note(&mut self, judge: &'static str, finding: Finding) {
+        if let Err(what) = finding {
+            self.world.ctx.invariants.violated(judge, what);
+        }
+    }
+
+    fn advance_phase(&mut self) {
+        let now = self.world.ctx.now;
+        let lasted = now - self.phase_began;
+        let next = match self.phase {
+            Phase::Filling if self.writers.have_filled() => {
+                set_rate(&mut self.world, self.load.rate);
+                Phase::Troubled
+            }
+            Phase::Troubled if lasted < self.world.ctx.plan.busy => {
+                self.troubles.cause(&mut self.world, &mut self.outages, &mut self.fronts, &self.writers);
+                return;
+            }
+            Phase::Troubled => {
+                self.outages.make_lasting(&mut self.world);
+                Phase::Lasting
+            }
+            Phase::Lasting if lasted >= LASTING_MIN && self.is_quiet() => Phase::Over,
+            phase if lasted > PHASE_MAX => return self.note("moves", Err(format!("the phase {phase:?} never ends"))),
+            _ => return,
+        };
+        self.world.ctx.trace.note(now, &[], || format!("phase: {next:?}"));
+        (self.phase, self.phase_began) = (next, now);
+    }
+
+    /// Whether nothing is left for the judges to wait for.
+    fn is_quiet(&self) -> bool {
+        let now = self.world.ctx.now;
+        now >= self.judges.moves.last_busy() + QUIET_MIN && !self.judges.service.is_waiting()
+    }
+
+    /// Repairs everything. The world then checks that all replicas become equal.
+    fn settle(mut self) -> World {
+        set_rate(&mut self.world, 0);
+        self.world.ctx.plan.busy = self.world.ctx.now;
+        self.world.ctx.after(0, WorldEvent::Heal);
+        self.world.run();
+        self.world
+    }
+}
