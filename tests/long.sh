@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 source tests/install.sh
 
-LAST_RELEASE=38026a86
+LAST_RELEASE=747de459
 
 # Each branch below has its name and its description on one line. The gate includes the slow tests.
 list() { sed -nE '/^ +slow\)/d; s/^ +([a-z0-9-]+)\) # (.*)/\1\t\2/p' tests/long.sh; }
@@ -30,6 +30,8 @@ for suite in "${suites[@]}"; do
         sim) # 100,000 seeds of the simulator, and a crash at every kind of output
             run cargo run --release -p sim -- --seeds 0..100000
             run cargo run --release -p sim -- matrix ;;
+        availability) # the simulator's runs with many nodes, and judges of waiting times and of the status, for 20 minutes
+            run cargo run --release -p sim -- --scenario availability --seeds 0..1000000 --minutes 20 ;;
         service-sim) # the backup, restore and the etcd fronts on simulated time, for 10 minutes each
             run cargo run --release -p service-sim -- backup --seeds 0..1000000 --minutes 10
             run cargo run --release -p service-sim -- fronts --seeds 0..1000000 --minutes 10 ;;

@@ -144,7 +144,7 @@ impl Primary {
         match event {
             Event::Flush => self.flush(local),
             Event::StateRead { to, snapshot, applied, records } => {
-                self.on_state_read(local, (to, snapshot), applied, records)
+                self.on_state_read(local, (to, snapshot), applied, records);
             }
             event if !self.is_serving => {
                 let refusal = Answer::Error(ErrorCode::Unavailable);

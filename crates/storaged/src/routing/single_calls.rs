@@ -59,7 +59,7 @@ impl door::Node for Admission {
             {
                 return;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         })
     }
 

@@ -17,6 +17,9 @@ use replcore::{Answer, Apply, Body, Effect, Event, Message, State, StateDamaged,
 use std::collections::BTreeMap;
 use types::{Epoch, Expiry, Generation, Lifetime, NodeId, PartitionId, Record, RecordKey, RecordKind, Seq, Term, Time};
 
+/// Far fewer than in production, like the records of a partition.
+const RUN_RECORDS_MAX: usize = 3;
+
 struct PartitionState<'a> {
     kept: Option<&'a PartitionData>,
     damaged: bool,
@@ -101,10 +104,11 @@ impl Node {
     pub(super) fn apply(&mut self, ctx: &mut Context, partition: PartitionId) {
         let Some(process) = &mut self.process else { return };
         let Some(replica) = process.replicas.get_mut(partition.0 as usize) else { return };
-        let Some(apply) = replica.take_apply() else { return };
+        // P61 (large partitions): the process may die between two runs.
+        let runs = replica.take_apply_in_runs(RUN_RECORDS_MAX);
         let site = site(self.machine, process.start, partition, &ctx.disks, &ctx.machine_of, &ctx.lost);
-        ctx.invariants.applying(site, replica, &apply);
-        self.order(ctx, StateJob::Apply { partition, apply });
+        runs.iter().for_each(|apply| ctx.invariants.applying(site, replica, apply));
+        runs.into_iter().for_each(|apply| self.order(ctx, StateJob::Apply { partition, apply }));
     }
 
     /// The engine does its work in order.

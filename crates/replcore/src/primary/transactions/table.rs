@@ -190,8 +190,8 @@ impl Transactions {
     }
 
     pub(crate) fn needs_tick(&self) -> bool {
-        !(self.attempts.is_empty() && self.prepared.is_empty() && self.decided.is_empty() && self.finished.is_empty())
-            || !self.final_messages.is_empty()
+        let has_attempts = !(self.attempts.is_empty() && self.prepared.is_empty() && self.decided.is_empty());
+        has_attempts || !self.finished.is_empty() || !self.final_messages.is_empty()
     }
 
     /// The number of requests that wait for locks or votes.
