@@ -199,9 +199,9 @@ impl Leader {
 
     /// P62 (lasting knowledge): takes over what earlier leaders have noted. Call it before the first event.
     pub fn recall(&mut self, notes: &Notes, now: Moment) {
-        let convert = notes.clock(now);
+        let (convert, unwatched_ms) = (notes.clock(now), notes.unwatched_ms(now));
         for NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls } in &notes.nodes {
-            self.dead_since_ms.extend(dead_since_ms.map(|since_ms| (*node, convert(since_ms))));
+            self.dead_since_ms.extend(dead_since_ms.map(|since_ms| (*node, convert(since_ms) + unwatched_ms)));
             restarts_ms.iter().for_each(|at_ms| self.backoff.restarted(*node, convert(*at_ms)));
             let crashes_ms = Vec::from_iter(crashes_ms.iter().copied().map(convert));
             self.sicknesses.recall(*node, &crashes_ms, stalls.converted(convert));

@@ -12,6 +12,8 @@ use types::NodeId;
 
 /// A calendar that has moved against the steady clock by less than this has not jumped.
 const DRIFT_MAX_MS: u64 = 2_000;
+/// While a node is dead, notes are written at least this often. So much older ones show that no leader has watched it since.
+const REFRESH_MS: u64 = 60_000;
 
 /// One moment by both clocks of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -53,8 +55,17 @@ impl Notes {
     /// Whether these notes say anything that `stored` doesn't. A jump of the calendar is news, too.
     pub fn differ_from(&self, stored: &Notes) -> bool {
         let expected_ms = stored.written.convert(stored.written.steady_ms, self.written);
+        let has_deaths = self.nodes.iter().any(|notes| notes.dead_since_ms.is_some());
         (&self.nodes, &self.fronts) != (&stored.nodes, &stored.fronts)
             || expected_ms.abs_diff(stored.written.steady_ms) > DRIFT_MAX_MS
+            || has_deaths && self.written.steady_ms.saturating_sub(expected_ms) >= REFRESH_MS
+    }
+
+    /// The time since these notes, if no leader has been there to renew them. It must not count toward `replace-after`: when a whole
+    /// cluster starts again, the nodes that were stopped first are only starting too.
+    pub(crate) fn unwatched_ms(&self, now: Moment) -> u64 {
+        let age_ms = now.steady_ms - self.clock(now)(self.written.steady_ms);
+        if age_ms > 2 * REFRESH_MS { age_ms } else { 0 }
     }
 
     /// Converts a time in these notes to the steady clock of `now`. A wrong calendar can't put it into the future.

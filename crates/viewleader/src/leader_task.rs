@@ -147,6 +147,7 @@ async fn lead_once(
     publish: &watch::Sender<Option<LeaderHandle>>,
 ) {
     while group.is_moving() {
+        tasks.forget_notes();
         tokio::time::sleep(CONFIRM_PAUSE).await;
     }
     while let Err(error) = group.read_barrier().await {

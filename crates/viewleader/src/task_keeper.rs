@@ -57,6 +57,11 @@ impl TaskKeeper {
         (notes, now)
     }
 
+    /// P39 (an address is no identity): a copy of a cluster must not miss the fronts of the original.
+    pub(crate) fn forget_notes(&self) {
+        self.change(|roster, _, calendar_ms| roster.set_notes(String::new(), calendar_ms));
+    }
+
     /// P62 (lasting knowledge): brings the notes up to date. Only the leader does that.
     pub(crate) fn note(&self, nodes: Vec<NodeNotes>) {
         self.change(|roster, programs, calendar_ms| {

@@ -59,7 +59,14 @@ impl Coordination {
         getrandom::fill(&mut id).map_err(|error| Error::Usage(format!("the system has no random numbers: {error}")))?;
         let (commands, queue) = mpsc::channel(COMMANDS_LENGTH);
         let (failure, last_failure) = watch::channel("not connected yet".to_owned());
-        tokio::spawn(LeaderConnection::new(leaders.clone(), failure).run(queue));
+        let (connection, servers) = (LeaderConnection::new(leaders.clone(), failure), leaders.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = connection.run(queue) => {}
+                () = servers.follow_servers() => {}
+            }
+        });
         let (client_id, last_request) = (u64::from_ne_bytes(id), AtomicU64::new(0));
         Ok(Coordination {
             inner: Arc::new(Inner { commands, timeout, leaders, last_failure, client_id, last_request }),

@@ -11,6 +11,7 @@ use crate::transport::server_list::{Server, ServerList};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 use tonic::transport::Channel;
 use types::access::Sender;
 use types::{ClusterId, Epoch, ErrorCode, View};
@@ -21,6 +22,10 @@ use wire::sender::signed;
 use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
+
+/// Most clients of locks and leases have ended by then, and need no other addresses.
+const FOLLOW_AFTER: Duration = Duration::from_secs(1);
+const FOLLOW_EVERY: Duration = Duration::from_secs(10);
 
 /// The viewleaders of a cluster. Cheap to clone.
 ///
@@ -173,6 +178,20 @@ impl Leaders {
         self.learn_from(&view);
         self.remember(&view);
         Ok(view)
+    }
+
+    /// P62 (lasting knowledge): keeps learning the addresses of all servers, and never returns. Otherwise a client whose one stream
+    /// works for long may know no living server when that stream ends.
+    pub(crate) async fn follow_servers(&self) {
+        let mut known = None;
+        tokio::time::sleep(FOLLOW_AFTER).await;
+        loop {
+            if let Ok(Some(view)) = self.view_newer_than(known.as_ref(), Epoch(0)).await {
+                self.learn_from(&view);
+                known = Some(view);
+            }
+            tokio::time::sleep(FOLLOW_EVERY).await;
+        }
     }
 
     /// The view of the first server whose epoch is at least `wanted`; `None` if the caller has it already.

@@ -118,7 +118,10 @@ impl Primary {
                 snapshot.start.seq < data.log.trim().seq || holds_log_back && is_log_overlong(local)
             };
             if let Some(abandoned) = follower.snapshot.take_if(is_too_far_behind) {
-                follower.note_waste(abandoned.pages);
+                // The log is trimmed past the start only while the follower is away.
+                if abandoned.start.seq >= data.log.trim().seq {
+                    follower.note_waste(abandoned.pages);
+                }
             } else if let Some(snapshot) = &mut follower.snapshot {
                 snapshot.on_tick(local);
             }

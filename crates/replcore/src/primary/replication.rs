@@ -1,7 +1,7 @@
 //! Replication: sends entries to the followers, counts their votes, commits, and repeats what gets lost.
 
 use super::filling::is_log_overlong;
-use super::follower_progress::{FollowerProgress, InFlight};
+use super::follower_progress::{Filling, FollowerProgress, InFlight};
 use super::{Outcome, Primary};
 use crate::effect::{Answer, Effect};
 use crate::local_replica::LocalReplica;
@@ -211,6 +211,8 @@ impl Primary {
         let Some(follower) = self.follower_mut(peer) else { return };
         follower.entries_timer.reset();
         follower.round_timer.reset();
+        // P60 (moves end): what was lost while it was away says nothing about the speed of the copy.
+        follower.filling = follower.filling.take().filter(|_| follower.snapshot.is_some()).map(|_| Filling::default());
         follower.rewind();
         (follower.told_committed, follower.told_held_by_all) = (Seq(0), Seq(0));
         if let Some(round) = open_round.filter(|round| follower.votes && follower.confirmed_round < *round) {

@@ -36,8 +36,9 @@ const SEARCH_MAX: Duration = Duration::from_secs(1);
 const ASKED_MAX: usize = 4;
 /// When a whole zone is lost, a node suspects many servers at once.
 const SEARCHES_MAX: usize = 4;
-/// The pauses between searches while a server stays suspected.
-const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+/// The pauses between searches while a server stays suspected. P59 (known cures): a server that was away for long may return behind a
+/// partial cut, and clients then wait for the next search.
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// A server that was not suspected for this long answers again.
 const CALM_AFTER: Duration = Duration::from_millis(500);
 /// A detour ends after so many direct pings in a row, with this pause before each.

@@ -136,9 +136,10 @@ impl Shard {
         let reader = LogReader { clock: &self.context.clock, offset: self.context.standing.version_offset() };
         self.feeds.feed(slot, &hosted.replica, reader);
         self.catch_up.look_at(slot, &hosted.replica);
-        // The viewleader waits for a learner to catch up, so this is reported at once.
-        let report = hosted.serving.is_some() && hosted.reported.filled != hosted.replica.caught_up_learner();
         self.ticker.look_at(slot, hosted);
+        // The viewleader waits for a learner to catch up, so this is reported at once. Ticks report the rest, if there are any.
+        let report = hosted.serving.is_some()
+            && (!hosted.ticking || hosted.reported.filled != hosted.replica.caught_up_learner());
         self.memory.count(hosted);
         self.checkpoints.look_at(slot, hosted, self.now);
         if report {

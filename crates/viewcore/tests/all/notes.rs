@@ -36,6 +36,7 @@ fn a_death_keeps_its_time_under_another_clock() {
         (next.dead_for_ms(NodeId(3), now.steady_ms + 10), next.gone(now.steady_ms, state).len())
     };
     assert_eq!(dead_for_ms(DEATH.calendar_ms + 70_000, &state), (Some(70_010), 1));
+    assert_eq!(dead_for_ms(DEATH.calendar_ms + HOUR_MS, &state), (Some(10), 0), "the whole cluster was stopped");
     assert_eq!(dead_for_ms(DEATH.calendar_ms - HOUR_MS, &state), (Some(10), 0), "the calendar was set back");
     assert_eq!(dead_for_ms(DEATH.calendar_ms + 70_000, &cluster(3)), (None, 0), "the node has returned");
 }
@@ -44,13 +45,14 @@ fn a_death_keeps_its_time_under_another_clock() {
 #[test]
 fn notes_are_written_again_only_for_news() {
     let stored = notes_of_a_death(&cluster(3).without([NodeId(3)]));
-    let later = |calendar_ahead_ms: u64| {
-        let calendar_ms = DEATH.calendar_ms + HOUR_MS + calendar_ahead_ms;
-        Notes { written: Moment { steady_ms: DEATH.steady_ms + HOUR_MS, calendar_ms }, ..stored.clone() }
+    let later = |passed_ms: u64, calendar_ahead_ms: u64| {
+        let calendar_ms = DEATH.calendar_ms + passed_ms + calendar_ahead_ms;
+        Notes { written: Moment { steady_ms: DEATH.steady_ms + passed_ms, calendar_ms }, ..stored.clone() }
     };
-    assert!(!later(500).differ_from(&stored));
-    assert!(later(HOUR_MS).differ_from(&stored));
-    assert!(Notes { nodes: Vec::new(), ..later(0) }.differ_from(&stored));
+    assert!(!later(30_000, 500).differ_from(&stored));
+    assert!(later(30_000, HOUR_MS).differ_from(&stored));
+    assert!(later(60_000, 0).differ_from(&stored), "the next leader must see that the node was watched");
+    assert!(Notes { nodes: Vec::new(), ..later(0, 0) }.differ_from(&stored));
 }
 
 /// Guards against a front that dies together with the leader, and is never missed.
