@@ -65,7 +65,8 @@ class Group:
 
     def dhtctl(self, *words: str) -> subprocess.CompletedProcess[str]:
         leaders = ",".join(map(address, self.running))
-        return subprocess.run([self.client, *words, "--leaders", leaders, "--output", "json"], capture_output=True, text=True)
+        command = [self.client, *words, "--leaders", leaders, "--output", "json"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
 
     def leader_if_settled(self) -> int | None:
         """The leader, if all other running members vote and have applied nearly as much."""

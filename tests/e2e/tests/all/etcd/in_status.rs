@@ -33,7 +33,7 @@ async fn a_full_namespace_is_a_notice_and_a_damaged_one_is_the_headline() -> Res
     await_verdict(&leaders, ALL_RIGHT).map(drop)
 }
 
-/// Guards against a viewleader that forgets the namespace when it restarts, too.
+/// Guards against a viewleader that forgets the namespace, or its dead front, when it restarts too.
 #[test]
 fn a_namespace_without_fronts_is_named_until_it_is_removed() -> Result<()> {
     let playground = small_playground(&["--restart"])?;
@@ -54,5 +54,8 @@ fn a_namespace_without_fronts_is_named_until_it_is_removed() -> Result<()> {
     let lost = await_verdict(&leaders, "Some requests fail.")?;
     ensure!(lost["verdict"]["meaning"].to_string().contains("namespace shop has lost all its fronts"), "{lost}");
     run(&leaders, "namespace remove shop --yes", 0)?;
-    await_verdict(&leaders, ALL_RIGHT).map(drop)
+    // P62 (lasting knowledge): only the death of the front is left.
+    let left = await_status(&leaders, "no request fails", |status| status["health"] == "front-missing")?;
+    ensure!(left["dead_fronts"] == serde_json::json!([address]) && !left["alarms"].to_string().contains("shop"), "{left}");
+    Ok(())
 }
