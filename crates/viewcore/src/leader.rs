@@ -378,7 +378,7 @@ impl Leader {
         self.dead_since_ms = state.nodes().filter(|info| !info.alive).map(|info| since_ms(info.id)).collect();
         if now_ms >= self.next_look_ms {
             self.next_look_ms = now_ms + LOOK_PAUSE_MS;
-            self.waits.look(state, &self.heartbeats, now_ms);
+            self.waits.look(state, &self.heartbeats, &self.doubtful(now_ms), now_ms);
         }
         // The port of a node that has just lost its session may still have been open at the first probe.
         let without_session: Vec<NodeId> =
@@ -451,7 +451,7 @@ impl Leader {
             .collect();
         self.held_back = verdict.held_back;
         let avoid = self.avoided(now_ms);
-        let doubtful = &self.held_back | &self.sicknesses.grave(now_ms);
+        let doubtful = self.doubtful(now_ms);
         let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful };
         if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &findings, &avoid) {
             self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
@@ -497,6 +497,11 @@ impl Leader {
             }
             was_alive.clone_from(alive);
         }
+    }
+
+    /// Nodes that are of no use, though they are marked alive: silent ones that are held back, and sick ones that are needed.
+    fn doubtful(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        &self.held_back | &self.sicknesses.grave(now_ms)
     }
 
     /// Nodes that lead partitions only if no other node can: those that restarted or stalled often, have no room for new values, or are

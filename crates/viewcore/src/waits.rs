@@ -3,8 +3,8 @@
 use crate::cluster_state::ClusterState;
 use crate::heartbeats::{Heartbeats, Hindrance};
 use crate::{partition_health, rebalance_progress};
-use std::collections::BTreeMap;
-use types::PartitionId;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{NodeId, PartitionId};
 
 /// A partition that is served again within this time is not worth a word.
 const SERVICE_PATIENCE_MS: u64 = 1_500;
@@ -23,10 +23,16 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
-    pub(crate) fn look(&mut self, state: &ClusterState, heartbeats: &Heartbeats, now_ms: u64) {
+    pub(crate) fn look(
+        &mut self,
+        state: &ClusterState,
+        heartbeats: &Heartbeats,
+        doubtful: &BTreeSet<NodeId>,
+        now_ms: u64,
+    ) {
         self.unserved_ms.retain(|_, (_, last_ms)| now_ms <= *last_ms + RELAPSE_MS);
         for (partition, configuration) in state.configurations() {
-            let is_usable = |node| state.is_usable(partition, node);
+            let is_usable = |node| state.is_usable(partition, node) && !doubtful.contains(&node);
             if !partition_health::is_served(heartbeats, partition, configuration, is_usable) {
                 self.unserved_ms.entry(partition).or_insert((now_ms, now_ms)).1 = now_ms;
             }

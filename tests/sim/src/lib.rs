@@ -50,4 +50,12 @@ pub use context::Counts;
 pub use invariants::Violation;
 pub use plan::Scenario;
 pub use trace::TraceDetail;
-pub use world::{Report, run};
+pub use world::Report;
+
+/// Runs one seed, of the given scenario or of one that the seed picks.
+pub fn run(seed: u64, scenario: Option<Scenario>, detail: TraceDetail) -> Report {
+    match scenario {
+        Some(Scenario::Availability) => availability::run(seed, detail),
+        _ => world::run_trapped(seed, scenario, detail, crash_trap::CrashTrap::default()).0,
+    }
+}

@@ -1,6 +1,5 @@
 //! One simulated cluster, from its start until it has settled after the last fault.
 
-use crate::availability;
 use crate::checker::{self, Checked};
 use crate::client::Client;
 use crate::context::{Context, Counts};
@@ -52,14 +51,7 @@ pub(crate) struct World {
     finished: bool,
 }
 
-pub fn run(seed: u64, scenario: Option<Scenario>, detail: TraceDetail) -> Report {
-    match scenario {
-        Some(Scenario::Availability) => availability::run(seed, detail),
-        _ => run_trapped(seed, scenario, detail, CrashTrap::default()).0,
-    }
-}
-
-/// Like [`run`], but a process dies where the trap says.
+/// Runs one seed. A process dies where the trap says.
 pub(crate) fn run_trapped(
     seed: u64,
     scenario: Option<Scenario>,

@@ -286,7 +286,7 @@ fn summary(report: &Report) -> String {
         let faults = verdict::counted(report.faults.len(), "fault");
         lines.push(format!("  {faults}; recovery time {median} ms (median), {worst} ms (worst)"));
     }
-    lines.extend([String::new(), check::report::wait_list(report)]);
+    lines.extend([String::new(), check::report::wait_list(&report.waits)]);
     lines.push(format!("{}: {}", word(report.verdict), report.sentence));
     lines.push(format!("repeat with: {}\n", report.command));
     lines.join("\n")

@@ -11,7 +11,7 @@
 //! | This machine did not run the harness, or did not complete an fsync. | all of it |
 
 use super::facts::{Facts, Placement};
-use super::{LongWait, Subject};
+use super::long_wait::{LongWait, Subject};
 use crate::cluster::{Conditions, Life};
 use crate::network::{LinkState, RETRANSMIT_AFTER};
 use std::time::{Duration, Instant};

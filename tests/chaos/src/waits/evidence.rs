@@ -1,7 +1,7 @@
 //! Collects what is needed to debug an unexplained wait.
 
 use super::facts::{Facts, Members};
-use super::{LongWait, Subject};
+use super::long_wait::{LongWait, Subject};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The evidence begins this long before the wait.

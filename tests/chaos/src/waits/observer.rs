@@ -3,8 +3,9 @@
 //! One client writes to each partition, and one asks the viewleaders for leases. Each repeats its request until it
 //! succeeds. They don't wait for each other, so one long wait hides no other.
 
+use super::explanation::explained;
 use super::facts::{Facts, Server, Stall};
-use super::{LONG_WAIT, LongWait, Subject};
+use super::long_wait::{LONG_WAIT, LongWait, Subject};
 use crate::cluster::{ConditionLog, ServerRole, TestCluster};
 use crate::error::Error;
 use crate::recovery_probe::key_per_partition;
@@ -99,7 +100,7 @@ impl Observer {
         let (mut facts, mut waits) = std::mem::take(&mut *self.notes.lock());
         facts.conditions = self.conditions.map(|conditions| conditions.history().clone()).unwrap_or_default();
         waits.extend(of_workloads);
-        super::explained(waits, &facts, zero)
+        explained(waits, &facts, zero)
     }
 }
 

@@ -22,7 +22,7 @@ pub fn html(report: &Report) -> String {
     }
     page += "</section>\n";
     page += &faults(report);
-    page += &waits::section(report);
+    page += &waits::section(&report.waits);
     page += &workloads(&report.workloads);
     for (number, workload) in report.workloads.iter().enumerate() {
         if let Some(piece) = &workload.violation {

@@ -2,7 +2,6 @@
 //!
 //! One fault usually holds up many clients. Waits that overlap and have the same main cause share a row.
 
-use super::Report;
 use super::text::{clock, duration, escaped};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -101,9 +100,9 @@ fn summary(waits: &[Wait]) -> String {
 }
 
 /// The long waits for a terminal, with the evidence for those that are unexplained.
-pub fn wait_list(report: &Report) -> String {
-    let mut text = format!("  {}\n", summary(&report.waits));
-    for row in rows(&report.waits) {
+pub fn wait_list(waits: &[Wait]) -> String {
+    let mut text = format!("  {}\n", summary(waits));
+    for row in rows(waits) {
         let Wait { began_ms, waited_ms, evidence, .. } = row.worst;
         text += &format!("  at {}, up to {}: {}\n", clock(began_ms / 1000), milliseconds(*waited_ms), row.subjects());
         text.extend(row.causes().iter().map(|cause| format!("      {cause}\n")));
@@ -113,14 +112,14 @@ pub fn wait_list(report: &Report) -> String {
 }
 
 /// The same for the page.
-pub(super) fn section(report: &Report) -> String {
-    let mut page = format!("<section>\n<h2>Long waits, and their causes</h2>\n<p>{}</p>\n", summary(&report.waits));
-    if report.waits.is_empty() {
+pub(super) fn section(waits: &[Wait]) -> String {
+    let mut page = format!("<section>\n<h2>Long waits, and their causes</h2>\n<p>{}</p>\n", summary(waits));
+    if waits.is_empty() {
         return page + "</section>\n";
     }
     page += "<table>\n<thead><tr><th scope=\"col\">at</th><th scope=\"col\" class=\"number\">up to</th>\
              <th scope=\"col\">clients of</th><th scope=\"col\">cause</th></tr></thead>\n<tbody>\n";
-    for row in rows(&report.waits) {
+    for row in rows(waits) {
         let Wait { began_ms, waited_ms, evidence, unexplained_ms, .. } = row.worst;
         let mut cause = row.causes().iter().map(|cause| escaped(cause)).collect::<Vec<_>>().join("<br>");
         if !evidence.is_empty() {

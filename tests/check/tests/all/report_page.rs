@@ -122,7 +122,7 @@ fn waits_share_a_row_only_if_they_share_their_cause() {
       for 3.50 s, a partition had no majority: node 1 was paused, node 3 was down
         19.00 s s2: the primary makes no progress
 ";
-    assert_eq!(wait_list(&small()), expected);
+    assert_eq!(wait_list(&small().waits), expected);
 }
 
 /// Guards against JSON that loses something or is hard for other programs to read.

@@ -1,7 +1,6 @@
 //! Etcd fronts, as far as the viewleaders know them: programs that report each second, until they die.
 
-use super::SECOND;
-use crate::event_queue::Micros;
+use crate::event_queue::{Micros, SECOND};
 use crate::world::World;
 use types::health::Program;
 

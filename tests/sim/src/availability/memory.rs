@@ -1,9 +1,9 @@
 //! P62 (lasting knowledge): what `status` has said for a moment, it goes on saying under the next leader.
 
 use super::fronts::Fronts;
+use super::scene::{Finding, Scene};
 use super::truth::Status;
-use super::{Finding, SECOND, Scene};
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{MS, Micros, SECOND};
 use std::collections::BTreeMap;
 use types::NodeId;
 use viewcore::Sickness;
@@ -30,6 +30,8 @@ struct Said {
     since: Micros,
     /// One leader has said it for long enough.
     is_noted: bool,
+    /// Of a node that stalls: status called it dead until then. So a stall has ended at that time.
+    follows_death: bool,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ impl Memory {
         }
         let is_new_leader = now < scene.outages.elected_at + SECOND;
         for (fact, said) in self.said.iter().filter(|(_, said)| said.is_noted && is_new_leader) {
-            if !still_knows(scene, status, fronts, (fact, said.since), &facts) {
+            if !still_knows(scene, status, fronts, (fact, *said), &facts) {
                 return Err(format!(
                     "the new leader has forgotten {fact:?}, which status has said since {} ms",
                     said.since / MS
@@ -59,9 +61,9 @@ impl Memory {
             }
         }
         let said = |fact: Fact| {
-            let Said { since, is_noted } =
-                self.said.get(&fact).copied().unwrap_or(Said { since: now, is_noted: false });
-            (fact, Said { since, is_noted: is_noted || now > since + NOTED_AFTER })
+            let follows_death = matches!(fact, Fact::Stalling(id) if self.said.contains_key(&Fact::Dead(id)));
+            let said = self.said.get(&fact).copied().unwrap_or(Said { since: now, is_noted: false, follows_death });
+            (fact, Said { is_noted: said.is_noted || now > said.since + NOTED_AFTER, ..said })
         };
         self.said = facts.into_iter().map(said).collect();
         let has_reported = |since: Micros| now > since.max(scene.outages.elected_at) + REPORTED_AFTER;
@@ -78,7 +80,7 @@ fn still_knows(
     scene: Scene<'_>,
     status: &Status,
     fronts: &Fronts,
-    (fact, since): (&Fact, Micros),
+    (fact, Said { since, follows_death, .. }): (&Fact, Said),
     facts: &[Fact],
 ) -> bool {
     let (now, node) = (scene.now(), |id: NodeId| status.facts.nodes.iter().find(|node| node.id == id));
@@ -92,9 +94,9 @@ fn still_knows(
             dead_for_ms.is_none_or(|dead_for_ms| dead_for_ms * MS + TICK_MAX >= now - since)
         }
         Fact::Stalling(id) => {
-            let has_just_stalled =
-                |at| scene.outages.changed_at(at) <= since && now < scene.outages.changed_at(at) + STALLING_MIN;
-            let is_due = scene.works(*id) && scene.machine(*id).is_some_and(has_just_stalled);
+            let is_undisturbed = |at| scene.outages.changed_at(at) <= since;
+            let has_just_stalled = follows_death && now < since + STALLING_MIN;
+            let is_due = has_just_stalled && scene.works(*id) && scene.machine(*id).is_some_and(is_undisturbed);
             !is_due || node(*id).is_none_or(|node| !node.alive || node.sickness.is_some())
         }
         Fact::DeadFront(address) => {

@@ -18,16 +18,18 @@
 //! | `memory` | P62 (lasting knowledge): a new leader knows what the last one has said |
 
 mod fronts;
+mod majority;
 mod memory;
 mod moves;
 mod outages;
 mod plan;
+mod scene;
 mod service;
 mod troubles;
 mod truth;
 mod writers;
 
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{Micros, SECOND};
 use crate::events::{ToViewleaders, WorldEvent};
 use crate::plan::Scenario;
 use crate::random::Random;
@@ -36,14 +38,12 @@ use crate::world::{Report, World};
 use fronts::Fronts;
 use outages::Outages;
 use plan::Load;
-use replcore::Replica;
+use scene::{Finding, Scene};
 use troubles::Troubles;
-use types::{Configuration, Configure, NodeId, Operation, PartitionId};
-use writers::Writers;
+use types::{Configure, Operation};
+use writers::{STEP, Writers};
 
-const SECOND: Micros = 1_000 * MS;
-/// How often the writers act, and after how many such steps the judges look.
-const STEP: Micros = 10 * MS;
+/// After how many steps of the writers the judges look.
 const STEPS_PER_LOOK: u64 = 10;
 /// The outages that stay must last at least this long, and no move may have run for the second time.
 const LASTING_MIN: Micros = 15 * SECOND;
@@ -51,72 +51,12 @@ const QUIET_MIN: Micros = 3 * SECOND;
 /// No plan needs more time for all its moves, and no cluster for its first data.
 const PHASE_MAX: Micros = 900 * SECOND;
 
-/// `Err` says what is wrong.
-type Finding = Result<(), String>;
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Filling,
     Troubled,
     Lasting,
     Over,
-}
-
-/// The true state of the world, as the judges see it.
-#[derive(Clone, Copy)]
-struct Scene<'a> {
-    world: &'a World,
-    load: &'a Load,
-    outages: &'a Outages,
-    writers: &'a Writers,
-}
-
-impl<'a> Scene<'a> {
-    fn now(self) -> Micros {
-        self.world.ctx.now
-    }
-
-    fn configurations(self) -> impl Iterator<Item = (PartitionId, &'a Configuration)> {
-        self.world.viewleaders.state().configurations().map(|(partition, it)| (partition, it.as_ref()))
-    }
-
-    fn configuration(self, partition: PartitionId) -> Option<&'a Configuration> {
-        self.world.viewleaders.view()?.configuration(partition).map(AsRef::as_ref)
-    }
-
-    /// `None` if the node has lost its disk.
-    fn machine(self, node: NodeId) -> Option<usize> {
-        self.world.ctx.machine_of.get(&node).copied()
-    }
-
-    fn replica(self, partition: PartitionId, node: NodeId) -> Option<&'a Replica> {
-        self.world.nodes[self.machine(node)?].replica(partition)
-    }
-
-    /// Whether the node runs, and nothing is wrong with it or its links.
-    fn works(self, node: NodeId) -> bool {
-        self.machine(node).is_some_and(|at| self.outages.kind(at).is_none() && self.world.nodes[at].is_accepted())
-    }
-
-    fn has_working_majority(self, configuration: &Configuration) -> bool {
-        has_majority(configuration, |node| self.works(node))
-    }
-
-    /// Whether the replica lacks entries that another one has trimmed.
-    fn needs_snapshot(self, partition: PartitionId, configuration: &Configuration, node: NodeId) -> bool {
-        let Some(own) = self.replica(partition, node) else { return true };
-        let mut others = members(configuration).filter_map(|other| self.replica(partition, other));
-        others.any(|other| own.last().seq.next() < other.first_kept())
-    }
-}
-
-fn members(configuration: &Configuration) -> impl Iterator<Item = NodeId> {
-    configuration.replicas.iter().chain(&configuration.prior).copied().chain(configuration.learner)
-}
-
-fn has_majority(configuration: &Configuration, counts: impl Fn(NodeId) -> bool) -> bool {
-    let suffice = |nodes: &[NodeId]| 2 * nodes.iter().filter(|node| counts(**node)).count() > nodes.len();
-    suffice(&configuration.replicas) && (configuration.is_activated() || suffice(&configuration.prior))
 }
 
 #[derive(Default)]

@@ -1,9 +1,10 @@
 //! P60 (moves end): a move ends if the link is faster than the partition's writes. Otherwise `status` says that it is stuck.
 
+use super::majority::members;
 use super::outages::{Kind, NARROWING};
+use super::scene::{Finding, Scene};
 use super::truth::Status;
-use super::{Finding, SECOND, Scene, members};
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{MS, Micros, SECOND};
 use std::collections::BTreeMap;
 use types::{NodeId, PartitionId};
 

@@ -1,7 +1,7 @@
 //! What is wrong with each machine and with the viewleaders, and until when.
 
-use super::{SECOND, has_majority, members};
-use crate::event_queue::{MS, Micros};
+use super::majority::{has_majority, members};
+use crate::event_queue::{MS, Micros, SECOND};
 use crate::events::{Fault, ViewleaderEvent, WorldEvent};
 use crate::network::Endpoint;
 use crate::world::World;

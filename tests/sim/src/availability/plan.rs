@@ -1,7 +1,6 @@
 //! What a seed decides in advance. Times are those of production. All sizes and rates are 256 times smaller.
 
-use super::SECOND;
-use crate::event_queue::{MS, Micros};
+use crate::event_queue::{MS, Micros, SECOND};
 use crate::plan::{FaultWeights, LinkQuality, Plan, Scenario};
 use crate::random::Random;
 use replcore::Settings;

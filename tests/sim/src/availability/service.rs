@@ -3,8 +3,10 @@
 //! The bound is the time to notice the last failure, one takeover, and the copy of what that majority lacks at the speed of the
 //! link and the disk. Earlier failures, the operator's rate and the minority don't add to it.
 
-use super::{Finding, SECOND, STEP, Scene, members};
-use crate::event_queue::{MS, Micros};
+use super::majority::members;
+use super::scene::{Finding, Scene};
+use super::writers::STEP;
+use crate::event_queue::{MS, Micros, SECOND};
 use crate::network::Endpoint;
 use replcore::RoleSummary;
 use std::collections::BTreeMap;

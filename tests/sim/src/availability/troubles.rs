@@ -1,10 +1,10 @@
 //! Chooses what goes wrong next, and what the operator does.
 
-use super::SECOND;
 use super::fronts::Fronts;
+use super::majority::members;
 use super::outages::{Kind, Outages, cause};
 use super::writers::Writers;
-use crate::event_queue::Micros;
+use crate::event_queue::{Micros, SECOND};
 use crate::events::Fault;
 use crate::random::Random;
 use crate::world::World;
@@ -78,7 +78,7 @@ impl Troubles {
         let longest = [2, 10, 60][ctx.random.index(3)] * SECOND;
         let (lasts, any) = (ctx.between(0, longest), ctx.random.index(ctx.plan.nodes));
         let largest = world.viewleaders.view().and_then(|view| view.configuration(LARGEST));
-        let holders = largest.iter().flat_map(|configuration| super::members(configuration));
+        let holders = largest.iter().flat_map(|configuration| members(configuration));
         let holders: Vec<usize> = holders.filter_map(|node| ctx.machine_of.get(&node).copied()).collect();
         let holder = ctx.random.pick(&holders).unwrap_or(any);
         match trouble {

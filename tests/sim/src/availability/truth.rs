@@ -1,8 +1,8 @@
 //! P56 (all right): reads the verdict as an operator would, and tries each of its claims.
 
 use super::outages::Kind;
-use super::{Finding, SECOND, Scene};
-use crate::event_queue::{MS, Micros};
+use super::scene::{Finding, Scene};
+use crate::event_queue::{MS, Micros, SECOND};
 use types::{Configuration, NodeId, PartitionId};
 use viewcore::verdict::{self, Facts, Level, Verdict, Viewleader};
 

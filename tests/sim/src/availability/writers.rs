@@ -2,10 +2,9 @@
 //!
 //! Like the real client, a writer tries again as soon as there is a reason: a refusal, a new term, or a new connection.
 
-use super::SECOND;
 use super::outages::Outages;
 use super::plan::{Load, PartitionLoad};
-use crate::event_queue::{BEGINNING_MS, MS, Micros};
+use crate::event_queue::{BEGINNING_MS, MS, Micros, SECOND};
 use crate::events::{Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use crate::world::World;
@@ -15,6 +14,8 @@ use types::{
     Mutation, MutationKind, PartitionCount, PartitionId, RequestId, Stamp, Term, Transaction, TransactionOperation,
 };
 
+/// How often the writers act.
+pub(super) const STEP: Micros = 10 * MS;
 /// An attempt without any answer is repeated after this time.
 const ATTEMPT_MAX: Micros = SECOND;
 const TRANSACTION_PAUSE: Micros = 200 * MS;

@@ -56,6 +56,9 @@ fn a_namespace_without_fronts_is_named_until_it_is_removed() -> Result<()> {
     run(&leaders, "namespace remove shop --yes", 0)?;
     // P62 (lasting knowledge): only the death of the front is left.
     let left = await_status(&leaders, "no request fails", |status| status["health"] == "front-missing")?;
-    ensure!(left["dead_fronts"] == serde_json::json!([address]) && !left["alarms"].to_string().contains("shop"), "{left}");
+    ensure!(
+        left["dead_fronts"] == serde_json::json!([address]) && !left["alarms"].to_string().contains("shop"),
+        "{left}"
+    );
     Ok(())
 }
