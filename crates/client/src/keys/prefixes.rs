@@ -1,17 +1,23 @@
-//! Counts and deletes all keys with a prefix. Like the scan that they use, neither happens at one instant.
+//! Counts and deletes all keys with a prefix. Neither happens at one instant.
+//!
+//! They need no order, so unlike a scan they read many partitions independently, in full pages. A partition that has to delete
+//! expired keys first holds up no other.
 
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::keys::outcome::DeleteOutcome;
-use crate::keys::scan::ScanOptions;
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use types::{Condition, ErrorCode};
+use tokio::task::JoinSet;
+use types::limits::PAGE_RECORDS_MAX;
+use types::{Condition, ErrorCode, PageQuery, PartitionId, RecordKind};
 
 /// Deletes that are under way at once.
 const DELETES_MAX: usize = 128;
-const SCAN_BYTES_MAX: usize = 4 << 20;
+/// A node reads one page after the other, and the last one must not time out.
+const PAGES_MAX: usize = 64;
+const PAGE_BYTES: usize = 64 << 10;
 
 impl Client {
     /// How many keys begin with `prefix`.
@@ -19,7 +25,7 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn count(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
-        self.keys(prefix.into()).try_fold(0, |count, _| async move { Ok(count + 1) }).await
+        self.pages_of_keys(prefix.into()).try_fold(0, |count, keys| async move { Ok(count + keys.len() as u64) }).await
     }
 
     /// Deletes the keys that begin with `prefix`, one by one, and returns their number. Keys that are written meanwhile may stay.
@@ -28,7 +34,8 @@ impl Client {
     /// As [`Client::delete`]; [`Error::Unknown`] if some keys may be gone. It is safe to repeat the call.
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
         let has_begun = AtomicBool::new(false);
-        let deletes = self.keys(prefix.into()).map_ok(|key| {
+        let keys = self.pages_of_keys(prefix.into()).map_ok(|keys| stream::iter(keys).map(Ok)).try_flatten();
+        let deletes = keys.map_ok(|key| {
             has_begun.store(true, Ordering::Relaxed);
             self.delete_for_certain(key)
         });
@@ -58,8 +65,34 @@ impl Client {
         }
     }
 
-    fn keys(&self, prefix: Bytes) -> impl Stream<Item = Result<Bytes, Error>> {
-        let options = ScanOptions { prefix, keys_only: true, memory_bytes_max: SCAN_BYTES_MAX, ..Default::default() };
-        stream::try_unfold(self.scan(options), |mut scan| async { Ok(scan.next().await?.map(|item| (item.key, scan))) })
+    /// Each key once, in no particular order.
+    fn pages_of_keys(&self, prefix: Bytes) -> impl Stream<Item = Result<Vec<Bytes>, Error>> {
+        let partitions = self.view().partition_count.partitions_of_prefix(&prefix);
+        let to_read: Vec<(PartitionId, Bytes)> = partitions.map(|partition| (partition, Bytes::new())).collect();
+        // Tasks, so that their answers are taken in time while the caller is busy.
+        let reading = (self.clone(), prefix, to_read, JoinSet::new());
+        stream::try_unfold(reading, |(client, prefix, mut to_read, mut requests)| async move {
+            while requests.len() < PAGES_MAX
+                && let Some((partition, after)) = to_read.pop()
+            {
+                let (client, query) = (client.clone(), keys_after(prefix.clone(), after));
+                requests.spawn(async move { (partition, client.page(partition, query).await) });
+            }
+            let Some(answer) = requests.join_next().await else { return Ok(None) };
+            let ended =
+                |error| Error::NotDone { code: ErrorCode::Internal, message: format!("a page was not read: {error}") };
+            let (partition, page) = answer.map_err(ended)?;
+            let mut page = page?;
+            if client.hides_namespaces {
+                page.hide_namespaces(&prefix);
+            }
+            to_read.extend(page.resume.map(|after| (partition, after)));
+            Ok(Some((page.items.into_iter().map(|item| item.name).collect(), (client, prefix, to_read, requests))))
+        })
     }
+}
+
+fn keys_after(prefix: Bytes, after: Bytes) -> PageQuery {
+    let (records_max, bytes_max) = (PAGE_RECORDS_MAX, PAGE_BYTES);
+    PageQuery { kind: RecordKind::User, prefix, after, records_max, bytes_max, names_only: true, with_lifetimes: false }
 }
