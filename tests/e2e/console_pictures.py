@@ -101,7 +101,7 @@ def dead():
     history = [(42, 42, 14_000, "n3 died; n1 and n2 took over 85 partitions in 19 ms"), *BEGIN]
     said = verdict("care", "n3 is dead. Nothing is lost.", "Users notice nothing. If another node fails now, reads and writes stop.",
                    "Start n3 again on 10.0.3.2:", "sudo systemctl restart storaged",
-                   "Or add a storage node, to take its place.")
+                   "Or add a storage node, and then let it take over: dhtctl node remove n3")
     return cluster(nodes, [without(ORDERS[i % 6], 3) for i in range(256)], 42, history, verdict=said)
 
 

@@ -42,6 +42,7 @@ mod transport;
 
 pub use admin::audit::Denial;
 pub use admin::examination::{Examination, Examined};
+pub use admin::order::Order;
 pub use admin::reporter::Reporter;
 pub use admin::restoration::Lineage;
 pub use admin::security::SecurityStep;
@@ -62,6 +63,7 @@ pub use transport::leaders::Leaders;
 pub use transport::node_stream::PendingReceipt;
 pub use transport::node_streams::{NodeStreams, PendingResponse};
 pub use types::access::{Sender, Token};
+pub use types::placement::{GroupSize, MayFail, Outlook, Spread};
 pub use types::rebalance::{Move, Moves, NodeMoves, Stranded};
 pub use types::{Configure, Operation};
 pub use wire::Connector;

@@ -32,6 +32,9 @@ pub struct Setup {
     /// text comes with its own checksum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tenants: Option<(String, u32)>,
+    /// The nodes of a group, if an operator has chosen a number. The checksum leaves it out as well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group_size: Option<u32>,
     /// When a single backup in files was made, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
@@ -52,6 +55,17 @@ pub(crate) struct AddedUsers {
     pub(crate) count: usize,
     /// How their tokens work now, as the end of a sentence.
     pub(crate) about_tokens: String,
+}
+
+/// The new cluster may be too small for a setting. The restore goes on without it.
+fn note_refusal(
+    outcome: Result<(), client::Error>,
+    result: &str,
+    operator: &dyn Operator,
+) -> Result<(), client::Error> {
+    let Err(client::Error::NotDone { code: ErrorCode::Refused, message }) = &outcome else { return outcome };
+    operator.note(&format!("{result}: {message}"));
+    Ok(())
 }
 
 impl User {
@@ -88,6 +102,7 @@ impl Setup {
             replace_after_ms: settings.replace_after_ms,
             rebalance_bytes_per_second: settings.fill_bytes_per_second,
             moves_per_node: settings.moves_per_node,
+            group_size: settings.group_size,
             users: v1::Users::from(&users).users.into_iter().map(User::from_wire).collect(),
             crc32c: 0,
             time_ms: None,
@@ -112,7 +127,8 @@ impl Setup {
     }
 
     fn checksum(&self) -> u32 {
-        let covered = Setup { crc32c: 0, authority: None, tenants: None, time_ms: None, ..self.clone() };
+        let covered =
+            Setup { crc32c: 0, authority: None, tenants: None, group_size: None, time_ms: None, ..self.clone() };
         let text = serde_json::to_vec(&covered).unwrap_or_default();
         crc32c::crc32c(&text)
     }
@@ -160,12 +176,14 @@ impl Setup {
         // A restore may raise the new cluster's replication, but never lowers it.
         if self.replication > now.replication {
             let more = Configure { replication: self.replication.try_into().ok(), ..Configure::default() };
-            match store.configure(more).await {
-                Err(client::Error::NotDone { code: ErrorCode::Refused, message }) => {
-                    operator.note(&format!("the replication stays at {}: {message}", now.replication));
-                }
-                outcome => outcome?,
-            }
+            note_refusal(
+                store.configure(more).await,
+                &format!("the replication stays at {}", now.replication),
+                operator,
+            )?;
+        }
+        if let Some(nodes) = self.group_size {
+            note_refusal(store.set_group_size(nodes).await, "the group-size stays as it is", operator)?;
         }
         Ok(())
     }

@@ -70,9 +70,9 @@ pub use types::{
 pub mod admin {
     #[doc(inline)]
     pub use client::{
-        ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, MemberStatus, Move, Moves, NodeMoves,
-        NodeStatus, Operation, Repair, Reporter, SecurityStep, StatusDetails, Stranded, TrafficSecond, Verdict,
-        Verification, VerifiedAt, VerifyProgress,
+        ClusterStatus, CompactReply, Configure, Denial, Examination, Examined, GroupSize, MayFail, MemberStatus, Move,
+        Moves, NodeMoves, NodeStatus, Operation, Order, Outlook, Repair, Reporter, SecurityStep, Spread, StatusDetails,
+        Stranded, TrafficSecond, Verdict, Verification, VerifiedAt, VerifyProgress,
     };
 }
 

@@ -4,7 +4,8 @@ use crate::{Batch, Host, Items, Lock, Nodes, Settings, Store, Viewleaders};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
-    Client, Configure, Coordination, Cursor, DeleteOutcome, Denial, Error, Found, Lineage, LockRequest, Operation,
+    Client, Configure, Coordination, Cursor, DeleteOutcome, Denial, Error, Found, GroupSize, Lineage, LockRequest,
+    Operation, Order,
 };
 use client::{PutOutcome, Reporter, ScanItem, ScanOptions, Transacted, Watch, WatchEvent, WatchFrom, WatchTarget};
 use futures::{FutureExt, StreamExt, stream};
@@ -191,17 +192,22 @@ impl Viewleaders for Connected {
     }
 
     async fn settings(&self) -> Result<Settings, Error> {
-        let moves = self.ask(|| self.client.leaders().moves(None)).await?;
+        let (moves, outlook) = self.ask(|| self.client.leaders().outlook(None)).await?;
         Ok(Settings {
             replication: moves.replication,
             replace_after_ms: moves.replace_after_ms,
             fill_bytes_per_second: moves.fill_bytes_per_second,
             moves_per_node: moves.moves_per_node,
+            group_size: if let Some(GroupSize::Nodes(nodes)) = outlook.group_size { Some(nodes) } else { None },
         })
     }
 
     async fn configure(&self, change: Configure) -> Result<(), Error> {
         self.order(self.client.leaders().operate(&Operation::Configure(change))).await
+    }
+
+    async fn set_group_size(&self, nodes: u32) -> Result<(), Error> {
+        self.order(self.client.leaders().carry_out(&Order::set_group_size(GroupSize::Nodes(nodes)))).await
     }
 
     async fn users(&self) -> Result<Users, Error> {

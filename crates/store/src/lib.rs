@@ -66,6 +66,8 @@ pub struct Settings {
     pub replace_after_ms: u64,
     pub fill_bytes_per_second: u64,
     pub moves_per_node: u32,
+    /// Only if an operator has chosen a number of nodes.
+    pub group_size: Option<u32>,
 }
 
 /// Calls to the storage nodes.
@@ -136,6 +138,8 @@ pub trait Viewleaders {
     async fn settings(&self) -> Result<Settings, Error>;
 
     async fn configure(&self, change: Configure) -> Result<(), Error>;
+
+    async fn set_group_size(&self, nodes: u32) -> Result<(), Error>;
 
     async fn users(&self) -> Result<Users, Error>;
 

@@ -138,6 +138,20 @@ pub struct ClusterId(pub u128);
 impl ClusterId {
     /// "Not known yet": the ID in a data directory that has not joined a cluster.
     pub const NONE: ClusterId = ClusterId(0);
+
+    /// What the ID ends with if the cluster was founded by version 0.6 or later. Earlier versions keep an ID as it is, but
+    /// would refuse a new setting. So a new cluster can have new defaults, and still work with their servers.
+    const GENERATION: u32 = 6;
+
+    /// The ID of a new cluster, from a random number.
+    pub fn drawn(random: u128) -> ClusterId {
+        ClusterId(random << u32::BITS | u128::from(ClusterId::GENERATION))
+    }
+
+    /// Whether the nodes form [groups](crate::placement::GroupSize) unless an operator says otherwise.
+    pub fn has_groups_by_default(self) -> bool {
+        self.0 as u32 == ClusterId::GENERATION
+    }
 }
 
 impl fmt::Display for ClusterId {

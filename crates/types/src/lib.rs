@@ -45,6 +45,7 @@ pub mod log_mark;
 pub mod namespaces;
 pub mod operation;
 pub mod page;
+pub mod placement;
 pub mod position;
 pub mod rebalance;
 pub mod receipt;

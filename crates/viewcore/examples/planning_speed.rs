@@ -1,72 +1,77 @@
 //! Measures how long planning takes for a large cluster, and how many moves it finds.
 //!
-//! `cargo run --release -p viewcore --example planning_speed -- [PARTITIONS [NODES [REPLICAS [ZONES]]]]`
+//! `cargo run --release -p viewcore --example planning_speed -- [PARTITIONS [NODES [REPLICAS [ZONES [GROUP_SIZE]]]]]`
+//!
+//! A group size of 0 means no groups.
 
 #![allow(clippy::print_stdout)]
 
 use std::error::Error;
 use std::time::Instant;
-use viewcore::plan::placement::{Holder, PlacementStep, next_steps, place_all};
+use types::{Duty, NodeId};
+use viewcore::plan::layout::{Groups, Life, Problem, Site, next_round, place_all};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1).map(|argument| argument.parse::<usize>());
     let mut argument = |default| arguments.next().unwrap_or(Ok(default));
-    let (partitions, nodes) = (argument(65_536)?, argument(1000)?);
-    let (replicas, zones) = (argument(3)?, argument(usize::MAX)?.max(1));
-    let holder = |place: usize| Holder { zone: place % zones, weight: 100, receives: true, leaves: false };
-    let holders: Vec<Holder> = (0..nodes).map(holder).collect();
+    let (partitions, nodes) = (argument(16_384)?, argument(300)?);
+    let (replicas, zones) = (argument(3)?, argument(3)?.max(1));
+    let group_size = Some(argument(2 * replicas)?).filter(|size| *size > 0);
+    let site = |place: usize| Site {
+        id: NodeId(place as u64 + 1),
+        zone: place % zones,
+        weight: 100,
+        duty: Duty::Active,
+        life: Life::Alive,
+        room_bytes: Some(1 << 40),
+        reusable_bytes: 0,
+    };
+    let (members, bytes) = (vec![Vec::new(); partitions], vec![1 << 20; partitions]);
+    let mut problem = Problem { sites: (0..nodes).map(site).collect(), members, bytes, replicas, group_size };
 
-    let begun = Instant::now();
-    let map = place_all(&holders, u32::try_from(partitions)?, replicas);
-    println!(
-        "{partitions} partitions × {replicas} on {nodes} nodes: first map in {:.2} s",
-        begun.elapsed().as_secs_f64()
-    );
+    let (begun, mut groups) = (Instant::now(), Groups::default());
+    problem.members = place_all(&problem, &mut groups);
+    let seconds = begun.elapsed().as_secs_f64();
+    println!("{partitions} partitions × {replicas} on {nodes} nodes: first map in {seconds:.2} s");
 
-    measure("nothing to do", &holders, map.clone(), replicas);
-    let mut joined = holders.clone();
-    joined.push(holder(nodes));
-    measure("one node joins", &joined, map.clone(), replicas);
-    let mut left = holders.clone();
-    left[nodes / 2].leaves = true;
-    measure("one node leaves", &left, map.clone(), replicas);
-    let mut cordoned = left.clone();
-    cordoned[0].receives = false;
-    cordoned.extend((nodes..nodes + 3).map(holder));
-    measure("one node leaves, three join, one is cordoned", &cordoned, map.clone(), replicas);
-    let mut reweighted = holders.clone();
-    reweighted.iter_mut().enumerate().for_each(|(place, holder)| holder.weight = 50 + (place as u32 * 37) % 100);
-    measure("all weights change", &reweighted, map.clone(), replicas);
-    measure("one more replica per partition", &holders, map.clone(), replicas + 1);
-    let doubled: Vec<Holder> = (0..2 * nodes).map(holder).collect();
-    measure("the number of nodes doubles", &doubled, map, replicas);
+    let after = |what: &str, change: &dyn Fn(&mut Problem)| {
+        let mut changed = problem.clone();
+        change(&mut changed);
+        measure(what, changed, groups.clone());
+    };
+    after("nothing to do", &|_| {});
+    after("one node joins", &|it| it.sites.push(site(nodes)));
+    after("one node leaves", &|it| it.sites[nodes / 2].duty = Duty::Draining);
+    after("one node leaves, three join, one is cordoned", &|it| {
+        (it.sites[nodes / 2].duty, it.sites[0].duty) = (Duty::Draining, Duty::Cordoned);
+        it.sites.extend((nodes..nodes + 3).map(site));
+    });
+    after("a zone is gone", &|it| it.sites.iter_mut().skip(1).step_by(zones).for_each(|site| site.life = Life::Gone));
+    after("all weights change", &|it| {
+        it.sites.iter_mut().for_each(|site| site.weight = 50 + (site.id.0 as u32 * 37) % 100);
+    });
+    after("one more replica per partition", &|it| it.replicas += 1);
+    after("the number of nodes doubles", &|it| it.sites.extend((nodes..2 * nodes).map(site)));
+    let mut spread = problem.clone();
+    spread.members =
+        place_all(&Problem { group_size: None, members: vec![Vec::new(); partitions], ..problem }, &mut groups);
+    measure("a cluster without groups gets them", spread, Groups::default());
     Ok(())
 }
 
 /// Plans round after round until nothing is left to do.
-fn measure(what: &str, nodes: &[Holder], mut map: Vec<Vec<usize>>, replicas: usize) {
-    let (mut first, mut total) = (None, 0);
-    let mut seconds = Vec::new();
+fn measure(what: &str, mut problem: Problem, mut groups: Groups) {
+    let (mut steps, mut seconds) = (0, Vec::new());
     loop {
         let begun = Instant::now();
-        let steps = next_steps(nodes, &map, replicas);
+        let round = next_round(&problem, &mut groups);
         seconds.push(begun.elapsed().as_secs_f64());
-        first.get_or_insert(steps.len());
-        total += steps.len();
-        if steps.is_empty() {
+        if round.steps.is_empty() {
             break;
         }
-        for PlacementStep { partition, joins, leaves } in steps {
-            let places = &mut map[partition as usize];
-            places.retain(|place| Some(*place) != leaves);
-            places.extend(joins);
-        }
+        steps += round.steps.len();
+        round.steps.iter().for_each(|step| problem.carry_out(step.partition as usize, step.joins, step.leaves));
     }
-    println!(
-        "{what}: {:.2} s for the first {} steps; {total} steps in {} rounds, the longest {:.2} s",
-        seconds[0],
-        first.unwrap_or_default(),
-        seconds.len() - 1,
-        seconds.iter().copied().fold(0.0, f64::max),
-    );
+    let longest = seconds.iter().copied().fold(0.0, f64::max);
+    println!("{what}: {steps} steps in {} rounds; the longest plan took {longest:.2} s", seconds.len() - 1);
 }

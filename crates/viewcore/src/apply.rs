@@ -40,6 +40,7 @@ impl ClusterState {
             Command::Secure(order) => self.security.apply(order),
             Command::OffsetVersions(offset) => self.offset_versions(*offset),
             Command::AddUsers(users) => self.add_users(users),
+            Command::SetGroupSize(size) => self.set_group_size(&view, *size),
             Command::Coordinate(_) => {
                 Err(Refusal::BadPlan("requests for leases and locks do not change the view".into()))
             }

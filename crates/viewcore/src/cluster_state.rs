@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::access::Users;
+use types::placement::GroupSize;
 use types::{BootNonce, ClusterId, Configuration, DirectoryKey, Epoch, NodeId, NodeInfo, PartitionId, View};
 
 /// The most storage nodes that a cluster may have. It bounds the size of the view.
@@ -47,6 +48,9 @@ pub struct ClusterState {
     /// P34 (versions after a restore): what storage nodes add to the seqs that clients see. Also separate in snapshots.
     #[serde(skip)]
     pub version_offset: u64,
+    /// P65 (groups): the size that an operator has set. Also separate in snapshots.
+    #[serde(skip)]
+    pub chosen_group_size: Option<GroupSize>,
 }
 
 /// Viewleaders that were restored from a backup have lost fewer epochs than this. A node that claims to have seen more
@@ -162,6 +166,12 @@ impl ClusterState {
     /// Operators' settings for moving replicas.
     pub fn policy(&self) -> &Policy {
         &self.policy
+    }
+
+    /// P65 (groups): clusters of earlier versions have none until an operator says so.
+    pub fn group_size(&self) -> GroupSize {
+        let default = if self.cluster().has_groups_by_default() { GroupSize::Auto } else { GroupSize::Unlimited };
+        self.chosen_group_size.unwrap_or(default)
     }
 
     /// The latest recoveries, the oldest first.

@@ -6,6 +6,7 @@ use crate::coordination;
 use crate::security_order::SecurityOrder;
 use serde::{Deserialize, Serialize};
 use types::access::Users;
+use types::placement::GroupSize;
 use types::{
     BootNonce, ClusterId, DirectoryKey, Epoch, ErrorCode, Incarnation, NodeId, Operation, PartitionCount, PartitionId,
     Term,
@@ -55,6 +56,8 @@ pub enum Command {
     OffsetVersions(u64),
     /// For a restore: adds the users whose names are free. One at a time, the first would lock the operator out.
     AddUsers(Users),
+    /// P65 (groups). Members of version 0.5 can't read it.
+    SetGroupSize(GroupSize),
 }
 
 /// The settings with which a cluster is created.

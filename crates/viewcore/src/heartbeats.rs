@@ -8,6 +8,8 @@ use types::{Epoch, NodeId, PartitionId, Term};
 
 /// Under load, some follower is always behind for a moment. It is catching up only if that lasts this long.
 const LAG_MAX_MS: u64 = 2_000;
+/// What a key takes in a store besides its bytes.
+const KEY_OVERHEAD_BYTES: u64 = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Heartbeat {
@@ -47,6 +49,10 @@ pub struct NodeReport {
     pub is_in_doubt: bool,
     /// Whether its disk is nearly full.
     pub low_space: bool,
+    /// P66 (room): what it can store until then. `None` from a node of an earlier version.
+    pub room_bytes: Option<u64>,
+    /// What deleted data still takes in its store.
+    pub reusable_bytes: u64,
     /// Whether it was started with `--preferred-primary`.
     pub is_preferred: bool,
     /// Whether a compaction of its store would pay, and whether one is running.
@@ -60,6 +66,13 @@ pub struct PartitionSize {
     pub keys: u64,
     /// Bytes of these keys and their values.
     pub bytes: u64,
+}
+
+impl PartitionSize {
+    /// About what a replica takes in a fresh store.
+    pub fn disk_bytes(self) -> u64 {
+        (self.bytes / 2).saturating_mul(3).saturating_add(self.keys.saturating_mul(KEY_OVERHEAD_BYTES))
+    }
 }
 
 /// A partition that a node serves as its primary.
@@ -97,6 +110,8 @@ pub struct Heartbeats {
     /// Partitions that have been served at some time during this leadership.
     served: BTreeSet<PartitionId>,
     sizes: BTreeMap<PartitionId, PartitionSize>,
+    /// The sum of their bytes.
+    total_bytes: u128,
     slow_transactions: BTreeMap<NodeId, Vec<String>>,
     /// The nodes that are compacting their stores, or may begin. Only operators make them more than one.
     compacting: BTreeSet<NodeId>,
@@ -134,7 +149,10 @@ impl Heartbeats {
         } else {
             self.slow_transactions.insert(node, heartbeat.slow_transactions);
         }
-        self.sizes.extend(heartbeat.sizes);
+        for (partition, size) in heartbeat.sizes {
+            let before = self.sizes.insert(partition, size).unwrap_or_default();
+            self.total_bytes = self.total_bytes + u128::from(size.bytes) - u128::from(before.bytes);
+        }
         for serving in heartbeat.serving {
             if serving.term == Term(0) {
                 self.serving.remove(&(serving.partition, node));
@@ -162,6 +180,21 @@ impl Heartbeats {
     /// The partition's last reported size.
     pub fn size(&self, partition: PartitionId) -> PartitionSize {
         self.sizes.get(&partition).copied().unwrap_or_default()
+    }
+
+    /// Whether the room of some node is known, but not the sizes of all these partitions.
+    pub(crate) fn lack_sizes(&self, partitions: usize) -> bool {
+        self.sizes.len() < partitions && self.reports.values().any(|report| report.room_bytes.is_some())
+    }
+
+    /// Of all partitions, as last reported.
+    pub(crate) fn total_bytes(&self) -> u128 {
+        self.total_bytes
+    }
+
+    /// P66 (room): what the node can store before its disk is nearly full; `None` if it has not said.
+    pub fn room_bytes(&self, node: NodeId) -> Option<u64> {
+        self.report(node).and_then(|report| if report.low_space { Some(0) } else { report.room_bytes })
     }
 
     /// The node's last report; `None` if it has sent none to this leader.

@@ -6,20 +6,22 @@
 use crate::backoff::Backoff;
 use crate::cluster_state::ClusterState;
 use crate::command::{Bootstrap, Change, Command};
+use crate::concessions;
 use crate::failure_detector::FailureDetector;
 use crate::heartbeats::{Heartbeat, Heartbeats};
 use crate::lost_changes::LostChanges;
 use crate::notes::{Moment, NodeNotes, Notes};
-use crate::plan::replica_moves::{MoveQueue, PlannedMove};
-use crate::plan::{self, PartitionIndex};
+use crate::plan::layout::{Concession, Groups};
+use crate::plan::{self, Forecast, MoveQueue, PartitionIndex, PlannedMove};
 use crate::rebalance_progress;
 use crate::sickness::{Sickness, Sicknesses};
 use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use types::health::Trouble;
 use types::limits::HEARTBEAT_EVERY;
+use types::placement::Outlook;
 use types::rebalance::Moves;
-use types::{BootNonce, Epoch, NodeId, PartitionId, Term};
+use types::{BootNonce, Duty, Epoch, NodeId, PartitionId, Term};
 
 /// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
 const BALANCE_MOVES_MAX: usize = 32;
@@ -30,6 +32,8 @@ const BALANCE_PAUSE_MS: u64 = 2_000;
 /// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
 /// meanwhile go together.
 const STEPS_PAUSE_MS: u64 = 100;
+/// P66 (room): so long, no move begins while a node has not told its room, or a new leader doesn't know the sizes.
+const DISKS_WAIT_MS: u64 = 2_000;
 /// A stuck primary repeats its report. One that was not repeated for this long is ignored.
 const STUCK_REPORT_VALID_MS: u64 = 5_000;
 /// P55 (slow disks): a takeover needs this many writes one after the other, with time to spare. So long may a primary wait.
@@ -153,6 +157,9 @@ pub struct Leader {
     held_back: BTreeSet<NodeId>,
     /// The nodes that were marked alive at the last plan.
     was_alive: Option<BTreeSet<NodeId>>,
+    /// When this leadership began, and when a node was last marked alive.
+    began_ms: u64,
+    joined_ms: u64,
     /// A proposal is on its way. The next one waits for its result.
     proposing: bool,
     /// The last time at which something changed that balancing should wait for.
@@ -184,6 +191,8 @@ impl Leader {
             stuck: BTreeMap::new(),
             held_back: BTreeSet::new(),
             was_alive: None,
+            began_ms: now_ms,
+            joined_ms: now_ms,
             proposing: false,
             dead_since_ms: BTreeMap::new(),
             waits: Waits::default(),
@@ -200,20 +209,23 @@ impl Leader {
     /// P62 (lasting knowledge): takes over what earlier leaders have noted. Call it before the first event.
     pub fn recall(&mut self, notes: &Notes, now: Moment) {
         let (convert, unwatched_ms) = (notes.clock(now), notes.unwatched_ms(now));
-        for NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls } in &notes.nodes {
+        for NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls, group: _ } in &notes.nodes {
             self.dead_since_ms.extend(dead_since_ms.map(|since_ms| (*node, convert(since_ms) + unwatched_ms)));
             restarts_ms.iter().for_each(|at_ms| self.backoff.restarted(*node, convert(*at_ms)));
             let crashes_ms = Vec::from_iter(crashes_ms.iter().copied().map(convert));
             self.sicknesses.recall(*node, &crashes_ms, stalls.converted(convert));
         }
+        self.move_queue.groups = Groups::from_numbers(notes.nodes.iter().filter_map(|it| Some((it.node, it.group?))));
     }
 
     /// P62 (lasting knowledge): what the next leader should know about the nodes.
     pub fn notes(&self, state: &ClusterState) -> Vec<NodeNotes> {
+        let groups = self.groups();
         let notes = |node: NodeId| {
             let (crashes_ms, stalls) = self.sicknesses.past(node);
             let restarts_ms = self.backoff.last_restarts_ms(node).to_vec();
-            NodeNotes { node, dead_since_ms: self.dead_since_ms.get(&node).copied(), restarts_ms, crashes_ms, stalls }
+            let (dead_since_ms, group) = (self.dead_since_ms.get(&node).copied(), groups.get(&node).copied());
+            NodeNotes { node, dead_since_ms, restarts_ms, crashes_ms, stalls, group }
         };
         let has_past = |notes: &NodeNotes| *notes != NodeNotes { node: notes.node, ..NodeNotes::default() };
         state.nodes().map(|info| notes(info.id)).filter(has_past).collect()
@@ -460,7 +472,7 @@ impl Leader {
         }
         // A node that is marked alive but has no session may already be gone.
         if alive.is_subset(&self.sessions)
-            && let Some(change) = plan::first_map(state)
+            && let Some(change) = plan::first_map(state, &mut self.move_queue)
         {
             return Some(change);
         }
@@ -470,7 +482,9 @@ impl Leader {
         let gone = self.gone(now_ms, state);
         let avoid = self.without_new_work(now_ms);
         if now_ms.saturating_sub(self.stepped_ms) >= STEPS_PAUSE_MS {
+            self.move_queue.awaits_disks = self.awaits_disks(now_ms, state, &alive);
             let (partitions, queue) = (&self.partitions, &mut self.move_queue);
+            queue.expire(now_ms);
             let steps = plan::replica_moves::next_steps(state, partitions, &self.heartbeats, &gone, &avoid, queue);
             if let Some(change) = steps {
                 (self.unrest_ms, self.stepped_ms) = (now_ms, now_ms);
@@ -486,11 +500,18 @@ impl Leader {
         plan::balance_primaries(state, &self.heartbeats, &avoid, moves_max)
     }
 
+    fn awaits_disks(&self, now_ms: u64, state: &ClusterState, alive: &BTreeSet<NodeId>) -> bool {
+        let partitions = state.view().map_or(0, |view| view.configurations.len());
+        now_ms < self.joined_ms + DISKS_WAIT_MS && alive.iter().any(|node| self.heartbeats.report(*node).is_none())
+            || now_ms < self.began_ms + DISKS_WAIT_MS && self.heartbeats.lack_sizes(partitions)
+    }
+
     /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
     fn notice_registrations(&mut self, now_ms: u64, alive: &BTreeSet<NodeId>) {
         let was_alive = self.was_alive.get_or_insert_with(|| alive.clone());
         if was_alive != alive {
             for node in alive.difference(was_alive) {
+                self.joined_ms = now_ms;
                 if !self.detector.answers(*node, now_ms) {
                     self.detector.registered(*node, now_ms);
                 }
@@ -575,10 +596,40 @@ impl Leader {
         self.move_queue.waiting()
     }
 
-    /// What moves, what will, and what is blocked, for operators. `state` may be a copy in which an operation was tried
-    /// out.
+    /// P65 (groups): each node's group in the last plan, counted from 1. Empty unless there are several.
+    pub fn groups(&self) -> BTreeMap<NodeId, u32> {
+        self.move_queue.groups.numbers()
+    }
+
+    /// What has given way in the last plan.
+    pub(crate) fn concessions(&self) -> &[Concession] {
+        self.move_queue.concessions()
+    }
+
+    fn forecast(&self, now_ms: u64, state: &ClusterState) -> Forecast {
+        Forecast::new(state, &self.heartbeats, &self.gone(now_ms, state), self.move_queue.groups.clone())
+    }
+
+    /// Why the drains that an order begins could not end, if they couldn't. The order has turned `before` into `after`.
+    pub fn objection(&self, now_ms: u64, before: &ClusterState, after: &ClusterState) -> Option<String> {
+        let drains =
+            |state: &ClusterState, node| state.node(node).is_some_and(|it| it.alive && it.duty == Duty::Draining);
+        let begins = |node: NodeId| drains(after, node) && !drains(before, node);
+        let concessions =
+            after.nodes().any(|info| begins(info.id)).then(|| self.forecast(now_ms, after).concessions)?;
+        let held = concessions.iter().find(|it| matches!(it, Concession::Held { node, .. } if begins(*node)))?;
+        Some(concessions::trouble(after, held).what)
+    }
+
+    /// What moves, what will, and what is blocked, for operators.
     pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
-        let mut moves = rebalance_progress::moves(state, &self.heartbeats, &self.gone(now_ms, state));
+        self.outlook(now_ms, state).0
+    }
+
+    /// The same, and where it leads. `state` may be a copy in which an order was tried out.
+    pub fn outlook(&self, now_ms: u64, state: &ClusterState) -> (Moves, Outlook) {
+        let forecast = self.forecast(now_ms, state);
+        let mut moves = rebalance_progress::moves(state, &self.heartbeats, &forecast);
         let stuck: BTreeMap<PartitionId, &str> = self.waits.stuck_moves(now_ms).collect();
         for moving in moves.underway.iter_mut().filter(|moving| moving.filling && moving.blocked.is_none()) {
             moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
@@ -586,12 +637,13 @@ impl Leader {
         let avoid = self.without_new_work(now_ms);
         let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
         let handovers = balance.map_or(0, |change| change.placements.len() as u32);
-        Moves {
+        let moves = Moves {
             handovers,
             tolerates_now: self.tolerates(now_ms, state),
             complete: moves.complete && handovers == 0,
             replace_after_ms: self.replace_after_ms(state),
             ..moves
-        }
+        };
+        (moves, rebalance_progress::outlook(state, &forecast))
     }
 }

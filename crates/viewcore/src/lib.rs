@@ -40,6 +40,7 @@ pub mod backoff;
 pub mod certificate_dates;
 pub mod cluster_state;
 pub mod command;
+mod concessions;
 mod consistency;
 pub mod coordination;
 pub mod failure_detector;
@@ -66,6 +67,7 @@ pub mod verdict;
 mod view_change;
 mod waits;
 mod words;
+mod zones;
 
 pub use cluster_state::{ClusterState, MoveUnderway, Policy, Recovery};
 pub use command::{Bootstrap, Cause, Change, Command, Done, Outcome, Refusal, Registration, Step};

@@ -1,8 +1,8 @@
 //! P62 (lasting knowledge): what a leader leaves for the next one.
 //!
 //! A new leader learns the present from heartbeats and reports. It can't learn the past that way: since when a node has been
-//! dead, how often a node has stalled or crashed, and which fronts there were. So the leader keeps [`Notes`] in the
-//! [`Roster`](crate::tasks::Roster), which all members exchange and store.
+//! dead, how often a node has stalled or crashed, which group it is in, and which fronts there were. So the
+//! leader keeps [`Notes`] in the [`Roster`](crate::tasks::Roster), which all members exchange and store.
 //!
 //! Notes are not in the Raft log, so those of the last second can be lost. Safety depends on none of them.
 
@@ -39,6 +39,9 @@ pub struct NodeNotes {
     pub(crate) restarts_ms: Vec<u64>,
     pub(crate) crashes_ms: Vec<u64>,
     pub(crate) stalls: Stalls,
+    /// P65 (groups).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,10 +1,11 @@
 //! Applying operators' orders. An order that can't succeed is refused at once, with the reason and what to do instead.
 
-use crate::cluster_state::{ClusterState, EPOCHS_LOST_MAX, RECOVERIES_MAX, Recovery};
-use crate::command::{Done, Outcome, Refusal};
+use crate::cluster_state::{ClusterState, EPOCHS_LOST_MAX, NODES_MAX, RECOVERIES_MAX, Recovery};
+use crate::command::{Command, Done, Outcome, Refusal};
 use crate::view_change::begin_term;
 use std::sync::Arc;
 use types::limits::REPLICATION_MAX;
+use types::placement::GroupSize;
 use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, View};
 
 /// Allows any useful ratio, and keeps the sum of all weights far from overflow.
@@ -27,6 +28,27 @@ impl ClusterState {
             Operation::ContinueAfterLoss => self.continue_after_loss()?,
             Operation::ChangeUser(change) => self.change_user(change)?,
         }
+        Ok(Done::Operated(self.epoch()))
+    }
+
+    /// The commands that give several nodes a duty. Before the first of them leaves, all stop receiving replicas, so none moves
+    /// twice. Members of all versions understand these commands.
+    pub fn commands_for_duty(&self, nodes: &[NodeId], duty: Duty) -> Vec<Command> {
+        let set = |node: &NodeId, duty| Command::Operate(Operation::SetDuty { node: *node, duty });
+        let receives = |node: &&NodeId| self.node(**node).is_some_and(|info| info.alive && info.duty == Duty::Active);
+        let cordons = nodes.iter().skip(1).filter(receives).filter(|_| duty == Duty::Draining);
+        cordons.map(|node| set(node, Duty::Cordoned)).chain(nodes.iter().map(|node| set(node, duty))).collect()
+    }
+
+    pub(crate) fn set_group_size(&mut self, view: &View, size: GroupSize) -> Outcome {
+        let (replication, least, most) = (view.replication, u32::from(view.replication) + 1, NODES_MAX as u32 / 2);
+        if matches!(size, GroupSize::Nodes(nodes) if !(least..=most).contains(&nodes)) {
+            return refuse(format!(
+                "group-size must be {least} to {most}, auto or unlimited: a group holds all {replication} replicas of its \
+                 partitions, and needs one more node to rebuild on"
+            ));
+        }
+        self.chosen_group_size = Some(size);
         Ok(Done::Operated(self.epoch()))
     }
 

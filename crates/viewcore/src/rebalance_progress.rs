@@ -2,24 +2,31 @@
 //! which data can still be saved where a majority is lost.
 
 use crate::cluster_state::ClusterState;
+use crate::concessions;
 use crate::heartbeats::Heartbeats;
-use crate::plan::replica_moves;
+use crate::plan::Forecast;
+use crate::words::{list, partitions};
 use std::collections::BTreeSet;
+use types::health::Severity;
+use types::placement::Outlook;
 use types::rebalance::{Move, Moves, NodeMoves, Stranded};
 use types::{Configuration, Duty, NodeId, PartitionId};
 
-/// Describes all moves. `gone` are nodes that have been dead for so long that their replicas are rebuilt on other
-/// nodes.
+/// The most nodes that a line names.
+const NAMED_MAX: usize = 4;
+
+/// Describes all moves.
 ///
 /// `handovers` and `replace_after_ms` are left at 0: only [`Leader::moves`](crate::Leader::moves) knows them.
-pub fn moves(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>) -> Moves {
+pub fn moves(state: &ClusterState, heartbeats: &Heartbeats, forecast: &Forecast) -> Moves {
     let Some(view) = state.view() else { return Moves::default() };
     let underway: Vec<Move> = state
         .configurations()
         .filter_map(|(partition, configuration)| underway(state, heartbeats, partition, configuration))
         .collect();
-    let planned: Vec<Move> = replica_moves::plan(state, gone)
-        .into_iter()
+    let planned: Vec<Move> = forecast
+        .moves
+        .iter()
         .map(|planned| {
             let size = heartbeats.size(planned.partition);
             Move {
@@ -73,6 +80,58 @@ pub fn moves(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<Node
         stranded,
         handovers: 0,
     }
+}
+
+/// Where the moves lead, and what they leave undone.
+pub fn outlook(state: &ClusterState, forecast: &Forecast) -> Outlook {
+    let mut outlook = Outlook::default();
+    outlook.group_size = Some(state.group_size());
+    outlook.zones_suffice = forecast.zones_suffice;
+    (outlook.now, outlook.then) = (forecast.now, forecast.then);
+    for trouble in forecast.concessions.iter().map(|concession| concessions::trouble(state, concession)) {
+        if trouble.severity == Severity::Notice { &mut outlook.concessions } else { &mut outlook.unfinished }
+            .push(trouble.what);
+    }
+    for are_removed in [false, true] {
+        outlook.unfinished.extend(left_on_dead_nodes(state, forecast, are_removed));
+    }
+    let exposed =
+        Some(forecast.then.exposed_partitions as usize).filter(|exposed| forecast.zones_suffice && *exposed > 0);
+    let line = |exposed| format!("{} would still stop if one zone failed; dhtctl status says why", partitions(exposed));
+    outlook.unfinished.extend(exposed.map(line));
+    outlook
+}
+
+/// The partitions that still lack a living replica after all moves. A removed node can't return.
+fn left_on_dead_nodes(state: &ClusterState, forecast: &Forecast, are_removed: bool) -> Option<String> {
+    let underway = state.moves().iter().map(|(partition, it)| (*partition, it.leaves));
+    let leaving = BTreeSet::from_iter(underway.chain(forecast.moves.iter().map(|it| (it.partition, it.leaves))));
+    let (mut lacking, mut dead) = (BTreeSet::new(), BTreeSet::new());
+    for (partition, configuration) in state.configurations() {
+        let stays = |node: &&NodeId| !state.is_alive(**node) && !leaving.contains(&(partition, Some(**node)));
+        let is_meant =
+            |node: &&NodeId| are_removed == state.node(**node).is_some_and(|info| info.duty == Duty::Removed);
+        for node in configuration.replicas.iter().filter(stays).filter(is_meant) {
+            lacking.insert(partition);
+            dead.insert(*node);
+        }
+    }
+    let names = Vec::from_iter(dead.iter().map(NodeId::to_string));
+    let (are, them) = if dead.len() == 1 { ("is", "it") } else { ("are", "them") };
+    let holders = state.nodes().filter(|info| info.alive && info.duty == Duty::Active).count();
+    let first = if holders < usize::from(state.view()?.replication) { "add a storage node, and then " } else { "" };
+    let missing = format!(
+        "a replica is missing for {}, because {} {are}",
+        partitions(lacking.len()),
+        list(&names, NAMED_MAX, "nodes")
+    );
+    (!dead.is_empty()).then(|| match are_removed {
+        true => format!("{missing} removed and no other node can take over; dhtctl status says what helps"),
+        false => format!(
+            "{missing} dead; start {them} again, or {first}replace {them}: dhtctl node remove {}",
+            names.join(" ")
+        ),
+    })
 }
 
 /// The move of a partition that has a learner or whose new members are being activated.

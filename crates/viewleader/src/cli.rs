@@ -24,6 +24,9 @@ struct Flags {
     /// Name shown in the status [default: --advertise]
     #[arg(long)]
     name: Option<String>,
+    /// The zone of this machine, named as for the storage nodes. The status needs it to say whether a zone may fail
+    #[arg(long, default_value = "")]
+    zone: String,
     /// Directory for this process's data; created if it does not exist
     #[arg(long, value_name = "DIR", default_value = "viewleader-data")]
     data_dir: PathBuf,
@@ -77,6 +80,7 @@ impl Flags {
         })?;
         Ok(Config {
             name: self.name.unwrap_or_else(|| advertise.clone()),
+            zone: self.zone,
             data_dir: self.data_dir,
             listen: self.listen,
             peers: daemon::input::addresses("--peers", &self.peers).map_err(Failure::usage)?,

@@ -14,12 +14,15 @@ use wire::timing::NODE_TIMEOUT_MIN;
 
 /// The most members of a group.
 pub(crate) const MEMBERS_MAX: usize = 7;
+const ZONE_BYTES_MAX: usize = 255;
 
 /// The settings of one viewleader.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Shown by `dhtctl leaders`.
     pub name: String,
+    /// The failure domain of this member; may be empty.
+    pub zone: String,
     /// This process's own directory. It is created if it does not exist.
     pub data_dir: PathBuf,
     /// The `host:port` where gRPC listens.
@@ -92,6 +95,9 @@ impl Config {
     /// [`Error::Setting`], which names the flag to change.
     pub fn validated(mut self) -> Result<Config, Error> {
         let wrong = |what: String| Err(Error::Setting(what));
+        if self.zone.len() > ZONE_BYTES_MAX {
+            return wrong(format!("--zone is longer than {ZONE_BYTES_MAX} bytes"));
+        }
         self.peers.sort();
         if let Some(twice) = self.peers.windows(2).find(|pair| pair[0] == pair[1]) {
             return wrong(format!("--peers contains {} twice; list every member once", twice[0]));

@@ -74,6 +74,7 @@ pub(crate) struct Introductions {
     channels: MemberChannels,
     http_addresses: Arc<[String]>,
     started_by: StartedBy,
+    zone: String,
     environment: Environment,
     tasks: TaskKeeper,
     known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
@@ -85,13 +86,13 @@ impl Introductions {
         group: Group,
         leader: watch::Receiver<Option<LeaderHandle>>,
         http_addresses: Vec<String>,
-        started_by: StartedBy,
+        (started_by, zone): (StartedBy, String),
         environment: Environment,
         tasks: TaskKeeper,
     ) -> Introductions {
         let channels = MemberChannels::new(group.network().clone());
         let (http_addresses, known) = (http_addresses.into(), Arc::default());
-        Introductions { group, leader, channels, http_addresses, started_by, environment, tasks, known }
+        Introductions { group, leader, channels, http_addresses, started_by, zone, environment, tasks, known }
     }
 
     pub(crate) fn channels(&self) -> &MemberChannels {
@@ -125,6 +126,8 @@ impl Introductions {
             time_ms: self.environment.wall_clock_ms(),
             troubles: troubles_to_wire(self.group.health().troubles()),
             roster: bytes::Bytes::new(),
+            zone: self.zone.clone(),
+            knows_groups: true,
         }
     }
 
@@ -178,10 +181,19 @@ impl Introductions {
 
     /// Which generation of the trust each member uses; 0 for those that don't answer.
     pub(crate) async fn trust_generations(&self) -> BTreeMap<MemberId, u64> {
+        self.ask_all().await.map(|(member, answer)| (member, answer.trust_generation)).collect()
+    }
+
+    /// P65 (groups): a member that may be unable to read a group size, because it is of an earlier version or doesn't answer.
+    pub(crate) async fn member_without_groups(&self) -> Option<MemberId> {
+        self.ask_all().await.find(|(_, answer)| !answer.knows_groups).map(|(member, _)| member)
+    }
+
+    /// The introductions of those that don't answer are empty.
+    async fn ask_all(&self) -> impl Iterator<Item = (MemberId, v1::Introduction)> + use<> {
         let addresses = self.group.addresses();
         let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
-        let generations = answers.into_iter().map(|answer| answer.map_or(0, |answer| answer.trust_generation));
-        addresses.into_keys().zip(generations).collect()
+        addresses.into_keys().zip(answers.into_iter().map(Result::unwrap_or_default))
     }
 
     async fn ask(&self, address: &str) -> Result<v1::Introduction, NoIntroduction> {

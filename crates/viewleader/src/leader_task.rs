@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use types::health::Trouble;
+use types::placement::Outlook;
+use types::rebalance::Moves;
 use types::{BootNonce, NodeId, StartedBy};
 use viewcore::leader::NewStart;
 use viewcore::{
@@ -28,6 +30,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a leadership that could not be confirmed is tried again.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
+
+/// So many partitions are planned within milliseconds.
+const QUICKLY_PLANNED_MAX: u32 = 256;
 
 /// Distinguishes several sessions of one node.
 pub(crate) type SessionNumber = u64;
@@ -78,6 +83,18 @@ pub(crate) struct LeaderMemory {
     pub(crate) traffic: Traffic,
     /// How each node was started, if it has said so to this leader.
     pub(crate) started_by: BTreeMap<NodeId, Start>,
+}
+
+impl LeaderMemory {
+    /// All moves of a large cluster take a second to plan. Raft and the heartbeats must not wait for that.
+    pub(crate) async fn outlook(&self, state: ClusterState) -> (Moves, Outlook) {
+        if state.view().is_none_or(|view| view.partition_count.get() <= QUICKLY_PLANNED_MAX) {
+            return self.leader.outlook(self.now_ms, &state);
+        }
+        let (leader, now_ms) = (self.leader.clone(), self.now_ms);
+        // It only fails when the program ends.
+        tokio::task::spawn_blocking(move || leader.outlook(now_ms, &state)).await.unwrap_or_default()
+    }
 }
 
 /// The present leadership of this member. Clones share it.

@@ -179,8 +179,14 @@ async fn run_member(
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);
     let keeping_tasks = AbortOnDropHandle::new(tokio::spawn(tasks.clone().keep(directory.clone(), stopping.clone())));
     let environment = config.environment.clone();
-    let introductions =
-        Introductions::new(group.clone(), leader.clone(), http_addresses, started_by, environment, tasks);
+    let introductions = Introductions::new(
+        group.clone(),
+        leader.clone(),
+        http_addresses,
+        (started_by, config.zone.clone()),
+        environment,
+        tasks,
+    );
     tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.clone().collect()));
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
     gate.belongs_to(identity.cluster());
@@ -273,8 +279,7 @@ fn given_authority(config: &Config) -> Result<Option<Authority>, Error> {
 fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<LeaderSettings, Error> {
     let random = |error: getrandom::Error| Error::Random(error.to_string());
     let (high, low) = (getrandom::u64().map_err(random)?, getrandom::u64().map_err(random)?);
-    // Zero means "no cluster".
-    let random = ClusterId((u128::from(high) << 64 | u128::from(low)).max(1));
+    let random = ClusterId::drawn(u128::from(high) << 64 | u128::from(low));
     let cluster = authority.map_or(random, Authority::cluster);
     let ClusterSettings { partitions, hash_tags, .. } = config.cluster;
     Ok(LeaderSettings {

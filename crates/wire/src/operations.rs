@@ -3,6 +3,7 @@
 use crate::convert::{Malformed, nodes_to_wire, required};
 use crate::v1;
 use crate::v1::operate_request::Operation as Wire;
+use types::placement::{Outlook, Spread};
 use types::rebalance::{Move, Moves, NodeMoves, Stranded};
 use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId};
 
@@ -39,9 +40,9 @@ impl TryFrom<v1::OperateRequest> for Operation {
     fn try_from(request: v1::OperateRequest) -> Result<Self, Malformed> {
         Ok(match required(request.operation, "the operation")? {
             Wire::NumbersAfter(_) | Wire::AddUsers(_) => return Err(Malformed("a step of a restore".to_owned())),
+            Wire::SetDuties(_) | Wire::SetGroupSize(_) => return Err(Malformed("no single operation".to_owned())),
             Wire::SetDuty(v1::SetDuty { node, duty }) => {
-                let duty = Duty::from_number(duty).ok_or_else(|| Malformed(format!("unknown duty {duty}")))?;
-                Operation::SetDuty { node: NodeId(node), duty }
+                Operation::SetDuty { node: NodeId(node), duty: duty_from_wire(duty)? }
             }
             Wire::SetWeight(v1::SetWeight { node, weight }) => Operation::SetWeight { node: NodeId(node), weight },
             Wire::Configure(configure) => Operation::Configure(Configure {
@@ -72,6 +73,42 @@ impl TryFrom<v1::OperateRequest> for Operation {
     }
 }
 
+/// # Errors
+/// If no duty has this number.
+pub fn duty_from_wire(number: u32) -> Result<Duty, Malformed> {
+    Duty::from_number(number).ok_or_else(|| Malformed(format!("unknown duty {number}")))
+}
+
+impl From<Outlook> for v1::Outlook {
+    fn from(outlook: Outlook) -> Self {
+        let spread = |Spread { peers_max, peer_pairs, nodes, exposed_partitions, .. }| {
+            Some(v1::Spread { peers_max, peer_pairs, nodes, exposed_partitions })
+        };
+        v1::Outlook {
+            group_size: outlook.group_size.map(|size| size.to_string()).unwrap_or_default(),
+            zones_suffice: outlook.zones_suffice,
+            now: spread(outlook.now),
+            then: spread(outlook.then),
+            unfinished: outlook.unfinished,
+            concessions: outlook.concessions,
+        }
+    }
+}
+
+impl From<v1::Outlook> for Outlook {
+    fn from(reply: v1::Outlook) -> Self {
+        let mut outlook = Outlook::default();
+        for (spread, reply) in [(&mut outlook.now, reply.now), (&mut outlook.then, reply.then)] {
+            let v1::Spread { peers_max, peer_pairs, nodes, exposed_partitions } = reply.unwrap_or_default();
+            (spread.peers_max, spread.peer_pairs) = (peers_max, peer_pairs);
+            (spread.nodes, spread.exposed_partitions) = (nodes, exposed_partitions);
+        }
+        (outlook.group_size, outlook.zones_suffice) = (reply.group_size.parse().ok(), reply.zones_suffice);
+        (outlook.unfinished, outlook.concessions) = (reply.unfinished, reply.concessions);
+        outlook
+    }
+}
+
 impl From<Moves> for v1::MovesReply {
     fn from(moves: Moves) -> Self {
         v1::MovesReply {
@@ -90,6 +127,7 @@ impl From<Moves> for v1::MovesReply {
             stranded: moves.stranded.into_iter().map(Into::into).collect(),
             replication: moves.replication,
             handovers: moves.handovers,
+            outlook: None,
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) enum Unsettled {
     Watching { partition: PartitionId },
     Expiring(PartitionId),
     Moving(PartitionId),
-    ToMove(viewcore::plan::replica_moves::PlannedMove),
+    ToMove(types::rebalance::Move),
     Surplus { partition: PartitionId, node: NodeId },
     InDoubt { partition: PartitionId, what: String },
 }

@@ -9,6 +9,7 @@ use crate::network::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use types::health::Program;
+use types::rebalance::Move;
 use types::{ClusterId, NodeId, View};
 use viewcore::leader::{Effect, Event, Leader, LeaderSettings};
 use viewcore::notes::{Moment, Notes};
@@ -40,7 +41,8 @@ pub(crate) struct Viewleaders {
 impl Viewleaders {
     pub(crate) fn new(ctx: &mut Context) -> Viewleaders {
         let bootstrap = Bootstrap {
-            cluster: ClusterId(7),
+            // Only clusters with more than eleven nodes have several groups.
+            cluster: ClusterId::drawn(7),
             partition_count: ctx.plan.partition_count(),
             replication: ctx.plan.replication,
             expected_nodes: ctx.plan.founders as u32,
@@ -68,6 +70,14 @@ impl Viewleaders {
     pub(crate) fn survey(&self, ctx: &Context) -> Option<(Survey, Vec<String>)> {
         let now_ms = self.moment(ctx).steady_ms;
         Some((Survey::new(&self.state, self.leader.as_ref()?, now_ms), self.programs.dead_fronts(now_ms)))
+    }
+
+    /// The first move that the leader has planned, or that a new one would plan.
+    pub(crate) fn next_move(&self, ctx: &Context) -> Option<Move> {
+        let (now_ms, new) = (self.moment(ctx).steady_ms, || Leader::new(self.settings.clone(), 0));
+        let moves =
+            self.leader.as_ref().map_or_else(|| new().moves(now_ms, &self.state), |it| it.moves(now_ms, &self.state));
+        moves.planned.into_iter().next()
     }
 
     /// A front reports to the leader.

@@ -196,12 +196,7 @@ impl World {
             return Err(Unsettled::Watching { partition });
         }
         settled::check_nodes(view, &self.nodes, &self.ctx.disks, &self.ctx.machine_of)?;
-        let gone = Default::default();
-        let state = self.viewleaders.state();
-        match viewcore::plan::replica_moves::plan(state, &gone).first() {
-            Some(planned) => Err(Unsettled::ToMove(*planned)),
-            None => Ok(()),
-        }
+        self.viewleaders.next_move(&self.ctx).map_or(Ok(()), |planned| Err(Unsettled::ToMove(planned)))
     }
 
     fn look(&mut self) {

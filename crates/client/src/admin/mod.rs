@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod examination;
 mod one_instant;
+pub(crate) mod order;
 pub(crate) mod orders;
 mod questions;
 mod rebalancing;

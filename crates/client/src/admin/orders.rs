@@ -3,6 +3,7 @@
 //! An order that arrives late could undo a newer one. So each attempt is sent to one viewleader only, with a ticket from
 //! the leader. The leader refuses a ticket once it has accepted a newer one.
 
+use crate::admin::order::{Order, name_earlier_version};
 use crate::error::Error;
 use crate::transport::hedged_call::{CallFailure, in_time};
 use crate::transport::leaders::{Leaders, check_error, check_refusal};
@@ -27,6 +28,14 @@ impl Leaders {
     /// not after a later one.
     pub async fn operate(&self, operation: &Operation) -> Result<Epoch, Error> {
         self.order(&operation.into()).await
+    }
+
+    /// As [`Leaders::operate`], for any order.
+    ///
+    /// # Errors
+    /// As [`Leaders::operate`].
+    pub async fn carry_out(&self, order: &Order) -> Result<Epoch, Error> {
+        self.order(&order.0).await.map_err(name_earlier_version)
     }
 
     /// Removes a viewleader from the group. Repeating it is harmless.

@@ -1,11 +1,13 @@
 //! Operators' questions to the viewleaders. They change nothing.
 
+use crate::admin::order::{Order, name_earlier_version};
 use crate::admin::status::{ClusterStatus, StatusDetails, VerifiedAt};
 use crate::error::Error;
 use crate::keys::client::Client;
 use crate::transport::hedged_call::CallFailure;
 use crate::transport::leaders::{Leaders, check_error, check_refusal};
 use types::access::Users;
+use types::placement::Outlook;
 use types::rebalance::Moves;
 use types::{Operation, View};
 use wire::convert::apply_view_update;
@@ -97,14 +99,24 @@ impl Leaders {
     /// # Errors
     /// [`Error::NotDone`] if the operation would be refused, with the reason; otherwise as [`Leaders::view`].
     pub async fn moves(&self, if_done: Option<&Operation>) -> Result<Moves, Error> {
+        Ok(self.outlook(if_done.map(Order::from).as_ref()).await?.0)
+    }
+
+    /// As [`Leaders::moves`], for any order, and with what the moves lead to.
+    ///
+    /// # Errors
+    /// As [`Leaders::moves`].
+    pub async fn outlook(&self, if_done: Option<&Order>) -> Result<(Moves, Outlook), Error> {
         let outcome = self.ask_viewleaders(|mut client| async move {
-            let request = self.request(v1::MovesRequest { if_done: if_done.map(Into::into) });
+            let request = self.request(v1::MovesRequest { if_done: if_done.map(|order| order.0.clone()) });
             let reply = client.moves(request).await.map_err(|status| CallFailure::from(&status))?;
             let mut reply = reply.into_inner();
-            match check_refusal(reply.error.take())? {
-                Ok(()) => Moves::try_from(reply).map(Ok).map_err(|error| CallFailure::Failed(error.to_string())),
-                Err(refused) => Ok(Err(refused)),
+            if let Err(refused) = check_refusal(reply.error.take())? {
+                return Ok(Err(name_earlier_version(refused)));
             }
+            let outlook = reply.outlook.take().unwrap_or_default().into();
+            let moves = Moves::try_from(reply).map_err(|error| CallFailure::Failed(error.to_string()))?;
+            Ok(Ok((moves, outlook)))
         });
         outcome.await?
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use types::health::{Program, Task};
+use types::placement::MayFail;
 use types::{ClusterId, Epoch, NodeId, NodeInfo, PartitionId, Term};
 use wire::v1;
 
@@ -132,6 +133,12 @@ pub struct StatusDetails {
     pub awaits_reports: bool,
     /// The addresses of the etcd fronts that have died within the last hour, and are not replaced.
     pub dead_fronts: Vec<String>,
+    /// What may fail now.
+    pub may_fail: Option<MayFail>,
+    /// The zones of the viewleaders that have one, by their IDs.
+    pub member_zones: BTreeMap<u64, String>,
+    /// The group of each storage node, counted from 1. Empty unless there are several groups.
+    pub groups: BTreeMap<NodeId, u32>,
 }
 
 impl StatusDetails {
@@ -145,6 +152,14 @@ impl StatusDetails {
             tasks: reply.tasks.iter().cloned().map(Into::into).collect(),
             awaits_reports: reply.awaits_reports,
             dead_fronts: reply.dead_fronts.clone(),
+            may_fail: MayFail::ALL.into_iter().find(|may_fail| may_fail.name() == reply.may_fail),
+            member_zones: reply
+                .members
+                .iter()
+                .filter(|it| !it.zone.is_empty())
+                .map(|it| (it.id, it.zone.clone()))
+                .collect(),
+            groups: nodes().map(|(id, node)| (id, node.group)).filter(|(_, group)| *group != 0).collect(),
         }
     }
 }

@@ -15,7 +15,7 @@ pub const VALID: Duration = Duration::from_secs(90 * 24 * 3600);
 /// If the directory has an authority already, or can't be written.
 pub async fn create(directory: &IdentityDirectory, valid: Duration) -> Result<(), Failure> {
     let cluster = random()?.iter().take(16).fold(0, |number, byte| number << 8 | u128::from(*byte));
-    write(directory, ClusterId(cluster), "admin", valid).await.map(drop)
+    write(directory, ClusterId::drawn(cluster), "admin", valid).await.map(drop)
 }
 
 /// As [`create`], for a cluster that exists and has lost its authority. Replaces what the directory has of the old one.

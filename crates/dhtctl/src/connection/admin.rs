@@ -3,13 +3,13 @@
 use crate::connection::client_errors::to_failure;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::NodeName;
-use client::{ClusterStatus, Leaders, Moves, Operation, Sender};
+use client::{ClusterStatus, Leaders, Moves, Operation, Order, Outlook, Sender};
 use daemon::{Exit, Failure};
 use std::time::{Duration, Instant};
 use types::access::Users;
 use types::{Duty, Epoch, NodeId, NodeInfo, View};
 
-/// The pause before [`Admin::moves_with_retries`] asks again.
+/// The pause before [`Admin::with_retries`] asks again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long running storage nodes get to take notice of a change. They need a tenth of a second.
 const NOTICE_MAX: Duration = Duration::from_secs(2);
@@ -44,6 +44,10 @@ impl Admin {
 
     pub(crate) async fn operate(&self, operation: &Operation) -> Result<Epoch, Failure> {
         self.order_in_time(self.leaders.operate(operation)).await
+    }
+
+    pub(crate) async fn carry_out(&self, order: &Order) -> Result<Epoch, Failure> {
+        self.order_in_time(self.leaders.carry_out(order)).await
     }
 
     async fn order_in_time(&self, order: impl Future<Output = Result<Epoch, client::Error>>) -> Result<Epoch, Failure> {
@@ -94,14 +98,24 @@ impl Admin {
         self.in_time(self.leaders.view()).await
     }
 
-    /// The moves that are under way or planned. With an operation, the moves that it would cause.
-    pub(crate) async fn moves(&self, if_done: Option<&Operation>) -> Result<Moves, Failure> {
-        self.in_time(self.leaders.moves(if_done)).await
+    /// As [`Admin::view`], and known to be the newest.
+    pub(crate) async fn confirmed_view(&self) -> Result<View, Failure> {
+        self.in_time(self.leaders.confirmed_view()).await
     }
 
-    /// As [`Admin::moves`], for commands that run for long.
-    pub(crate) async fn moves_with_retries(&self) -> Result<Moves, Failure> {
-        self.with_retries(async || self.moves(None).await).await
+    /// The moves that are under way or planned.
+    pub(crate) async fn moves(&self) -> Result<Moves, Failure> {
+        self.in_time(self.leaders.moves(None)).await
+    }
+
+    /// The same, and what they lead to. With an order, as if it were carried out.
+    pub(crate) async fn outlook(&self, if_done: Option<&Order>) -> Result<(Moves, Outlook), Failure> {
+        self.in_time(self.leaders.outlook(if_done)).await
+    }
+
+    /// As [`Admin::outlook`], for commands that must not fail because of an election.
+    pub(crate) async fn outlook_with_retries(&self) -> Result<(Moves, Outlook), Failure> {
+        self.with_retries(async || self.outlook(None).await).await
     }
 
     /// Repeats a request for up to `--timeout` while the viewleaders are unavailable, as during an election.
@@ -125,6 +139,16 @@ impl Admin {
             true => Ok(()),
             false => Err(Failure::unavailable("moves are paused; start them with: dhtctl rebalance resume")),
         }
+    }
+
+    /// Without duplicates.
+    pub(crate) async fn node_ids(&self, names: &[NodeName]) -> Result<Vec<NodeId>, Failure> {
+        let mut nodes = Vec::new();
+        for name in names {
+            let node = self.node_id(name).await?;
+            nodes.extend((!nodes.contains(&node)).then_some(node));
+        }
+        Ok(nodes)
     }
 
     pub(crate) async fn node_id(&self, name: &NodeName) -> Result<NodeId, Failure> {

@@ -20,3 +20,8 @@ pub(crate) fn confirm(warning: &str, expected: &str, verb: &str) -> Result<(), F
     }
     Err(Failure::new(Exit::NotFound, format!("not confirmed; nothing was {verb}")))
 }
+
+/// Whether somebody would see a question, and could answer it.
+pub(crate) fn is_attended() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}

@@ -352,6 +352,8 @@ impl Session {
             doubts: self.reports.doubts.some(),
             leases: self.reports.leases.take(),
             low_space: self.disk_space.borrow().here != Room::Enough,
+            room_bytes: Some(self.disk_space.borrow().volumes.room_for_replicas()),
+            reusable_bytes: self.disk_space.borrow().reusable_bytes,
             preferred_primary: self.description.preferred_primary,
             served_for_ms: self.reports.serving.served_for_ms(),
             traffic: self.reports.requests.take(),

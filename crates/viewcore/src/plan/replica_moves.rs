@@ -2,16 +2,17 @@
 //! wait for the activation.
 //!
 //! Each step is a change of the view of its own. So a new leader sees in the view how far every move has got, and
-//! continues. What should move where is planned again whenever nodes, weights or the replication change. A partition
-//! with a learner counts as if its move were already done, so a new plan does not undo it.
+//! continues. The [`MoveQueue`] says what should move where.
 
+use super::forecast::{self, PlannedMove, members_after_move};
+use super::move_queue::{MoveQueue, Queued};
 use super::partition_index::PartitionIndex;
-use super::placement::{self, Holder};
 use super::primary_choice::{PrimaryChooser, with_primary_first};
-use crate::cluster_state::ClusterState;
+use crate::cluster_state::{ClusterState, MoveUnderway};
 use crate::command::{Cause, Change, Step};
 use crate::heartbeats::Heartbeats;
 use crate::view_change::same_members;
+use crate::zones::{self, Zones};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::{Configuration, Duty, NodeId, PartitionId, View};
@@ -19,118 +20,11 @@ use types::{Configuration, Duty, NodeId, PartitionId, View};
 /// The most steps in one change. The others follow with the next change.
 const STEPS_MAX: usize = 256;
 
-/// The planned moves that have not started yet. The leader keeps them, because planning is expensive.
-#[derive(Clone, Debug, Default)]
-pub struct MoveQueue {
-    /// The inputs of the plan. When they change, it is made again.
-    inputs: Option<Inputs>,
-    /// Each move with the members that the partition had when it was planned. If they have changed since, the move is
-    /// dropped.
-    queue: VecDeque<(PlannedMove, Vec<NodeId>)>,
-    /// The view for which planning found nothing to move. The plan depends on which nodes are members, not on who leads.
-    nothing_to_move_in: Option<Arc<View>>,
-}
-
-impl MoveQueue {
-    /// The moves that have not started yet.
-    pub fn waiting(&self) -> impl Iterator<Item = PlannedMove> + '_ {
-        self.queue.iter().map(|(planned, _)| *planned)
-    }
-}
-
-/// A replica that should move, be added, or be removed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlannedMove {
-    pub partition: PartitionId,
-    /// The node that gets the replica, unless one is only removed.
-    pub joins: Option<NodeId>,
-    /// The node that gives the replica up, unless one is only added.
-    pub leaves: Option<NodeId>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Inputs {
-    nodes: Vec<NodeInput>,
-    replication: u8,
-    out_of_service: usize,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct NodeInput {
-    id: NodeId,
-    zone: String,
-    weight: u32,
-    receives: bool,
-    leaves: bool,
-}
-
-fn inputs(state: &ClusterState, view: &View, gone: &BTreeSet<NodeId>) -> Inputs {
-    let node = |info: &types::NodeInfo| {
-        let leaves = info.duty.leaves() || gone.contains(&info.id);
-        let receives = !leaves && info.alive && info.duty == Duty::Active;
-        NodeInput { id: info.id, zone: info.zone.clone(), weight: info.weight, receives, leaves }
-    };
-    Inputs {
-        nodes: view.nodes.values().map(node).collect(),
-        replication: view.replication,
-        out_of_service: state.out_of_service.len(),
-    }
-}
-
-/// Everything that should still move, the most urgent first. `gone` are nodes that have been dead for so long that
-/// their replicas are rebuilt on other nodes.
-pub fn plan(state: &ClusterState, gone: &BTreeSet<NodeId>) -> Vec<PlannedMove> {
-    let Some(view) = state.view().filter(|view| view.has_map()) else { return Vec::new() };
-    let nodes = inputs(state, view, gone).nodes;
-    let mut zones = BTreeMap::new();
-    let holders: Vec<Holder> = nodes
-        .iter()
-        .map(|node| {
-            let number = zones.len();
-            let zone = *zones.entry(&node.zone).or_insert(number);
-            Holder { zone, weight: node.weight, receives: node.receives, leaves: node.leaves }
-        })
-        .collect();
-    let places: BTreeMap<NodeId, usize> = nodes.iter().enumerate().map(|(place, node)| (node.id, place)).collect();
-    let current: Vec<Vec<usize>> = state
-        .configurations()
-        .map(|(partition, configuration)| {
-            members_after_move(state, partition, configuration)
-                .into_iter()
-                .filter_map(|node| places.get(&node).copied())
-                .collect()
-        })
-        .collect();
-    let id = |place: usize| nodes[place].id;
-    placement::next_steps(&holders, &current, usize::from(view.replication))
-        .into_iter()
-        .map(|step| PlannedMove {
-            partition: PartitionId(step.partition),
-            joins: step.joins.map(id),
-            leaves: step.leaves.map(id),
-        })
-        .collect()
-}
-
-/// The partition's members once its present move is done. P3 (damage): damaged replicas don't count, they have nothing
-/// to keep.
-fn members_after_move(state: &ClusterState, partition: PartitionId, configuration: &Configuration) -> Vec<NodeId> {
-    let underway = state.moves.get(&partition);
-    let mut members: Vec<NodeId> = configuration
-        .replicas
-        .iter()
-        .copied()
-        .filter(|node| underway.is_none_or(|underway| underway.leaves != Some(*node)))
-        .filter(|node| !state.out_of_service.contains_key(&(partition, *node)))
-        .collect();
-    members.extend(underway.map(|underway| underway.joins));
-    members
-}
-
 /// The next steps of all moves, in one change. It also deletes nodes from the view that are gone for good and hold
 /// nothing.
 ///
-/// Nodes in `avoid` become primaries only if no other replica can. `index` describes the state's view.
+/// `gone` are nodes that have been dead for so long that their replicas are rebuilt on other nodes. Nodes in `avoid` become
+/// primaries only if no other replica can. `index` describes the state's view.
 pub fn next_steps(
     state: &ClusterState,
     index: &PartitionIndex,
@@ -142,7 +36,8 @@ pub fn next_steps(
     let view = state.view().filter(|view| view.has_map())?;
     let chooser = PrimaryChooser::new(state, index);
     let moving = index.moving(state);
-    let mut planner = Planner { state, heartbeats, view, avoid, moving: &moving, chooser, steps: BTreeMap::new() };
+    let mut planner =
+        Planner { state, heartbeats, view, gone, avoid, moving: &moving, chooser, steps: BTreeMap::new() };
     for partition in &moving {
         if planner.steps.len() < STEPS_MAX
             && let Some(configuration) = view.configuration(*partition)
@@ -151,8 +46,8 @@ pub fn next_steps(
             planner.steps.insert(*partition, step);
         }
     }
-    if !state.policy().paused {
-        planner.start_moves(gone, queue);
+    if !state.policy().paused && !queue.awaits_disks {
+        planner.start_moves(queue);
     }
     let forgotten = view
         .nodes
@@ -165,19 +60,11 @@ pub fn next_steps(
     Change { steps, forgotten, ..Change::new(view.epoch, Cause::Rebalance) }.if_any()
 }
 
-/// Whether every partition has the same members in both views.
-fn has_same_members(before: &View, now: &View) -> bool {
-    now.changes_since(before).all(|change| {
-        change.before.is_some_and(|before| {
-            same_members(&before.replicas, &change.now.replicas) && before.learner == change.now.learner
-        })
-    })
-}
-
 struct Planner<'a> {
     state: &'a ClusterState,
     heartbeats: &'a Heartbeats,
     view: &'a Arc<View>,
+    gone: &'a BTreeSet<NodeId>,
     avoid: &'a BTreeSet<NodeId>,
     /// Partitions whose members are changing.
     moving: &'a BTreeSet<PartitionId>,
@@ -196,7 +83,8 @@ impl Planner<'_> {
         }
         if let Some(underway) = self.state.moves.get(&partition) {
             let is_wanted = self.view.nodes.get(&underway.joins).is_some_and(|info| !info.duty.leaves());
-            if !is_wanted || !self.state.is_usable(partition, underway.joins) || self.has_low_space(underway.joins) {
+            let can_join = self.state.is_usable(partition, underway.joins) && !self.has_low_space(underway.joins);
+            if !is_wanted || !can_join || self.would_expose(partition, configuration, underway) {
                 return Some(Step::GiveUp);
             }
             let primary = configuration.primary()?;
@@ -215,6 +103,21 @@ impl Planner<'_> {
         let damaged = *configuration.replicas.iter().find(is_damaged)?;
         let members: Vec<NodeId> = configuration.replicas.iter().copied().filter(|node| *node != damaged).collect();
         self.set_members(partition, configuration, &members)
+    }
+
+    /// P64 (zones): a move that was right when it began may not be any more, for example because a zone has returned.
+    fn would_expose(&self, partition: PartitionId, configuration: &Configuration, underway: &MoveUnderway) -> bool {
+        let zone = |node: NodeId| self.view.nodes.get(&node).map(|info| &info.zone);
+        let replication = usize::from(self.view.replication);
+        let crosses = |leaves: NodeId| !self.gone.contains(&leaves) && zone(leaves) != zone(underway.joins);
+        let crowds = || {
+            let members = members_after_move(self.state, partition, configuration);
+            members.iter().filter(|node| zone(**node) == zone(underway.joins)).count() > zones::spare(replication)
+        };
+        let staying = self.state.nodes().filter(|info| !info.duty.leaves() && !self.gone.contains(&info.id));
+        underway.leaves.is_some_and(crosses)
+            && crowds()
+            && Zones::of(self.state).suffice(staying.map(|info| info.id), replication)
     }
 
     /// Whether the node's disk is nearly full, so that it must not be filled.
@@ -255,34 +158,23 @@ impl Planner<'_> {
     }
 
     /// Starts planned moves, as many as the limit of each node allows.
-    fn start_moves(&mut self, gone: &BTreeSet<NodeId>, queue: &mut MoveQueue) {
-        let now = inputs(self.state, self.view, gone);
-        if queue.inputs.as_ref() != Some(&now) {
-            *queue = MoveQueue { inputs: Some(now), ..MoveQueue::default() };
-        }
+    fn start_moves(&mut self, queue: &mut MoveQueue) {
+        queue.refill(self.state, self.view, self.heartbeats, self.gone);
         if queue.queue.is_empty() {
-            if queue.nothing_to_move_in.as_ref().is_some_and(|then| has_same_members(then, self.view)) {
-                queue.nothing_to_move_in = Some(self.view.clone());
-                return;
-            }
-            let with_members = |planned: PlannedMove| {
-                let configuration = self.view.configuration(planned.partition)?;
-                Some((planned, members_after_move(self.state, planned.partition, configuration)))
-            };
-            queue.queue = plan(self.state, gone).into_iter().filter_map(with_members).collect();
-            queue.nothing_to_move_in = queue.queue.is_empty().then(|| self.view.clone());
+            return;
         }
+        let mut room_bytes = forecast::room_bytes(self.state, self.heartbeats);
         let mut busy = self.moves_per_node();
         let moves_max = self.state.policy().moves_per_node;
         let mut later = VecDeque::new();
-        while let Some((planned, members)) = queue.queue.pop_front() {
+        while let Some(queued) = queue.queue.pop_front() {
             if self.steps.len() >= STEPS_MAX {
-                later.push_back((planned, members));
+                later.push_back(queued);
                 break;
             }
-            let PlannedMove { partition, joins, leaves } = planned;
+            let Queued { planned: PlannedMove { partition, joins, leaves }, ref members, headroom_bytes } = queued;
             let Some(configuration) = self.view.configuration(partition).cloned() else { continue };
-            if members_after_move(self.state, partition, &configuration) != members {
+            if !same_members(&members_after_move(self.state, partition, &configuration), members) {
                 continue;
             }
             let primary = configuration.primary().unwrap_or_default();
@@ -290,11 +182,18 @@ impl Planner<'_> {
                 || !configuration.is_activated()
                 || configuration.learner.is_some()
                 || self.heartbeats.behind(partition, primary, configuration.term).is_none()
-                || joins.is_some_and(|joins| self.has_low_space(joins))
                 || [joins, Some(primary)].iter().flatten().any(|node| busy.get(node).is_some_and(|n| *n >= moves_max));
             if has_to_wait {
-                later.push_back((planned, members));
+                later.push_back(queued);
                 continue;
+            }
+            // P66 (room).
+            if let Some(room) = joins.and_then(|joins| room_bytes.get_mut(&joins)) {
+                let left = room.saturating_sub(self.heartbeats.size(partition).disk_bytes());
+                if left <= headroom_bytes {
+                    continue;
+                }
+                *room = left;
             }
             let step = match joins {
                 Some(joins) if configuration.names(joins) || !self.state.is_alive(joins) => None,

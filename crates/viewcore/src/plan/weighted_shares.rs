@@ -13,16 +13,15 @@ pub struct WeightedNode {
     pub weight: u32,
 }
 
-/// Each node's part of `total`. A node holds at most its zone's `node_caps`, and all nodes of a zone together hold at
+/// Each node's part of `total`. A node holds at most its `node_caps`, and all nodes of a zone together hold at
 /// most the zone's `zone_caps`.
 pub fn fill(nodes: &[WeightedNode], total: f64, node_caps: &[f64], zone_caps: &[f64]) -> Vec<f64> {
-    let mut members: Vec<Vec<f64>> = vec![Vec::new(); zone_caps.len()];
-    for node in nodes {
-        members[node.zone].push(weight(node));
+    let mut members: Vec<Vec<(f64, f64)>> = vec![Vec::new(); zone_caps.len()];
+    for (node, cap) in nodes.iter().zip(node_caps) {
+        members[node.zone].push((weight(node), *cap));
     }
-    let zone_load = |zone: usize, level: f64| -> f64 {
-        members[zone].iter().map(|weight| (level * weight).min(node_caps[zone])).sum()
-    };
+    let zone_load =
+        |zone: usize, level: f64| -> f64 { members[zone].iter().map(|(weight, cap)| (level * weight).min(*cap)).sum() };
     let highest = node_caps.iter().copied().fold(0.0, f64::max);
     let zones = 0..zone_caps.len();
     let common_level = level_where(
@@ -40,7 +39,7 @@ pub fn fill(nodes: &[WeightedNode], total: f64, node_caps: &[f64], zone_caps: &[
             }
         })
         .collect();
-    nodes.iter().map(|node| (levels[node.zone] * weight(node)).min(node_caps[node.zone])).collect()
+    nodes.iter().zip(node_caps).map(|(node, cap)| (levels[node.zone] * weight(node)).min(*cap)).collect()
 }
 
 fn weight(node: &WeightedNode) -> f64 {

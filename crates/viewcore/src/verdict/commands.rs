@@ -63,6 +63,19 @@ pub(super) fn elsewhere(facts: &Facts) -> &'static str {
     if runs_here(facts) { "" } else { " on another machine" }
 }
 
+/// Starts a new storage node in the zone of this one. With systemd, the zone is in its settings.
+pub(super) fn another_node_beside(facts: &Facts, node: &Node) -> String {
+    match another_node(facts) {
+        command if node.zone.is_empty() || uses_systemd(facts) => command,
+        command => format!("{command} --zone={}", quoted(&node.zone)),
+    }
+}
+
+/// Where to type [`another_node_beside`].
+pub(super) fn elsewhere_beside(facts: &Facts, node: &Node) -> String {
+    if node.zone.is_empty() { elsewhere(facts).to_owned() } else { format!(" in zone {}", node.zone) }
+}
+
 fn leaders(facts: &Facts) -> String {
     let addresses: Vec<&str> = facts.viewleaders.iter().map(|viewleader| viewleader.address.as_str()).collect();
     quoted(&addresses.join(",")).into_owned()

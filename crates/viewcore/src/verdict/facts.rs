@@ -2,6 +2,7 @@
 
 use crate::Sickness;
 use types::health::{Severity, Trouble};
+use types::placement::MayFail;
 use types::{Duty, NodeId, StartedBy};
 
 /// The state of the cluster, as far as a [`verdict`](super::verdict()) needs it.
@@ -21,6 +22,9 @@ pub struct Facts {
     pub partitions: Partitions,
     /// The number of nodes that can fail, whichever they are, before some partition loses its majority.
     pub tolerates: u32,
+    pub zones: ZoneSafety,
+    /// What the last plan could not reach, each as a whole line.
+    pub concessions: Vec<Trouble>,
     /// Whether an operator has paused all moves of data.
     pub is_paused: bool,
     /// How long a node must be dead before its replicas are rebuilt on other nodes.
@@ -31,6 +35,20 @@ pub struct Facts {
     pub stuck_moves: Vec<String>,
     /// Everything that no case explains better, each as a whole line. Notices don't change the verdict.
     pub troubles: Vec<Trouble>,
+}
+
+/// P64 (zones).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ZoneSafety {
+    /// Whether the nodes, dead ones included, are in enough zones for any one to fail.
+    pub suffice: bool,
+    /// The partitions that would lose their majority with one zone even if all nodes worked.
+    pub exposed: usize,
+    /// Those of them that have too few replicas, and too many.
+    pub short: usize,
+    pub surplus: usize,
+    /// What may fail now, as far as the storage nodes go.
+    pub may_fail: MayFail,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +66,8 @@ pub struct Viewleader {
     pub address: String,
     /// `host:port` of HTTP; empty if unknown.
     pub http_address: String,
+    /// Empty if it was started without one, or has not been heard yet.
+    pub zone: String,
     /// Whether it answers and works.
     pub is_reachable: bool,
     /// It answers, but has no vote yet.
@@ -88,6 +108,11 @@ pub struct Node {
     /// Whether its replicas are being rebuilt on other nodes.
     pub is_replaced: bool,
     pub low_space: bool,
+    /// P66 (room): its disk is too small for its share. With this weight it would not be, if there is such a weight.
+    pub is_too_small: bool,
+    pub fitting_weight: Option<u32>,
+    /// P65 (groups): `None` unless there are several.
+    pub group: Option<u32>,
     /// It should lead all partitions that it stores.
     pub is_preferred: bool,
     /// Partitions that have a replica on it, and those that still have to be copied there.

@@ -4,24 +4,28 @@
 //! Otherwise the first of the [`CASES`] that applies says what is wrong.
 
 mod commands;
+mod dead_nodes;
 mod facts;
 mod sentence;
 mod service;
 mod sick_servers;
 mod survey;
 mod whole;
+mod zone_safety;
 
-pub use facts::{Facts, Node, Partitions, Restore, Viewleader};
+pub use facts::{Facts, Node, Partitions, Restore, Viewleader, ZoneSafety};
 pub use sentence::{Level, Verdict};
 pub use survey::Survey;
+pub use zone_safety::may_fail;
 
 use crate::words::{duration, number, partitions};
-use commands::{another_node, elsewhere, host, restart_node, restart_viewleader};
-use sentence::{named, next_failure, next_viewleader_failure, said, what_users_notice};
+use commands::{another_node, another_node_beside, elsewhere, elsewhere_beside, host, restart_viewleader};
+use sentence::{named, next_viewleader_failure, said, what_users_notice};
 use service::{majority_lost, no_confirmation, no_primary, nodes_silent};
 use sick_servers::{node_behind, node_sick, sick_majority, viewleader_sick};
 use types::Duty;
 use types::health::{Severity, Trouble};
+use types::placement::MayFail;
 
 type Case = fn(&Facts) -> Option<Verdict>;
 
@@ -39,7 +43,7 @@ const CASES: &[Case] = &[
     users_notice,
     node_sick,
     move_stuck,
-    node_dead,
+    dead_nodes::node_dead,
     viewleader_sick,
     viewleader_missing,
     disk_nearly_full,
@@ -47,6 +51,7 @@ const CASES: &[Case] = &[
     moves_paused,
     too_few_nodes,
     whole::replicas_missing,
+    zone_safety::zone_exposed,
     other_alarm,
     whole::viewleader_joining,
     reports_missing,
@@ -60,14 +65,15 @@ pub fn verdict(facts: &Facts) -> Verdict {
     CASES.iter().find_map(|case| case(facts)).unwrap_or_else(|| whole::unsettled(facts))
 }
 
-/// P56 (all right): alarms for what the verdict says only while nothing is worse.
+/// P56 (all right): alarms for what the verdict says only while nothing is worse, and notices about the placement.
 pub fn alarms(facts: &Facts) -> Vec<Trouble> {
     // A member that answers has an alarm in its own words.
     let silent = facts.missing_viewleaders().filter(|member| sick_servers::why_missing(member).is_none());
     let missing = silent.map(|Viewleader { id, address, .. }| {
         format!("viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}")
     });
-    missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line)).collect()
+    let warnings = missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
+    warnings.chain(zone_safety::troubles(facts)).chain(facts.concessions.iter().cloned()).collect()
 }
 
 /// P30 (agreed time): the alarm for a server whose clock differs from those of the others.
@@ -131,11 +137,19 @@ fn no_room(facts: &Facts) -> Option<Verdict> {
     let Partitions { all, without_room, .. } = facts.partitions;
     let what = if without_room == all { "No new value can be written." } else { "Some new values can't be written." };
     let (names, _) = named(facts.nodes.iter().filter(|node| node.low_space));
-    (without_room > 0).then(|| {
-        let meaning = format!("The disks of {names} are nearly full. Reads and deletes still work.");
-        let advice = format!("Free some space there, or add a storage node{}:", elsewhere(facts));
-        said(Level::Bad, what, meaning).advise(advice, another_node(facts))
-    })
+    let first = facts.nodes.iter().find(|node| node.low_space).filter(|_| without_room > 0)?;
+    let meaning = format!("The disks of {names} are nearly full. Reads and deletes still work.");
+    Some(make_room(facts, said(Level::Bad, what, meaning), first, " there"))
+}
+
+/// A new node relieves a full one only in its own zone, and only by a part of its share. A weight does so anywhere.
+fn make_room(facts: &Facts, verdict: Verdict, full: &Node, place: &str) -> Verdict {
+    if let Some(weight) = full.fitting_weight {
+        let advice = format!("Free some space{place}, or move data off {}:", full.id);
+        return verdict.advise(advice, format!("dhtctl node weight {} {weight}", full.id));
+    }
+    let advice = format!("Free some space{place}, or add a storage node{}:", elsewhere_beside(facts, full));
+    verdict.advise(advice, another_node_beside(facts, full))
 }
 
 fn restore_unfinished(facts: &Facts) -> Option<Verdict> {
@@ -163,38 +177,6 @@ fn move_stuck(facts: &Facts) -> Option<Verdict> {
     Some(verdict.advise("For all moves:", "dhtctl rebalance status"))
 }
 
-fn node_dead(facts: &Facts) -> Option<Verdict> {
-    let first = facts.dead().min_by_key(|node| (node.is_replaced, node.dead_for_ms))?;
-    let (names, are) = named(facts.dead());
-    let Partitions { all, incomplete, .. } = facts.partitions;
-    let users = what_users_notice(facts);
-    let complete = format!(
-        "{users} {} of {} have all {} replicas again.",
-        number(all - incomplete),
-        partitions(all),
-        facts.replication
-    );
-    if first.is_replaced && facts.has_spare_nodes() && !facts.is_paused {
-        let verdict = said(Level::Care, format!("{names} {are} being replaced."), complete);
-        return Some(verdict.advise("Nothing to do. To watch it in a terminal:", "dhtctl rebalance status --watch"));
-    }
-    let next = next_failure(facts);
-    let verdict = said(Level::Care, format!("{names} {are} dead. Nothing is lost."), format!("{users} {next}"));
-    if facts.has_spare_nodes() && !first.is_replaced {
-        let verdict = verdict.advise("If it won't come back, replace it:", format!("dhtctl node remove {}", first.id));
-        let left_ms = facts.replace_after_ms.saturating_sub(first.dead_for_ms.unwrap_or(0));
-        return Some(match facts.is_paused {
-            false => verdict.then(format!("That happens by itself in {}.", duration(left_ms))),
-            true => verdict.then("But moving data is paused: dhtctl rebalance resume"),
-        });
-    }
-    let start = format!("Start {} again{}", first.id, host(facts, &first.address));
-    Some(match restart_node(facts, first) {
-        Some(command) => verdict.advise(format!("{start}:"), command).then("Or add a storage node, to take its place."),
-        None => verdict.advise(format!("{start}, or another one in its place:"), another_node(facts)),
-    })
-}
-
 fn viewleader_missing(facts: &Facts) -> Option<Verdict> {
     let first = facts.missing_viewleaders().next()?;
     let (users, next) = (what_users_notice(facts), next_viewleader_failure(facts));
@@ -219,8 +201,7 @@ fn disk_nearly_full(facts: &Facts) -> Option<Verdict> {
     };
     let place = if full.len() == 1 { host(facts, &first.address) } else { " there".to_owned() };
     let verdict = said(Level::Care, format!("The {disks} of {names} {are} nearly full."), meaning);
-    let advice = format!("Free some space{place}, or add a storage node{}:", elsewhere(facts));
-    Some(verdict.advise(advice, another_node(facts)))
+    Some(make_room(facts, verdict, first, &place))
 }
 
 fn moves_paused(facts: &Facts) -> Option<Verdict> {
@@ -288,6 +269,7 @@ fn all_right(facts: &Facts) -> Verdict {
     let spare = [any(facts.tolerates as usize, "storage node"), any(spare_viewleaders, "viewleader")];
     let spare = spare.into_iter().flatten().collect::<Vec<_>>().join(" and ");
     let afterwards = match spare.strip_prefix('a') {
+        Some(_) if may_fail(facts) == MayFail::Zone => format!("Any one zone may fail without harm. So may {spare}."),
         Some(rest) => format!("A{rest} may fail without harm."),
         None => "But no server may fail: there is no spare one.".to_owned(),
     };

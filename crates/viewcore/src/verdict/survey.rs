@@ -1,12 +1,15 @@
 //! Collects the facts about nodes and partitions from the replicated state and the leader's memory.
 
-use super::facts::{Facts, Node, Partitions};
+use super::facts::{Facts, Node, Partitions, ZoneSafety};
 use crate::cluster_state::{self, ClusterState};
+use crate::concessions;
 use crate::heartbeats::Heartbeats;
 use crate::leader::Leader;
 use crate::partition_health::{self, PartitionHealth};
+use crate::plan::layout::Concession;
+use crate::zones::Zones;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{NodeId, NodeInfo, PartitionId};
+use types::{Configuration, NodeId, NodeInfo, PartitionId};
 
 /// How the storage nodes and their partitions are.
 #[derive(Clone, Debug)]
@@ -52,6 +55,7 @@ impl Survey {
         let low_space = leader.low_space(now_ms);
         let (mut sick, gone) = (leader.sicknesses().all(state, now_ms), leader.gone(now_ms, state));
         let arriving = arriving(state, leader.queued_moves().filter_map(|planned| planned.joins));
+        let (groups, concessions) = (leader.groups(), if facts.is_paused { &[] } else { leader.concessions() });
         for node in &mut facts.nodes {
             let report = heartbeats.report(node.id);
             node.has_reported = report.is_some_and(|report| !report.is_in_doubt);
@@ -63,6 +67,12 @@ impl Survey {
             node.is_replaced |= gone.contains(&node.id);
             node.low_space = low_space.contains(&node.id);
             node.arriving = arriving.get(&node.id).copied().unwrap_or(0);
+            node.group = groups.get(&node.id).copied();
+            let too_small = concessions.iter().find_map(|concession| match concession {
+                Concession::TooSmall { node: small, weight, .. } if *small == node.id => Some(*weight),
+                _ => None,
+            });
+            (node.is_too_small, node.fitting_weight) = (too_small.is_some(), too_small.flatten());
         }
         let facts = Facts {
             has_leader: true,
@@ -71,6 +81,8 @@ impl Survey {
                 without_room: without_room(state, &low_space),
                 ..facts.partitions
             },
+            zones: zone_safety(state, heartbeats, &facts.nodes),
+            concessions: concessions.iter().map(|concession| concessions::trouble(state, concession)).collect(),
             tolerates: leader.tolerates(now_ms, state),
             replace_after_ms: leader.replace_after_ms(state),
             stuck_moves: leader.waits().stuck_moves(now_ms).map(|(_, line)| line.to_owned()).collect(),
@@ -115,6 +127,29 @@ impl Survey {
         };
         Survey { health, overdue: Vec::new(), facts }
     }
+}
+
+/// P64 (zones).
+fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) -> ZoneSafety {
+    let zones = Zones::of(state);
+    let works = |node: &&Node| node.has_reported && !node.is_silent && node.sickness.is_none() && !node.low_space;
+    let working = BTreeSet::from_iter(nodes.iter().filter(works).map(|node| node.id));
+    let confirms = |partition, configuration: &Configuration, node| {
+        let report = partition_health::report(heartbeats, partition, configuration);
+        let is_behind = report.is_some_and(|report| report.behind.contains(&node)) && !heartbeats.was_level(partition);
+        working.contains(&node) && state.is_usable(partition, node) && !is_behind
+    };
+    let (suffice, may_fail) = (zones.suffice_for(state), zones.may_fail(state, confirms));
+    let mut safety = ZoneSafety { suffice, may_fail, ..ZoneSafety::default() };
+    let replication = state.view().map_or(0, |view| usize::from(view.replication));
+    for (_, configuration) in state.configurations() {
+        if let Some(members) = [&configuration.replicas, &configuration.prior].into_iter().find(|it| zones.expose(it)) {
+            safety.exposed += 1;
+            safety.short += usize::from(members.len() < replication);
+            safety.surplus += usize::from(members.len() > replication);
+        }
+    }
+    safety
 }
 
 /// The number of replicas that are still to be copied to each node. `queued` are the receivers of moves that have not begun.

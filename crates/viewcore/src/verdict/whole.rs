@@ -17,6 +17,9 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         replication: _,
         partitions,
         tolerates: _,
+        zones,
+        // They are among the troubles.
+        concessions: _,
         is_paused,
         replace_after_ms: _,
         restore,
@@ -49,7 +52,9 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         incomplete,
         unsettled,
     ];
-    let data_is_whole = *has_map && lacking == [0; 8] && restore.is_none() && stuck_moves.is_empty();
+    // P64 (zones).
+    let is_spread = !zones.suffice || zones.exposed == 0;
+    let data_is_whole = *has_map && lacking == [0; 8] && is_spread && restore.is_none() && stuck_moves.is_empty();
     group_works && nodes_work && data_is_whole && troubles.iter().all(|trouble| trouble.severity == Severity::Notice)
 }
 

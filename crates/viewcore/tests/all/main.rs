@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "a test fails by panicking")]
 
 mod history;
+mod layout;
 mod leader_scripts;
 mod lease_ages;
 mod leases_and_locks;
@@ -12,6 +13,7 @@ mod operations;
 mod placement;
 mod primaries;
 mod random_commands;
+mod rearranging;
 mod rebalance_progress;
 mod refounding;
 mod support;

@@ -8,7 +8,8 @@ use types::{Configure, Duty, Epoch, NodeId, Operation, PartitionId, Term};
 use viewcore::cluster_state::RECOVERIES_MAX;
 use viewcore::partition_health::{Load, loads};
 use viewcore::plan::PartitionIndex;
-use viewcore::plan::replica_moves::{MoveQueue, next_steps};
+use viewcore::plan::replica_moves::next_steps;
+use viewcore::plan::{Forecast, MoveQueue};
 use viewcore::{
     ClusterState, Command, Done, Heartbeat, Heartbeats, Refusal, Registration, Serving, Step, rebalance_progress,
 };
@@ -64,7 +65,7 @@ fn the_number_of_tolerated_failures_is_right() {
         let configure = Configure { replication: Some(replication), ..Configure::default() };
         operate(&mut state, Operation::Configure(configure)).unwrap();
         let shown = |state: &ClusterState| {
-            let moves = rebalance_progress::moves(state, &Heartbeats::default(), &BTreeSet::new());
+            let moves = rebalance_progress::moves(state, &Heartbeats::default(), &Forecast::default());
             (moves.tolerates_now, moves.tolerates_then)
         };
         assert_eq!(shown(&state), (1, tolerated), "{replication} replicas on {nodes} nodes");

@@ -22,7 +22,7 @@ fn shares(nodes: &[Holder], partitions: usize, replicas: usize) -> (Vec<f64>, us
     let per_zone_max = (1..=replicas).find(fits).unwrap();
     let limit = partitions as f64;
     let zone_limits = vec![limit * per_zone_max as f64; sizes.len()];
-    (fill(&weighted, limit * replicas as f64, &vec![limit; sizes.len()], &zone_limits), per_zone_max)
+    (fill(&weighted, limit * replicas as f64, &vec![limit; nodes.len()], &zone_limits), per_zone_max)
 }
 
 fn loads(nodes: &[Holder], map: &Map) -> Vec<u32> {
@@ -98,7 +98,13 @@ fn to_the_end(nodes: &[Holder], map: &mut Map, replicas: usize) -> Result<u64, T
 
 fn node() -> impl Strategy<Value = Holder> {
     let weight = prop_oneof![3 => Just(100u32), 1 => 1u32..400];
-    (0usize..7, weight).prop_map(|(zone, weight)| Holder { zone, weight, receives: true, leaves: false })
+    (0usize..7, weight).prop_map(|(zone, weight)| Holder {
+        zone,
+        weight,
+        limit: u32::MAX,
+        receives: true,
+        leaves: false,
+    })
 }
 
 /// Nodes that share zones in one half of the cases, and have a zone each in the other half.
@@ -226,7 +232,7 @@ proptest! {
         joins in any::<bool>(),
         place in 0usize..64,
     ) {
-        let node = Holder { zone: 0, weight: 100, receives: true, leaves: false };
+        let node = Holder { zone: 0, weight: 100, limit: u32::MAX, receives: true, leaves: false };
         let mut nodes: Vec<Holder> = (0..count).map(|zone| Holder { zone, ..node }).collect();
         let mut map = place_all(&nodes, 256, replicas);
         let first = map.clone();
@@ -389,7 +395,7 @@ impl Flow {
 }
 
 fn open(zone: usize) -> Holder {
-    Holder { zone, weight: 100, receives: true, leaves: false }
+    Holder { zone, weight: 100, limit: u32::MAX, receives: true, leaves: false }
 }
 
 /// Guards against moves after which a node shares its partitions with only a few other nodes.
@@ -555,7 +561,7 @@ fn a_node_below_its_share_can_receive_indirectly() {
 /// Guards against a majority of the replicas in one zone, while too few nodes are left to take all of them.
 #[test]
 fn a_new_node_relieves_a_leaving_node_of_its_own_zone() {
-    let node = |(zone, leaves): (usize, bool)| Holder { zone, weight: 100, receives: !leaves, leaves };
+    let node = |(zone, leaves): (usize, bool)| Holder { zone, weight: 100, limit: u32::MAX, receives: !leaves, leaves };
     for zones in [[0, 0, 1], [0, 1, 0], [1, 0, 0]] {
         let leaving = zones.map(|zone| (zone, true));
         let nodes: Vec<Holder> = leaving.into_iter().chain([(1, false), (2, false), (0, false)]).map(node).collect();

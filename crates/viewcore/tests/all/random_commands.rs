@@ -4,9 +4,10 @@ use crate::support::{all_serve, bootstrap, registration};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, PartitionId, Term, View};
+use viewcore::plan::MoveQueue;
 use viewcore::plan::placement::{Holder, place_all};
 use viewcore::plan::primary_balance::{balanced, first_choice};
-use viewcore::plan::replica_moves::{MoveQueue, next_steps};
+use viewcore::plan::replica_moves::next_steps;
 use viewcore::plan::{self, Findings, PartitionIndex, StuckReport};
 use viewcore::{Cause, Change, ClusterState, Command, Heartbeats};
 
@@ -17,7 +18,7 @@ fn cluster(partitions: u32, replication: u8, nodes: u64) -> ClusterState {
     for nonce in 1..=nodes {
         state.apply(&Command::Register(registration(0, 1, nonce))).unwrap();
     }
-    let map = plan::first_map(&state).unwrap();
+    let map = plan::first_map(&state, &mut MoveQueue::default()).unwrap();
     state.apply(&Command::Change(map)).unwrap();
     state
 }
@@ -291,7 +292,7 @@ proptest! {
     ) {
         let partitions = 1u32 << bits;
         let holder = |(zone, weight): &(usize, u32)| {
-            Holder { zone: *zone, weight: *weight, receives: true, leaves: false }
+            Holder { zone: *zone, weight: *weight, limit: u32::MAX, receives: true, leaves: false }
         };
         let nodes: Vec<Holder> = drawn.iter().map(holder).collect();
         let replicas = replication.min(nodes.len());
@@ -369,7 +370,8 @@ proptest! {
 /// well would affect many partitions.
 #[test]
 fn the_partitions_of_one_node_are_spread_over_the_others() {
-    let nodes: Vec<Holder> = (0..10).map(|zone| Holder { zone, weight: 100, receives: true, leaves: false }).collect();
+    let nodes: Vec<Holder> =
+        (0..10).map(|zone| Holder { zone, weight: 100, limit: u32::MAX, receives: true, leaves: false }).collect();
     let map = place_all(&nodes, 256, 3);
     for node in 0..10 {
         for other in (0..10).filter(|other| *other != node) {
@@ -383,7 +385,8 @@ fn the_partitions_of_one_node_are_spread_over_the_others() {
 /// Guards against planning that takes too long for a large cluster.
 #[test]
 fn a_large_cluster_is_planned() {
-    let node = |n: usize| Holder { zone: n % 3, weight: 50 + (n % 7) as u32, receives: true, leaves: false };
+    let node =
+        |n: usize| Holder { zone: n % 3, weight: 50 + (n % 7) as u32, limit: u32::MAX, receives: true, leaves: false };
     let nodes: Vec<Holder> = (0..60).map(node).collect();
     let map = place_all(&nodes, 65_536, 3);
     let led = balanced(&map, 60, &first_choice(&map, 60), |_| false);

@@ -5,10 +5,15 @@ use std::collections::BTreeSet;
 use types::rebalance::Moves;
 use types::{NodeId, PartitionId};
 use viewcore::heartbeats::{NodeReport, PartitionSize};
+use viewcore::plan::Forecast;
 use viewcore::{ClusterState, Command, Heartbeat, Heartbeats, Step, rebalance_progress};
 
 fn moves(state: &ClusterState, heartbeats: &Heartbeats) -> Moves {
-    rebalance_progress::moves(state, heartbeats, &BTreeSet::new())
+    rebalance_progress::moves(
+        state,
+        heartbeats,
+        &Forecast::new(state, heartbeats, &BTreeSet::new(), Default::default()),
+    )
 }
 
 /// P21 (replacing a member). Guards against reporting "complete" while a partition still moves, new members are not

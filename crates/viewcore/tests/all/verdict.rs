@@ -3,8 +3,9 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use types::health::Severity;
+use types::placement::MayFail;
 use types::{Duty, NodeId, StartedBy};
-use viewcore::verdict::{Facts, Level, Node, Partitions, Restore, Viewleader};
+use viewcore::verdict::{Facts, Level, Node, Partitions, Restore, Viewleader, ZoneSafety, alarms, may_fail};
 use viewcore::{Sickness, Verdict, verdict};
 
 /// Three viewleaders and three storage nodes on six machines, run by systemd. Everything is all right.
@@ -229,7 +230,10 @@ fn a_verdict_reads_well() {
     let Verdict { meaning, advice, afterwards, .. } = verdict(&with_dead([3]));
     assert_eq!(meaning, "Users notice nothing. If another node fails now, reads and writes stop.");
     assert_eq!(advice, "Start n3 again on 10.0.3.2:");
-    assert_eq!(afterwards, "Or add a storage node, to take its place.");
+    assert_eq!(
+        afterwards,
+        "Or add a storage node on another machine, and then let it take over: dhtctl node remove n3"
+    );
 
     let growing = after(|facts| facts.nodes.extend([Node { replicas: 10, arriving: 182, ..node(4) }]));
     assert_eq!(verdict(&growing).meaning, "Every key can be read and written. Data is moving to n4.");
@@ -239,6 +243,46 @@ fn a_verdict_reads_well() {
     assert_eq!(verdict(&drained).advice, "n5 is empty and can be stopped.");
     let preferring = after(|facts| facts.nodes[1].is_preferred = true);
     assert!(verdict(&preferring).meaning.ends_with("3 nodes. Preferred as primary: n2."));
+}
+
+/// P64 (zones). Guards against a promise that forgets the viewleaders, and against advice that costs a zone.
+#[test]
+fn zones_are_promised_only_if_any_one_may_fail() {
+    let zoned = |change: fn(&mut Facts)| {
+        after(|facts| {
+            facts.nodes = (1..=6).map(|id| Node { zone: format!("z{}", id % 3), ..node(id) }).collect();
+            facts.viewleaders.iter_mut().for_each(|viewleader| viewleader.zone = format!("z{}", viewleader.id % 3));
+            facts.zones = ZoneSafety { suffice: true, may_fail: MayFail::Zone, ..ZoneSafety::default() };
+            change(facts);
+            facts.troubles = alarms(facts);
+        })
+    };
+    let safe = zoned(|_| {});
+    assert_eq!((may_fail(&safe), safe.troubles.len()), (MayFail::Zone, 0));
+    assert!(verdict(&safe).afterwards.starts_with("Any one zone may fail without harm."));
+
+    let crowded = zoned(|facts| facts.viewleaders[0].zone = "z2".into());
+    assert_eq!((may_fail(&crowded), verdict(&crowded).level), (MayFail::Node, Level::Fine));
+    assert!(
+        crowded.troubles[0].what.contains("too many are in zone z2") && !verdict(&crowded).afterwards.contains("zone")
+    );
+    assert_eq!(may_fail(&zoned(|facts| facts.viewleaders[0].is_reachable = false)), MayFail::Node);
+    assert_eq!(may_fail(&zoned(|facts| facts.viewleaders[0].zone.clear())), MayFail::Node, "it may be in any zone");
+
+    let closed = verdict(&zoned(|facts| {
+        (facts.nodes[2].duty, facts.nodes[5].duty, facts.zones.exposed) = (Duty::Cordoned, Duty::Cordoned, 7);
+    }));
+    assert_eq!(
+        (closed.sentence.as_str(), closed.command.as_str()),
+        ("No zone may fail yet.", "dhtctl node uncordon n3")
+    );
+
+    let down = verdict(&zoned(|facts| (facts.nodes[2].alive, facts.nodes[5].alive) = (false, false)));
+    assert_eq!(down.sentence, "Zone z0 is down: n3 and n6 are dead. Nothing is lost.");
+    assert_eq!(
+        down.afterwards,
+        "Or add a storage node in zone z0, and then let it take over: dhtctl node remove n3 n6"
+    );
 }
 
 /// Guards against `systemctl` in the playground, where no unit exists.
@@ -301,6 +345,7 @@ const FLAWS: &[fn(&mut Facts, usize)] = &[
     |facts, at| facts.partitions.without_room = 1 + at,
     |facts, at| facts.partitions.incomplete = 1 + at,
     |facts, at| facts.partitions.unsettled = 1 + at,
+    |facts, at| (facts.zones.suffice, facts.zones.exposed) = (true, 1 + at),
 ];
 
 const HARMLESS: &[fn(&mut Facts, usize)] = &[

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use types::limits::REPLICATION_MAX;
 use types::{ClusterId, Duty, NodeId, Operation, PartitionCount, PartitionId};
 use viewcore::cluster_state::NODES_MAX;
+use viewcore::plan::MoveQueue;
 use viewcore::plan::PartitionIndex;
-use viewcore::plan::replica_moves::{MoveQueue, next_steps};
+use viewcore::plan::replica_moves::next_steps;
 use viewcore::{Bootstrap, ClusterState, Command, Done, Heartbeats, Refusal, Step};
 
 const PARTITION: PartitionId = PartitionId(0);

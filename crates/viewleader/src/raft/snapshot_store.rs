@@ -19,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use types::access::Users;
+use types::placement::GroupSize;
 use types::{DirectoryKey, FencingToken, LeaseId, NodeId};
 use viewcore::coordination::LeaseAges;
 use viewcore::coordination::lease_ages::NO_LEASE;
@@ -57,6 +58,9 @@ pub(super) struct SnapshotContent {
     /// Follows the rest unless it is 0, so that members of version 0.2 can read all other snapshots.
     #[serde(skip)]
     pub(super) version_offset: u64,
+    /// Follows the offset if an operator has set it. Members of version 0.5 refuse such a snapshot.
+    #[serde(skip)]
+    pub(super) group_size: Option<GroupSize>,
 }
 
 /// The format of versions before backups.
@@ -114,13 +118,15 @@ impl SnapshotContent {
             lease_owners,
             retired_tokens: coordination.retired_tokens(),
             version_offset: state.version_offset,
+            group_size: state.chosen_group_size,
         }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        match self.version_offset {
-            0 => codec::encode(self),
-            offset => codec::encode(&(self, offset)),
+        match (self.version_offset, self.group_size) {
+            (0, None) => codec::encode(self),
+            (offset, None) => codec::encode(&(self, offset)),
+            (offset, Some(group_size)) => codec::encode(&(self, offset, group_size)),
         }
     }
 
@@ -136,8 +142,9 @@ impl SnapshotContent {
             mut lease_owners,
             retired_tokens,
             version_offset,
+            group_size,
         } = self;
-        state.version_offset = version_offset;
+        (state.version_offset, state.chosen_group_size) = (version_offset, group_size);
         // Without ages, leases only last longer.
         let ages = lease_owners.remove(&NO_LEASE).and_then(|ages| serde_json::from_str(&ages).ok());
         coordination.set_lease_ages(ages.unwrap_or_default());
@@ -153,6 +160,10 @@ impl SnapshotContent {
         let with_offset = |_: CodecError| {
             let (content, version_offset) = codec::decode(data)?;
             Ok(SnapshotContent { version_offset, ..content })
+        };
+        let with_group_size = |_: CodecError| {
+            let (content, version_offset, group_size) = codec::decode(data)?;
+            Ok(SnapshotContent { version_offset, group_size: Some(group_size), ..content })
         };
         let without_backups = |_: CodecError| {
             let older: WithoutBackups = codec::decode(data)?;
@@ -183,6 +194,7 @@ impl SnapshotContent {
             |_: CodecError| Ok(SnapshotContent { state: codec::decode(data)?, ..SnapshotContent::default() });
         let content: SnapshotContent = codec::decode(data)
             .or_else(with_offset)
+            .or_else(with_group_size)
             .or_else(without_backups)
             .or_else(without_security)
             .or_else(without_keys)

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use tls::Certificate;
 use types::PartitionId;
 use types::health::{Program, Severity, Task};
+use types::placement::MayFail;
 use viewcore::partition_health::PartitionHealth;
 use viewcore::verdict::{Level, Restore};
 use viewcore::{Cause, ClusterState, verdict};
@@ -49,11 +50,19 @@ impl LeadersService {
             |alive: bool| memory.as_ref().map_or(0, |_| state.nodes().filter(|node| node.alive == alive).count());
         gauge!("viewleader_nodes", "state" => "alive").set(count(true) as f64);
         gauge!("viewleader_nodes", "state" => "dead").set(count(false) as f64);
-        let moves = memory.as_ref().map(|memory| memory.leader.moves(memory.now_ms, &state));
-        let (underway, planned) = moves.map_or((0, 0), |moves| (moves.underway.len(), moves.planned.len()));
+        let moves = match &memory {
+            Some(memory) => memory.outlook(state.as_ref().clone()).await.0,
+            None => Default::default(),
+        };
+        let (underway, planned) = (moves.underway.len(), moves.planned.len());
         gauge!("viewleader_moves", "state" => "underway").set(underway as f64);
         gauge!("viewleader_moves", "state" => "planned").set(planned as f64);
         gauge!("viewleader_tolerated_node_failures").set(f64::from(facts.tolerates));
+        for shown in MayFail::ALL {
+            let is_so = memory.is_some() && verdict::may_fail(&facts) == shown;
+            gauge!("viewleader_may_fail", "what" => shown.name()).set(f64::from(is_so));
+        }
+        gauge!("viewleader_zones_suffice").set(f64::from(facts.zones.suffice));
         let level = memory.as_ref().map(|_| verdict(&facts).level);
         for shown in Level::ALL {
             gauge!("viewleader_verdict", "level" => shown.name()).set(f64::from(level == Some(shown)));
@@ -115,6 +124,11 @@ pub(crate) fn show_metrics() {
     describe_gauge!(
         "viewleader_tolerated_node_failures",
         "Storage nodes that may fail at the same time now, without making a key unavailable"
+    );
+    describe_gauge!("viewleader_may_fail", "1 for the most that may fail now: any one zone, any one node, or nothing");
+    describe_gauge!(
+        "viewleader_zones_suffice",
+        "1 if the storage nodes are in enough zones for any one of them to fail"
     );
     describe_gauge!("viewleader_verdict", "1 for the level of what dhtctl status says first");
     describe_gauge!("viewleader_sick_node", "1 while this storage node is alive, but can't be relied on");

@@ -68,6 +68,7 @@ impl LeadersService {
                 name: if member.name.is_empty() { known.name } else { member.name.clone() },
                 address: member.address.clone(),
                 http_address: member.http_address.clone(),
+                zone: known.zone,
                 is_reachable: member.role != UNREACHABLE,
                 is_joining: ![UNREACHABLE, "leader", "follower"].contains(&member.role.as_str()),
                 disabled,

@@ -29,6 +29,7 @@ mod members;
 mod node_messages;
 mod node_session;
 mod operations;
+mod order;
 mod overview;
 mod partition_sizes;
 mod raised_gauges;

@@ -75,6 +75,8 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
         verified_at_ms: heartbeat.verified_at_ms,
         is_in_doubt: heartbeat.starting,
         low_space: heartbeat.low_space,
+        room_bytes: heartbeat.room_bytes,
+        reusable_bytes: heartbeat.reusable_bytes,
         is_preferred: heartbeat.preferred_primary,
         wants_compaction: heartbeat.wants_compaction,
         is_compacting: heartbeat.compacting,

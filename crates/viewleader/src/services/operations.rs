@@ -1,5 +1,6 @@
 //! Operators' orders about storage nodes, and the progress of moves.
 
+use super::order::Order;
 use super::{LeadersService, no_leader, propose, unexpected};
 use crate::leader_task::LeaderInput;
 use crate::raft::NUMBERS_LOST_MAX;
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 use tonic::Request;
 use types::access::{Permissions, UserChange};
 use types::health::Task;
-use types::{Caller, Duty, ErrorCode, NodeId, Operation};
+use types::{Caller, Duty, Epoch, ErrorCode, NodeId, Operation};
 use viewcore::{ClusterState, Command, Done, Event, OrderTickets, coordination};
 use wire::convert::error;
 use wire::timing::COMMIT_WAIT_MAX;
@@ -37,7 +38,10 @@ impl LeadersService {
         caller: Option<Caller>,
     ) -> Result<v1::OperateReply, v1::Error> {
         let ticket = request.ticket;
-        let command = command(request)?;
+        let order = Order::of(request)?;
+        if let Order::Duties(nodes, Duty::Removed) = &order {
+            self.vouch_for_deaths(nodes).await;
+        }
         // Orders must reach the log in the sequence in which their tickets were checked.
         let _permit = self.one_order.lock().await;
         // An order without a ticket counts as the newest.
@@ -47,15 +51,15 @@ impl LeadersService {
             return Err(error(ErrorCode::Conflict, why));
         }
         if let Some(Caller::User(operator)) = caller
-            && adds_only_others(&command, &operator)
+            && matches!(&order, Order::Single(command) if adds_only_others(command, &operator))
             && self.group.users().borrow().is_open()
         {
             // The first user closes the cluster. Whoever adds it with a certificate must not be locked out.
             let permissions = Permissions::all();
             let add = UserChange::Add { name: operator, permissions, token: None };
-            self.carry_out_order(Command::Operate(Operation::ChangeUser(add))).await?;
+            self.carry_out_order(&Order::Single(Command::Operate(Operation::ChangeUser(add)))).await?;
         }
-        self.carry_out_order(command).await
+        self.carry_out_order(&order).await
     }
 
     pub(super) fn issue_ticket(&self) -> u64 {
@@ -70,14 +74,47 @@ impl LeadersService {
         self.group.leadership().borrow().raft_term
     }
 
-    async fn carry_out_order(&self, command: Command) -> Result<v1::OperateReply, v1::Error> {
-        tracing::info!(operation = %words(&command), "an operator changes the cluster");
-        if let Command::Operate(Operation::SetDuty { node, duty: Duty::Removed }) = command {
-            self.vouch_for_death(node).await;
-        }
+    async fn carry_out_order(&self, order: &Order) -> Result<v1::OperateReply, v1::Error> {
+        tracing::info!(operation = %order.words(), "an operator changes the cluster");
         // An order that would be refused does not go into the log, however long it is.
-        let mut tried_out = self.group.state().borrow().as_ref().clone();
-        tried_out.apply(&command).map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
+        let (commands, tried_out) = self.try_out(order).await?;
+        if matches!(commands[..], [Command::SetGroupSize(_)])
+            && let Some(member) = self.introductions.member_without_groups().await
+        {
+            let why = format!(
+                "viewleader {member} doesn't answer or is of an earlier version, and could not read a group-size; start it, \
+                 upgrade it, or remove it first"
+            );
+            return Err(error(ErrorCode::Refused, why));
+        }
+        let mut epoch = if commands.is_empty() { tried_out.epoch() } else { Epoch(0) };
+        for (done, command) in commands.into_iter().enumerate() {
+            epoch = self.commit(command).await.map_err(|mut error| {
+                error.message +=
+                    if done > 0 { "; other nodes of this order have changed already: see dhtctl nodes" } else { "" };
+                error
+            })?;
+        }
+        Ok(v1::OperateReply { error: None, epoch: epoch.0 })
+    }
+
+    /// Returns the order's commands, and the state after them.
+    async fn try_out(&self, order: &Order) -> Result<(Vec<Command>, ClusterState), v1::Error> {
+        let before = self.group.state().borrow().clone();
+        let (commands, mut after) = (order.commands(&before), before.as_ref().clone());
+        for command in &commands {
+            after.apply(command).map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
+        }
+        if let Order::Duties(_, Duty::Draining) = order {
+            let memory = self.leader_memory().await.ok_or_else(no_leader)?;
+            if let Some(why) = memory.leader.objection(memory.now_ms, &before, &after) {
+                return Err(error(ErrorCode::Refused, why));
+            }
+        }
+        Ok((commands, after))
+    }
+
+    async fn commit(&self, command: Command) -> Result<Epoch, v1::Error> {
         let skip = match command {
             Command::Operate(Operation::ContinueAfterLoss) => {
                 Some(coordination::Request::SkipNumbers(NUMBERS_LOST_MAX))
@@ -95,23 +132,31 @@ impl LeadersService {
             propose(&self.group, Command::Coordinate(vec![skip]), COMMIT_WAIT_MAX).await?;
         }
         match outcome {
-            Done::Operated(epoch) => Ok(v1::OperateReply { error: None, epoch: epoch.0 }),
+            Done::Operated(epoch) => Ok(epoch),
             other => Err(unexpected(&other)),
         }
     }
 
     /// P19 (failover): the operator's word that a node is gone is evidence, if the node is silent. A node
     /// that still answers stays alive, and its removal is refused.
-    async fn vouch_for_death(&self, node: NodeId) {
+    async fn vouch_for_deaths(&self, nodes: &[NodeId]) {
         let mut state = self.group.state();
-        let is_alive = |state: &ClusterState| state.node(node).is_some_and(|info| info.alive);
-        if !is_alive(&state.borrow()) {
+        // An empty node may be removed while it is alive.
+        let is_in_the_way = |state: &ClusterState, node: NodeId| {
+            state.is_alive(node) && state.configurations().any(|(_, configuration)| configuration.names(node))
+        };
+        let nodes = Vec::from_iter(nodes.iter().copied().filter(|node| is_in_the_way(&state.borrow(), *node)));
+        if nodes.is_empty() {
             return;
         }
         let Some(leader) = self.leadership().await else { return };
-        if leader.inputs.send(LeaderInput::Event(Event::Vouched(node))).await.is_ok() {
-            let _in_time = timeout(DEATH_WAIT_MAX, state.wait_for(|state| !is_alive(state))).await;
+        for node in &nodes {
+            if leader.inputs.send(LeaderInput::Event(Event::Vouched(*node))).await.is_err() {
+                return;
+            }
         }
+        let _in_time =
+            timeout(DEATH_WAIT_MAX, state.wait_for(|state| !nodes.iter().any(|node| state.is_alive(*node)))).await;
     }
 
     pub(super) async fn answer_moves(&self, request: Request<v1::MovesRequest>) -> v1::MovesReply {
@@ -127,27 +172,18 @@ impl LeadersService {
     /// state.
     async fn moves(&self, request: v1::MovesRequest) -> Result<v1::MovesReply, v1::Error> {
         let memory = self.leader_memory().await.ok_or_else(no_leader)?;
-        let mut state = self.group.state().borrow().as_ref().clone();
-        if let Some(if_done) = request.if_done {
-            let outcome = state.apply(&command(if_done)?);
-            outcome.map_err(|refusal| error(refusal.code(), refusal.to_string()))?;
-        }
-        Ok(memory.leader.moves(memory.now_ms, &state).into())
+        let state = match request.if_done {
+            Some(if_done) => self.try_out(&Order::of(if_done)?).await?.1,
+            None => self.group.state().borrow().as_ref().clone(),
+        };
+        let (moves, outlook) = memory.outlook(state).await;
+        Ok(v1::MovesReply { outlook: Some(outlook.into()), ..moves.into() })
     }
 }
 
 /// An order in the words of the audit log.
 pub(super) fn describe(request: &v1::OperateRequest) -> String {
-    command(request.clone()).map_or_else(|_| "an invalid order".to_owned(), |command| words(&command))
-}
-
-fn words(command: &Command) -> String {
-    match command {
-        Command::Operate(Operation::ChangeUser(change)) => change.to_string(),
-        Command::Operate(operation) => format!("{operation:?}"),
-        Command::AddUsers(users) => format!("restore {} users", users.iter().len()),
-        command => format!("{command:?}"),
-    }
+    Order::of(request.clone()).map_or_else(|_| "an invalid order".to_owned(), |order| order.words())
 }
 
 pub(super) fn changes_user(request: &v1::OperateRequest) -> bool {
@@ -160,13 +196,4 @@ fn adds_only_others(command: &Command, operator: &str) -> bool {
         Command::AddUsers(users) => !users.is_open() && users.get(operator).is_none(),
         _ => false,
     }
-}
-
-fn command(request: v1::OperateRequest) -> Result<Command, v1::Error> {
-    let command = match request.operation {
-        Some(Wire::NumbersAfter(after)) => Ok(Command::OffsetVersions(after)),
-        Some(Wire::AddUsers(users)) => users.try_into().map(Command::AddUsers),
-        _ => request.try_into().map(Command::Operate),
-    };
-    command.map_err(|malformed| error(ErrorCode::Invalid, malformed.to_string()))
 }

@@ -68,6 +68,7 @@ impl LeadersService {
             "cluster": state.cluster().to_string(),
             "epoch": state.epoch().0,
             "replication": facts.replication,
+            "may_fail": verdict::may_fail(&facts).words(),
             "hash_tags": state.view().is_some_and(|view| view.partition_count.has_hash_tags()),
             "nodes": nodes(&state, memory, &facts, now_ms),
             "alarms": alarms,
@@ -178,7 +179,7 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
             "duty": duty, "low_space": known.low_space, "sickness": known.sickness.as_ref().map(ToString::to_string),
             "silent_since": silent_ms.filter(|_| !info.alive).map(|silent_ms| rounded(now_ms.saturating_sub(silent_ms))),
             "partitions": load.replicas, "primaries": if info.alive { load.primaries } else { 0 },
-            "arriving": known.arriving,
+            "arriving": known.arriving, "group": known.group,
             "keys": size.map(|size| size.keys), "bytes": size.map(|size| size.bytes),
             "requests": memory.map(|memory| memory.traffic.requests(info.id)),
         })

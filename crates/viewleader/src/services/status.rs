@@ -37,7 +37,7 @@ impl LeadersService {
         let introductions = self.introductions.members();
         for member in &mut members {
             let Some(known) = introductions.get(&member.id) else { continue };
-            member.http_address = known.http_address();
+            (member.http_address, member.zone) = (known.http_address(), known.introduction.zone.clone());
             if known.disabled().is_some() {
                 (member.name, member.role) = (known.introduction.name.clone(), UNREACHABLE.to_owned());
             }
@@ -76,6 +76,7 @@ impl LeadersService {
             tasks: tasks.into_iter().map(Into::into).collect(),
             awaits_reports: facts.awaits_reports(),
             dead_fronts,
+            may_fail: verdict::may_fail(&facts).name().to_owned(),
         }
     }
 }
@@ -103,6 +104,7 @@ fn nodes(
             epoch: report.epoch.0,
             verified_at_ms: report.verified_at_ms,
             requests: memory.map_or(0, |memory| memory.traffic.requests(node.id)),
+            group: known.group.unwrap_or(0),
             sickness: known.sickness.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     };
@@ -126,9 +128,9 @@ pub(super) fn verdict_to_wire(verdict: &Verdict) -> v1::Verdict {
 pub(crate) fn known_members(introductions: &Introductions) -> Vec<v1::Member> {
     let member = |(id, known): (u64, KnownMember)| {
         let (is_reachable, http_address) = (known.is_reachable(), known.http_address());
-        let v1::Introduction { name, role, raft_term, last_applied, .. } = known.introduction;
+        let v1::Introduction { name, role, raft_term, last_applied, zone, .. } = known.introduction;
         let role = if is_reachable { role } else { UNREACHABLE.to_owned() };
-        v1::Member { id, name, address: known.address, role, raft_term, last_applied, http_address }
+        v1::Member { id, name, address: known.address, role, raft_term, last_applied, http_address, zone }
     };
     introductions.members().into_iter().map(member).collect()
 }
@@ -143,7 +145,7 @@ fn member(status: MemberStatus) -> v1::Member {
             role: hello.role,
             raft_term: hello.raft_term,
             last_applied: hello.last_applied,
-            http_address: String::new(),
+            ..Default::default()
         },
         None => v1::Member { id, address, role: UNREACHABLE.into(), ..Default::default() },
     }

@@ -41,3 +41,4 @@ mod users;
 mod verification;
 mod viewleader_changes;
 mod watches_and_scans;
+mod zones;

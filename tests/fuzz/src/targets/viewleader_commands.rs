@@ -64,6 +64,7 @@ pub(super) fn history() -> Vec<Command> {
         register(Some(1), 2, 9),
         Command::Coordinate(vec![Request::Revoke(LeaseId(1))]),
         Command::OffsetVersions(1_000),
+        Command::SetGroupSize(types::placement::GroupSize::Nodes(8)),
         Command::Coordinate(vec![Request::RetireTokens(FencingToken(1_000))]),
     ]
 }
@@ -92,7 +93,7 @@ pub(super) fn apply(mut state: ClusterState, mut coordination: Coordination, com
     state.directory_keys.clear();
     state.security = Security::default();
     state.users = Default::default();
-    state.version_offset = 0;
+    (state.version_offset, state.chosen_group_size) = (0, None);
     coordination.set_lease_owners(Default::default());
     coordination.set_lease_ages(Default::default());
     coordination.set_retired_tokens(FencingToken::default());

@@ -384,6 +384,10 @@ impl Viewleaders for Connection {
         .await
     }
 
+    async fn set_group_size(&self, nodes: u32) -> Result<(), Error> {
+        self.write(|cluster| cluster.disks.settings.group_size = Some(nodes)).await
+    }
+
     async fn users(&self) -> Result<Users, Error> {
         self.read(|cluster| {
             cluster.stale_users.clone().filter(|_| self.world.chance(500)).unwrap_or_else(|| cluster.users().clone())

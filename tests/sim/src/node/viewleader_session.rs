@@ -38,7 +38,7 @@ impl Node {
             let disk = &ctx.disks[self.machine];
             let highest_epoch = disk.view.as_ref().map_or(Epoch(0), |view| view.epoch);
             let registration = Registration {
-                cluster: if disk.id.is_some() { ClusterId(7) } else { ClusterId::NONE },
+                cluster: if disk.id.is_some() { ClusterId::drawn(7) } else { ClusterId::NONE },
                 node: disk.id,
                 incarnation: Incarnation(start),
                 nonce: BootNonce((self.machine as u64) << 32 | start),

@@ -4,7 +4,7 @@ use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
 use clap::{Args, Subcommand};
-use client::MemberStatus;
+use client::{MemberStatus, StatusDetails};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 
@@ -43,15 +43,16 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &LeadersFlags) -> Result<E
 }
 
 async fn list(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
-    let members = Admin::new(globals, flags)?.status().await?.members;
+    let (status, details) = Admin::new(globals, flags)?.status_in_detail().await?;
+    let members = status.members;
     print(
         globals.output,
         || {
             let reachable = members.iter().filter(|member| is_reachable(member)).count();
             let count = counted(members.len(), "viewleader");
-            format!("{}\n\n{reachable} of {count} reachable", members_table(&members))
+            format!("{}\n\n{reachable} of {count} reachable", members_table(&members, &details))
         },
-        || members.iter().map(member_json).collect(),
+        || members.iter().map(|member| member_json(member, &details)).collect(),
         || members.iter().map(|member| member.address.clone()).collect(),
     )
 }
@@ -87,25 +88,32 @@ fn member_at(members: &[MemberStatus], address: &str) -> Result<u64, Failure> {
     }
 }
 
-pub(crate) fn members_table(members: &[MemberStatus]) -> String {
+pub(crate) fn members_table(members: &[MemberStatus], details: &StatusDetails) -> String {
+    let has_zones = !details.member_zones.is_empty();
     let row = |member: &MemberStatus| {
         let name = if member.name.is_empty() { "–".to_owned() } else { member.name.clone() };
         let known = |number: u64| if is_reachable(member) { number.to_string() } else { "–".to_owned() };
         let (term, applied) = (known(member.raft_term.0), known(member.last_applied));
-        vec![member.id.to_string(), name, member.address.clone(), member.role.clone(), term, applied]
+        let zone = has_zones.then(|| details.member_zones.get(&member.id).map_or("–", String::as_str).to_owned());
+        [member.id.to_string(), name, member.address.clone(), member.role.clone(), term, applied]
+            .into_iter()
+            .chain(zone)
+            .collect()
     };
     let rows: Vec<_> = members.iter().map(row).collect();
-    output::table(&["id", "name", "address", "role", "term", "applied"], &rows)
+    let titles = ["id", "name", "address", "role", "term", "applied"].into_iter().chain(has_zones.then_some("zone"));
+    output::table(&Vec::from_iter(titles), &rows)
 }
 
 fn is_reachable(member: &MemberStatus) -> bool {
     member.role != "unreachable"
 }
 
-pub(crate) fn member_json(member: &MemberStatus) -> Value {
+pub(crate) fn member_json(member: &MemberStatus, details: &StatusDetails) -> Value {
     json!({
         "id": member.id, "name": member.name, "address": member.address, "role": member.role,
         "raft_term": member.raft_term.0, "last_applied": member.last_applied, "http_address": member.http_address,
+        "zone": details.member_zones.get(&member.id).map_or("", String::as_str),
     })
 }
 
@@ -124,7 +132,7 @@ mod tests {
     fn an_unreachable_viewleader_shows_no_numbers() {
         let members = [member(1, "a:1", "leader"), member(3, "b:1", "unreachable"), member(4, "c:1", "learner")];
         assert_eq!(
-            members_table(&members),
+            members_table(&members, &StatusDetails::default()),
             "  id  name  address  role         term  applied\n   1  v1    a:1      leader          3       17\n   \
              3  –     b:1      unreachable     –        –\n   4  v4    c:1      learner         3       17"
         );

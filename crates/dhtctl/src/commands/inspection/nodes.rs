@@ -6,8 +6,12 @@ use crate::terminal::output::{self, print};
 use client::{NodeStatus, StatusDetails};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 use types::{Duty, NodeInfo, View};
+
+/// The most nodes that a summary lists.
+const ROWS_MAX: usize = 12;
 
 pub(crate) async fn nodes(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let (status, details) = Admin::new(globals, flags)?.status_in_detail().await?;
@@ -52,8 +56,9 @@ pub(crate) fn duty_name(duty: Duty) -> &'static str {
 }
 
 pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> String {
+    let has_groups = !details.groups.is_empty();
     let row = |node: &NodeStatus| {
-        vec![
+        let mut cells = vec![
             node.info.id.to_string(),
             node.info.address.clone(),
             if node.info.zone.is_empty() { "–".to_owned() } else { node.info.zone.clone() },
@@ -65,28 +70,60 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> Stri
             output::bytes(node.bytes),
             node.epoch.0.to_string(),
             details.verified_at.get(&node.info.id).copied().map_or("–".to_owned(), ago),
-        ]
+        ];
+        cells.extend(has_groups.then(|| details.groups.get(&node.info.id).map_or("–".to_owned(), u32::to_string)));
+        cells
     };
     if nodes.is_empty() {
         return "  none yet; start one with: dhtctl storaged --leaders HOST:PORT,…".to_owned();
     }
     let rows: Vec<_> = nodes.iter().map(row).collect();
-    output::table(
-        &[
-            "node",
-            "address",
-            "zone",
-            "state",
-            "heartbeat",
-            "partitions",
-            "primaries",
-            "keys",
-            "bytes",
-            "epoch",
-            "verified",
-        ],
-        &rows,
-    )
+    let titles = [
+        "node",
+        "address",
+        "zone",
+        "state",
+        "heartbeat",
+        "partitions",
+        "primaries",
+        "keys",
+        "bytes",
+        "epoch",
+        "verified",
+    ];
+    output::table(&Vec::from_iter(titles.into_iter().chain(has_groups.then_some("group"))), &rows)
+}
+
+/// For many nodes: a row for each zone, and then one for each node that is not simply alive.
+pub(crate) fn nodes_summary(nodes: &[NodeStatus], details: &StatusDetails) -> String {
+    let mut zones: BTreeMap<&str, Vec<&NodeStatus>> = BTreeMap::new();
+    nodes.iter().for_each(|node| zones.entry(&node.info.zone).or_default().push(node));
+    if nodes.len() <= ROWS_MAX || zones.len() > ROWS_MAX {
+        return nodes_table(nodes, details);
+    }
+    let row = |(zone, nodes): (&&str, &Vec<&NodeStatus>)| {
+        let partitions = || nodes.iter().map(|node| node.partitions);
+        vec![
+            if zone.is_empty() { "–" } else { zone }.to_owned(),
+            nodes.len().to_string(),
+            nodes.iter().filter(|node| node.info.alive).count().to_string(),
+            format!("{} to {}", partitions().min().unwrap_or(0), partitions().max().unwrap_or(0)),
+            nodes.iter().map(|node| node.primaries).sum::<u32>().to_string(),
+            nodes.iter().map(|node| node.keys).sum::<u64>().to_string(),
+            output::bytes(nodes.iter().map(|node| node.bytes).sum()),
+        ]
+    };
+    let rows = Vec::from_iter(zones.iter().map(row));
+    let mut text = output::table(&["zone", "nodes", "alive", "partitions each", "primaries", "keys", "bytes"], &rows);
+    let has_news = |node: &&NodeStatus| {
+        !node.info.alive || node.info.duty != Duty::Active || details.sick.contains_key(&node.info.id)
+    };
+    let news = Vec::from_iter(nodes.iter().filter(has_news).take(ROWS_MAX).cloned());
+    if !news.is_empty() {
+        text += &format!("\n\n{}", nodes_table(&news, details));
+    }
+    let groups = details.groups.values().max().map_or(String::new(), |count| format!(" in {count} groups"));
+    text + &format!("\n  {} nodes{groups}; dhtctl nodes lists them all", nodes.len())
 }
 
 /// `5 min ago`, for milliseconds since 1970.
@@ -104,6 +141,7 @@ pub(crate) fn node_json(node: &NodeStatus, details: &StatusDetails) -> Value {
         "address": node.info.address,
         "http_address": node.info.http_address,
         "zone": node.info.zone,
+        "group": details.groups.get(&node.info.id),
         "weight": node.info.weight,
         "alive": node.info.alive,
         "sickness": details.sick.get(&node.info.id),

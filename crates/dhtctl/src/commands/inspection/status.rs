@@ -2,11 +2,11 @@
 
 use crate::commands::access::cert::expiry_warning;
 use crate::commands::inspection::leaders::{member_json, members_table};
-use crate::commands::inspection::nodes::{node_json, nodes_table};
+use crate::commands::inspection::nodes::{node_json, nodes_summary};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
-use client::{ClusterStatus, MemberStatus, Moves, StatusDetails, Verdict};
+use client::{ClusterStatus, MayFail, MemberStatus, Moves, StatusDetails, Verdict};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use types::PartitionId;
@@ -16,7 +16,7 @@ const NAMESPACES_SHOWN_MAX: usize = 6;
 
 pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, flags)?;
-    let (status, details, moves, failure) = match tokio::try_join!(admin.status_in_detail(), admin.moves(None)) {
+    let (status, details, moves, failure) = match tokio::try_join!(admin.status_in_detail(), admin.moves()) {
         Ok(((status, details), moves)) => (status, details, moves, None),
         // Without a majority, a viewleader still knows which others are missing.
         Err(failure) => match admin.status_without_majority().await {
@@ -112,11 +112,14 @@ fn status_text(status: &ClusterStatus, details: &StatusDetails, moves: &Moves, s
         status.epoch.0,
         health(status, details),
         console_text(&status.members, scheme),
-        members_table(&status.members),
+        members_table(&status.members, details),
         if has_leader(status) { "" } else { ", as last known" },
-        nodes_table(&status.nodes, details),
+        nodes_summary(&status.nodes, details),
         partitions_summary(status, moves),
     );
+    if let Some(may_fail) = details.may_fail.filter(|_| status.has_map) {
+        text.push_str(&format!("\n  may fail now: {}", may_fail.words()));
+    }
     let fronts: Vec<Vec<String>> =
         fronts(details).map(|front| vec![front.address.clone(), namespaces_text(front)]).collect();
     if !fronts.is_empty() {
@@ -202,7 +205,7 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "cluster": status.cluster.to_string(),
         "epoch": status.epoch.0,
         "health": health(status, details),
-        "leaders": status.members.iter().map(member_json).collect::<Vec<_>>(),
+        "leaders": status.members.iter().map(|member| member_json(member, details)).collect::<Vec<_>>(),
         "nodes": status.nodes.iter().map(|node| node_json(node, details)).collect::<Vec<_>>(),
         "partition_count": status.partition_count,
         "replication": status.replication,
@@ -213,6 +216,7 @@ fn status_json(status: &ClusterStatus, details: &StatusDetails, moves: &Moves) -
         "under_replicated": numbers(&status.under_replicated),
         "catching_up": numbers(&status.catching_up),
         "whole": is_whole(status, details),
+        "may_fail": if has_leader(status) { details.may_fail } else { Some(MayFail::Nothing) }.map(MayFail::name),
         "moves": {
             "underway": moves.underway.len(), "planned": moves.planned.len(),
             "paused": moves.paused, "complete": moves.complete,

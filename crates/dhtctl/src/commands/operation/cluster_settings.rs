@@ -1,10 +1,11 @@
 //! `cluster show` and `cluster set`: settings that apply to the whole cluster.
 
+use crate::commands::operation::rebalance::plan;
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::terminal::output::{self, counted, print};
 use clap::{Args, Subcommand};
-use client::{Configure, Moves, Operation};
+use client::{Configure, GroupSize, Moves, Operation, Order};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) enum Setting {
     RebalanceRate(RebalanceRate),
     /// How many replicas a node sends or receives at a time.
     MovesPerNode(MovesPerNode),
+    /// How many nodes form a group, which holds all replicas of its partitions.
+    GroupSize(Groups),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -63,25 +66,42 @@ pub(crate) struct MovesPerNode {
     cluster: ClusterFlags,
 }
 
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Groups {
+    /// A number of nodes, auto (6, or twice the replication) or unlimited. A group splits at twice its size.
+    #[arg(value_name = "SIZE")]
+    size: GroupSize,
+    /// Print what would move and what is gained, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
 pub(crate) async fn run(globals: &GlobalFlags, action: ClusterAction) -> Result<Exit, Failure> {
     let (admin, change) = match action {
         ClusterAction::Show(cluster) => (Admin::new(globals, &cluster)?, None),
+        ClusterAction::Set(Setting::GroupSize(Groups { size, dry_run: true, cluster })) => {
+            return plan::run(globals, &Admin::new(globals, &cluster)?, Some(&Order::set_group_size(size))).await;
+        }
         ClusterAction::Set(setting) => {
-            let (cluster, change) = configuration(setting)?;
+            let (cluster, change) = order(setting)?;
             (Admin::new(globals, &cluster)?, Some(change))
         }
     };
     if let Some(change) = change {
-        admin.operate(&Operation::Configure(change)).await?;
+        admin.carry_out(&change).await?;
     }
     // After a change, too, show all settings.
-    let moves = admin.moves(None).await?;
-    print(globals.output, || text(&moves), || json(&moves), || raw(&moves))
+    let (moves, outlook) = admin.outlook(None).await?;
+    let groups = outlook.group_size;
+    print(globals.output, || text(&moves, groups), || json(&moves, groups), || raw(&moves, groups))
 }
 
-fn configuration(setting: Setting) -> Result<(ClusterFlags, Configure), Failure> {
+fn order(setting: Setting) -> Result<(ClusterFlags, Order), Failure> {
     let nothing = Configure::default();
-    Ok(match setting {
+    let (cluster, change) = match setting {
+        Setting::GroupSize(Groups { size, cluster, .. }) => return Ok((cluster, Order::set_group_size(size))),
         Setting::Replication(Replication { replicas, cluster }) => {
             (cluster, Configure { replication: Some(replicas), ..nothing })
         }
@@ -96,11 +116,12 @@ fn configuration(setting: Setting) -> Result<(ClusterFlags, Configure), Failure>
         Setting::MovesPerNode(MovesPerNode { moves, cluster }) => {
             (cluster, Configure { moves_per_node: Some(moves), ..nothing })
         }
-    })
+    };
+    Ok((cluster, Order::from(&Operation::Configure(change))))
 }
 
-/// Name, value and meaning. `cluster set` accepts the names and values as they are printed.
-fn rows(moves: &Moves) -> [(&'static str, String, String); 4] {
+/// Name, value and meaning. `cluster set` accepts the names and values as they are printed. Earlier versions have no groups.
+fn rows(moves: &Moves, groups: Option<GroupSize>) -> impl Iterator<Item = (&'static str, String, String)> {
     let rate = moves.fill_bytes_per_second;
     let rate_meaning = match rate {
         0 => "no limit on how fast a node fills others".to_owned(),
@@ -108,6 +129,12 @@ fn rows(moves: &Moves) -> [(&'static str, String, String); 4] {
     };
     let replace_after = humantime::format_duration(Duration::from_millis(moves.replace_after_ms)).to_string();
     let replace_meaning = format!("a node is replaced once it has been dead for {replace_after}");
+    let groups_meaning = |size: GroupSize| match size.nodes(moves.replication) {
+        Some(nodes) => {
+            format!("the replicas of a partition are within a group of {nodes} to {} nodes", 2 * u64::from(nodes) - 1)
+        }
+        None => "any two nodes may share a partition".to_owned(),
+    };
     [
         ("replication", moves.replication.to_string(), {
             format!("{} of each partition", counted(moves.replication as usize, "replica"))
@@ -118,27 +145,31 @@ fn rows(moves: &Moves) -> [(&'static str, String, String); 4] {
             format!("a node sends or receives {} at a time", counted(moves.moves_per_node as usize, "replica"))
         }),
     ]
+    .into_iter()
+    .chain(groups.map(|size| ("group-size", size.to_string(), groups_meaning(size))))
 }
 
-fn text(moves: &Moves) -> String {
-    let cells: Vec<_> = rows(moves).map(|(name, value, meaning)| vec![name.to_owned(), value, meaning]).into();
+fn text(moves: &Moves, groups: Option<GroupSize>) -> String {
+    let cells: Vec<_> =
+        rows(moves, groups).map(|(name, value, meaning)| vec![name.to_owned(), value, meaning]).collect();
     let paused = if moves.paused { "\n\nmoves are paused; start them with: dhtctl rebalance resume" } else { "" };
     format!("{}{paused}", output::table(&["setting", "value", "meaning"], &cells))
 }
 
-fn json(moves: &Moves) -> Value {
+fn json(moves: &Moves, groups: Option<GroupSize>) -> Value {
     json!({
         "epoch": moves.epoch.0,
         "replication": moves.replication,
         "replace_after_ms": moves.replace_after_ms,
         "rebalance_bytes_per_second": moves.fill_bytes_per_second,
         "moves_per_node": moves.moves_per_node,
+        "group_size": groups.map(|size| size.to_string()),
         "paused": moves.paused,
     })
 }
 
-fn raw(moves: &Moves) -> Vec<String> {
-    rows(moves).map(|(name, value, _)| format!("{name} {value}")).into()
+fn raw(moves: &Moves, groups: Option<GroupSize>) -> Vec<String> {
+    rows(moves, groups).map(|(name, value, _)| format!("{name} {value}")).collect()
 }
 
 #[cfg(test)]
@@ -159,17 +190,18 @@ mod tests {
     #[test]
     fn settings_are_printed_as_they_are_set() {
         assert_eq!(
-            text(&moves()),
+            text(&moves(), Some(GroupSize::Auto)),
             "  setting            value  meaning
   replication            3  3 replicas of each partition
   replace-after      1m30s  a node is replaced once it has been dead for 1m 30s
   rebalance-rate  67108864  a node fills others with at most 64.0 MiB/s
-  moves-per-node         1  a node sends or receives 1 replica at a time"
+  moves-per-node         1  a node sends or receives 1 replica at a time
+  group-size          auto  the replicas of a partition are within a group of 6 to 11 nodes"
         );
         let unlimited = Moves { fill_bytes_per_second: 0, paused: true, ..moves() };
-        let shown = text(&unlimited);
+        let shown = text(&unlimited, None);
         assert!(shown.contains("no limit") && shown.ends_with("dhtctl rebalance resume"), "{shown}");
-        let typed = raw(&moves());
+        let typed = raw(&moves(), None);
         assert_eq!(typed[1], "replace-after 1m30s");
         assert_eq!(daemon::settings::duration("1m30s"), Ok(Duration::from_secs(90)));
         assert_eq!(daemon::settings::size_bytes("67108864"), Ok(64 << 20));
@@ -178,7 +210,8 @@ mod tests {
     #[test]
     fn a_change_leaves_other_settings_alone() {
         let rate = RebalanceRate { bytes_per_second: 0, cluster: ClusterFlags::default() };
-        let (_, change) = configuration(Setting::RebalanceRate(rate)).unwrap();
-        assert_eq!(change, Configure { fill_bytes_per_second: Some(0), ..Configure::default() });
+        let (_, change) = order(Setting::RebalanceRate(rate)).unwrap();
+        let only_rate = Configure { fill_bytes_per_second: Some(0), ..Configure::default() };
+        assert_eq!(change, Order::from(&Operation::Configure(only_rate)));
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_settings;
 mod compact;
+mod duties;
 pub(crate) mod node;
 pub(crate) mod rebalance;
 pub(crate) mod recover;

@@ -1,15 +1,15 @@
-//! `node drain|remove|cordon|uncordon|weight`: changes what one storage node is used for.
+//! `node drain|remove|cordon|uncordon|weight`: changes what storage nodes are used for.
 
 use crate::commands::inspection::nodes::duty_name;
-use crate::commands::operation::compact;
 use crate::commands::operation::rebalance::plan;
+use crate::commands::operation::{compact, duties};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::NodeName;
 use crate::terminal::output::{self, counted, print};
 use crate::terminal::waiting;
 use clap::{Args, Subcommand};
-use client::{Move, Moves, Operation};
+use client::{Move, Moves, Operation, Order};
 use daemon::{Exit, Failure};
 use indicatif::ProgressBar;
 use serde_json::json;
@@ -24,14 +24,14 @@ const PAUSED: &str = "moves are paused; start them with: dhtctl rebalance resume
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum NodeAction {
-    /// Move all data off a node, so that it can be stopped. Every partition keeps all its replicas meanwhile.
+    /// Move all data off nodes, so that they can be stopped. Every partition keeps all its replicas meanwhile.
     Drain(DrainFlags),
-    /// Give up a dead node. Its replicas are rebuilt on other nodes.
-    Remove(RemoveFlags),
-    /// Move no more data to a node. It keeps what it has.
-    Cordon(NodeFlags),
-    /// Use a node normally again. Ends a cordon or a drain.
-    Uncordon(NodeFlags),
+    /// Give up dead or drained nodes. Their replicas are rebuilt on other nodes.
+    Remove(LeaveFlags),
+    /// Move no more data to nodes. They keep what they have.
+    Cordon(NodeList),
+    /// Use nodes normally again. Ends a cordon or a drain.
+    Uncordon(NodeList),
     /// Change how much data a node gets, relative to the others.
     Weight(WeightFlags),
     /// Give the disk space of deleted keys back.
@@ -48,24 +48,33 @@ pub(crate) struct NodeFlags {
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct DrainFlags {
-    /// Print what would move, and change nothing.
-    #[arg(long, conflicts_with = "wait")]
-    dry_run: bool,
-    /// Wait until the node is empty.
-    #[arg(long)]
-    wait: bool,
+pub(crate) struct NodeList {
+    /// The nodes, each as n3, 3 or its address. `dhtctl nodes` lists them.
+    #[arg(value_name = "NODE", required = true, value_delimiter = ',')]
+    nodes: Vec<NodeName>,
     #[command(flatten)]
-    node: NodeFlags,
+    cluster: ClusterFlags,
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct RemoveFlags {
+pub(crate) struct DrainFlags {
+    /// Wait until the nodes are empty.
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    #[command(flatten)]
+    leave: LeaveFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LeaveFlags {
     /// Print what would move, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Don't ask if the other nodes are in too few zones.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
-    node: NodeFlags,
+    list: NodeList,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -78,30 +87,18 @@ pub(crate) struct WeightFlags {
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, action: NodeAction) -> Result<Exit, Failure> {
+    let at_once = |list| LeaveFlags { dry_run: false, yes: true, list };
     match action {
-        NodeAction::Drain(flags) => {
-            let admin = Admin::new(globals, &flags.node.cluster)?;
-            drain(globals, &admin, &flags).await
-        }
-        NodeAction::Remove(flags) => {
-            let admin = Admin::new(globals, &flags.node.cluster)?;
-            let node = admin.node_id(&flags.node.node).await?;
-            set_duty(globals, &admin, node, Duty::Removed, flags.dry_run).await
-        }
-        NodeAction::Cordon(flags) => {
-            let admin = Admin::new(globals, &flags.cluster)?;
-            set_duty(globals, &admin, admin.node_id(&flags.node).await?, Duty::Cordoned, false).await
-        }
-        NodeAction::Uncordon(flags) => {
-            let admin = Admin::new(globals, &flags.cluster)?;
-            set_duty(globals, &admin, admin.node_id(&flags.node).await?, Duty::Active, false).await
-        }
+        NodeAction::Drain(flags) => set_duty(globals, &flags.leave, Duty::Draining, flags.wait).await,
+        NodeAction::Remove(flags) => set_duty(globals, &flags, Duty::Removed, false).await,
+        NodeAction::Cordon(list) => set_duty(globals, &at_once(list), Duty::Cordoned, false).await,
+        NodeAction::Uncordon(list) => set_duty(globals, &at_once(list), Duty::Active, false).await,
         NodeAction::Compact(flags) => compact::run(globals, &flags.node, &flags.cluster).await,
         NodeAction::Weight(flags) => {
             let admin = Admin::new(globals, &flags.node.cluster)?;
             let (node, weight) = (admin.node_id(&flags.node.node).await?, flags.weight);
             let epoch = admin.operate(&Operation::SetWeight { node, weight }).await?;
-            let moves = admin.moves(None).await?;
+            let moves = admin.moves().await?;
             print(
                 globals.output,
                 || format!("{node} now has weight {weight}; {}", next_steps(&moves)),
@@ -112,64 +109,69 @@ pub(crate) async fn run(globals: &GlobalFlags, action: NodeAction) -> Result<Exi
     }
 }
 
-async fn drain(globals: &GlobalFlags, admin: &Admin, flags: &DrainFlags) -> Result<Exit, Failure> {
-    let node = admin.node_id(&flags.node.node).await?;
-    if !flags.wait {
-        return set_duty(globals, admin, node, Duty::Draining, flags.dry_run).await;
+async fn set_duty(globals: &GlobalFlags, flags: &LeaveFlags, duty: Duty, waits: bool) -> Result<Exit, Failure> {
+    let admin = Admin::new(globals, &flags.list.cluster)?;
+    let nodes = admin.node_ids(&flags.list.nodes).await?;
+    if flags.dry_run {
+        return plan::run(globals, &admin, Some(&Order::set_duties(&nodes, duty))).await;
     }
-    let epoch = admin.operate(&Operation::SetDuty { node, duty: Duty::Draining }).await?;
-    wait_until_empty(admin, node, epoch).await?;
-    print(
-        globals.output,
-        || format!("{node} is empty and can be stopped"),
-        || json!({ "node": node.0, "duty": duty_name(Duty::Draining), "epoch": epoch.0, "holds": 0 }),
-        || vec![node.0.to_string()],
-    )
-}
-
-async fn set_duty(
-    globals: &GlobalFlags,
-    admin: &Admin,
-    node: NodeId,
-    duty: Duty,
-    dry_run: bool,
-) -> Result<Exit, Failure> {
-    let operation = Operation::SetDuty { node, duty };
-    if dry_run {
-        return plan::run(globals, admin, Some(&operation)).await;
+    let (epoch, moves) = duties::give(&admin, &nodes, duty, flags.yes).await?;
+    let numbers = Vec::from_iter(nodes.iter().map(|node| node.0));
+    let mut json = json!({ "nodes": numbers, "duty": duty_name(duty), "epoch": epoch.0 });
+    if let [node] = numbers[..] {
+        json["node"] = node.into();
     }
-    let epoch = admin.operate(&operation).await?;
-    let moves = admin.moves(None).await?;
-    print(
-        globals.output,
-        || duty_text(node, duty, &moves),
-        || {
-            let leaving = leaving(&moves, node).count();
-            json!({ "node": node.0, "duty": duty_name(duty), "epoch": epoch.0, "leaving_partitions": leaving })
-        },
-        || vec![node.0.to_string()],
-    )
+    let text = if waits {
+        wait_until_empty(&admin, &nodes, epoch).await?;
+        json["holds"] = 0.into();
+        format!(
+            "{} {} empty and can be stopped",
+            output::node_list(&nodes),
+            if nodes.len() == 1 { "is" } else { "are" }
+        )
+    } else {
+        json["leaving_partitions"] = leaving(&moves, &nodes).count().into();
+        let is_held = |view: View| nodes.iter().any(|node| partitions_on(&view, *node).is_ok_and(|count| count > 0));
+        match duty == Duty::Removed
+            && leaving(&moves, &nodes).next().is_none()
+            && is_held(admin.confirmed_view().await?)
+        {
+            true => format!(
+                "removed {}; nothing can be rebuilt now: see dhtctl rebalance status",
+                output::node_list(&nodes)
+            ),
+            false => duty_text(&nodes, duty, &moves),
+        }
+    };
+    print(globals.output, || text, || json, || numbers.iter().map(u64::to_string).collect())
 }
 
-fn leaving(moves: &Moves, node: NodeId) -> impl Iterator<Item = &Move> {
-    moves.underway.iter().chain(&moves.planned).filter(move |moving| moving.leaves == Some(node))
+fn leaving<'a>(moves: &'a Moves, nodes: &'a [NodeId]) -> impl Iterator<Item = &'a Move> {
+    moves.underway.iter().chain(&moves.planned).filter(|moving| moving.leaves.is_some_and(|node| nodes.contains(&node)))
 }
 
-fn duty_text(node: NodeId, duty: Duty, moves: &Moves) -> String {
-    let count = counted(leaving(moves, node).count(), "partition");
-    let bytes = output::bytes(leaving(moves, node).map(|moving| moving.bytes).sum());
-    let empty = leaving(moves, node).next().is_none();
+fn duty_text(nodes: &[NodeId], duty: Duty, moves: &Moves) -> String {
+    let count = counted(leaving(moves, nodes).count(), if nodes.len() == 1 { "partition" } else { "replica" });
+    let bytes = output::bytes(leaving(moves, nodes).map(|moving| moving.bytes).sum());
+    let (empty, names, next) = (leaving(moves, nodes).next().is_none(), output::node_list(nodes), next_steps(moves));
+    let [is, has, it, keeps] = match nodes {
+        [_] => ["is", "has", "it", "keeps its data and gets"],
+        _ => ["are", "have", "them", "keep their data and get"],
+    };
     match duty {
         Duty::Draining if empty => {
-            format!("{node} is draining and has nothing to move; check dhtctl nodes before you stop it")
+            format!("{names} {is} draining and {has} nothing to move; check dhtctl nodes before you stop {it}")
         }
-        Duty::Draining => format!("{node} is draining: {count} to move off it, {bytes}; {}", next_steps(moves)),
-        Duty::Removed if empty => format!("removed {node}; it was empty"),
-        Duty::Removed => format!("removed {node}: {count} to rebuild on other nodes, {bytes}; {}", next_steps(moves)),
+        Duty::Draining => format!("{names} {is} draining: {count} to move off {it}, {bytes}; {next}"),
+        Duty::Removed if empty => {
+            format!("removed {names}; {} empty", if nodes.len() == 1 { "it was" } else { "they were" })
+        }
+        Duty::Removed => format!("removed {names}: {count} to rebuild on other nodes, {bytes}; {next}"),
         Duty::Cordoned => {
-            format!("{node} keeps its data and gets no more; to undo: dhtctl node uncordon {node}")
+            let arguments = Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(" ");
+            format!("{names} {keeps} no more; to undo: dhtctl node uncordon {arguments}")
         }
-        Duty::Active => format!("{node} is used normally; {}", next_steps(moves)),
+        Duty::Active => format!("{names} {is} used normally; {next}"),
     }
 }
 
@@ -182,26 +184,29 @@ fn next_steps(moves: &Moves) -> String {
     }
 }
 
-/// Waits until no partition needs the node.
-pub(crate) async fn wait_until_empty(admin: &Admin, node: NodeId, since: Epoch) -> Result<(), Failure> {
+/// Waits until no partition needs the nodes.
+pub(crate) async fn wait_until_empty(admin: &Admin, nodes: &[NodeId], since: Epoch) -> Result<(), Failure> {
     let bar = waiting::take_terminal().then(ProgressBar::new_spinner);
     let mut reported = BTreeSet::new();
     let mut every = tokio::time::interval(POLL_INTERVAL);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         every.tick().await;
-        let moves = admin.moves_with_retries().await?;
+        let (moves, outlook) = admin.outlook_with_retries().await?;
         let view = admin.view().await?;
         // The answer may come from a server that has not seen the drain yet.
         if view.epoch >= since {
-            if partitions_on(&view, node)? == 0 {
+            let left = nodes.iter().map(|node| partitions_on(&view, *node)).sum::<Result<usize, Failure>>()?;
+            if left == 0 {
                 break;
             }
-            let left = format!("{} left on {node}", counted(partitions_on(&view, node)?, "partition"));
+            let left = format!("{} left on {}", counted(left, "replica"), output::node_list(nodes));
             bar.iter().for_each(|bar| bar.set_message(left.clone()));
         }
         let paused = moves.paused.then(|| PAUSED.to_owned());
-        for line in moves.underway.iter().filter_map(|moving| moving.blocked.clone()).chain(paused) {
+        let unfinished =
+            outlook.unfinished.into_iter().filter(|_| moves.underway.is_empty() && moves.planned.is_empty());
+        for line in moves.underway.iter().filter_map(|moving| moving.blocked.clone()).chain(paused).chain(unfinished) {
             if reported.insert(line.clone()) {
                 match &bar {
                     Some(bar) => bar.println(line),
@@ -253,15 +258,18 @@ mod tests {
     fn the_answer_says_what_happens_next() {
         let moves = Moves { underway: vec![moving(3)], planned: vec![moving(3), moving(1)], ..Moves::default() };
         assert_eq!(
-            duty_text(NodeId(3), Duty::Draining, &moves),
+            duty_text(&[NodeId(3)], Duty::Draining, &moves),
             "n3 is draining: 2 partitions to move off it, 2.0 MiB; 3 replicas to move in total; \
              follow with: dhtctl rebalance status --watch"
         );
         let paused = Moves { paused: true, ..moves };
-        assert!(duty_text(NodeId(3), Duty::Removed, &paused).ends_with("start them with: dhtctl rebalance resume"));
-        assert_eq!(duty_text(NodeId(3), Duty::Removed, &Moves::default()), "removed n3; it was empty");
-        assert!(duty_text(NodeId(3), Duty::Cordoned, &Moves::default()).contains("dhtctl node uncordon n3"));
-        assert_eq!(duty_text(NodeId(3), Duty::Active, &Moves::default()), "n3 is used normally; nothing has to move");
+        assert!(duty_text(&[NodeId(3)], Duty::Removed, &paused).ends_with("start them with: dhtctl rebalance resume"));
+        assert_eq!(duty_text(&[NodeId(3)], Duty::Removed, &Moves::default()), "removed n3; it was empty");
+        assert!(duty_text(&[NodeId(3)], Duty::Cordoned, &Moves::default()).contains("dhtctl node uncordon n3"));
+        assert_eq!(
+            duty_text(&[NodeId(3)], Duty::Active, &Moves::default()),
+            "n3 is used normally; nothing has to move"
+        );
     }
 
     /// Guards against a node that is called empty although a partition still needs it, as a learner or until an

@@ -1,5 +1,6 @@
 //! `add_server` and `rm_server`: one command for a change of the storage nodes, from the first step until all data has moved.
 
+use crate::commands::operation::duties;
 use crate::commands::operation::node::wait_until_empty;
 use crate::commands::operation::rebalance::progress::replicas_left;
 use crate::commands::trial::playground::additions::{self, Addition};
@@ -30,6 +31,9 @@ pub(crate) struct RmServerFlags {
     /// The server: its address, its port, or its node ID such as n3.
     #[arg(value_name = "SERVER")]
     name: ServerName,
+    /// Don't ask if the other servers are in too few zones.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -113,19 +117,22 @@ pub(crate) async fn remove(globals: &GlobalFlags, flags: RmServerFlags) -> Resul
     let view = admin.view().await?;
     let server = flags.name.find(&view)?;
     let (node, address) = (server.id, server.address.clone());
-    let mut epoch = view.epoch;
     // The replicas of a dead server can only be rebuilt on others.
     if server.alive {
-        epoch = admin.operate(&Operation::SetDuty { node, duty: Duty::Draining }).await?;
-        wait_until_empty(&admin, node, epoch).await?;
+        let (epoch, _) = duties::give(&admin, &[node], Duty::Draining, flags.yes).await?;
+        wait_until_empty(&admin, &[node], epoch).await?;
     }
-    match admin.operate(&Operation::SetDuty { node, duty: Duty::Removed }).await {
-        Ok(removed) => epoch = removed,
+    let epoch = match duties::give(&admin, &[node], Duty::Removed, flags.yes).await {
+        Ok((epoch, _)) => epoch,
         Err(refused) if admin.view().await?.nodes.contains_key(&node) => return Err(refused),
         // It died when it was empty, so it is forgotten already.
-        Err(_) => {}
-    }
+        Err(_) => admin.view().await?.epoch,
+    };
     wait_until_complete(&admin, epoch).await?;
+    if admin.confirmed_view().await?.configurations.iter().any(|configuration| configuration.names(node)) {
+        let why = admin.outlook(None).await?.1.unfinished.into_iter().next().unwrap_or_default();
+        return Err(Failure::unavailable(format!("{node} is removed, but its replicas are not rebuilt yet: {why}")));
+    }
     print(
         globals.output,
         || format!("removed {node} at {address}; all its data is on other servers"),

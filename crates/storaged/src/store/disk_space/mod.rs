@@ -62,6 +62,8 @@ pub(crate) struct DiskSpace {
     pub(crate) is_only_log_full: bool,
     /// A change of these alone wakes no task.
     pub(crate) volumes: Volumes,
+    /// Unused space in the store's files. It wakes no task either.
+    pub(crate) reusable_bytes: u64,
     /// A restart would not find the data directory. Then no room is left.
     pub(crate) is_lost: bool,
     /// Nodes with little room, as the viewleaders last said. This node may be among them; `here` is newer.

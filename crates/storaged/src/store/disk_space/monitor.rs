@@ -96,6 +96,7 @@ impl DiskMonitor {
         self.space.send_if_modified(|space| {
             let is_news = (space.here, space.is_only_log_full) != (now, is_only_log_full);
             (space.here, space.is_only_log_full, space.volumes) = (now, is_only_log_full, volumes);
+            space.reusable_bytes = self.reusable_bytes.load(Ordering::Relaxed);
             is_news
         });
         if is_close { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }

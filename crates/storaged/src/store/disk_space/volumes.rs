@@ -107,6 +107,12 @@ impl Volumes {
         [&self.tree, &self.long_values]
     }
 
+    /// P66 (room): what the store can grow by. It is unknown how new values will divide between two volumes, so both count.
+    pub(crate) fn room_for_replicas(&self) -> u64 {
+        let is_shared = self.tree.device == self.long_values.device;
+        self.tree.bytes_beyond_reserve() + if is_shared { 0 } else { self.long_values.bytes_beyond_reserve() }
+    }
+
     /// Says where a copy of the store doesn't fit, and what to do. `usable` tells how much of a volume the copy may take.
     pub(crate) fn check_copy(&self, store: &Statistics, usable: fn(&Volume) -> u64) -> Result<(), String> {
         let long_bytes = store.long_value_bytes;

@@ -2,7 +2,7 @@
 //!
 //! # The goal
 //!
-//! - Every node that may receive replicas holds its weighted share, rounded up or down.
+//! - Every node that may receive replicas holds its weighted share, rounded up or down, as far as its limit allows.
 //! - The replicas of a partition are in different zones, as far as there are enough zones.
 //! - A node that leaves holds nothing.
 //! - Every partition has as many replicas as asked for, or as there are nodes.
@@ -28,8 +28,9 @@
 //!
 //! # Left out
 //!
-//! Primaries ([`super::primary_balance`]), the number of simultaneous steps ([`super::replica_moves`]), and the size of
-//! partitions: all count the same. If a zone holds too many replicas of a partition, the most loaded node gives one up.
+//! Primaries ([`super::primary_balance`]), and the number of simultaneous steps ([`super::replica_moves`]). Groups, the promise of
+//! zones and the size of partitions are left to [`super::layout`]: here, all partitions count the same.
+//! If a zone holds too many replicas of a partition, the most loaded node gives one up.
 //! That is not always the best choice, so repairing zones may take one move more than necessary.
 
 mod draft;

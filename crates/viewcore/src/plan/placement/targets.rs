@@ -103,7 +103,8 @@ impl Targets {
             .iter()
             .map(|place| WeightedNode { zone: self.zones[*place], weight: nodes[*place].weight.max(1) })
             .collect();
-        let node_caps: Vec<f64> = node_taken.iter().map(|taken| (node_sum - taken) as f64).collect();
+        let node_cap = |place: &usize| (node_sum - node_taken[self.zones[*place]]).min(nodes[*place].limit as usize);
+        let node_caps: Vec<f64> = open.iter().map(|place| node_cap(place) as f64).collect();
         let zone_caps: Vec<f64> = zone_taken.iter().map(|taken| (zone_sum - taken) as f64).collect();
         // The shares come from a bisection, so whole numbers are only met approximately.
         for (place, share) in open.into_iter().zip(fill(&weighted, total as f64, &node_caps, &zone_caps)) {
@@ -184,6 +185,8 @@ pub struct Holder {
     pub zone: usize,
     /// Its share relative to the other nodes; 0 counts as 1.
     pub weight: u32,
+    /// The most replicas that it should hold, whatever its weight.
+    pub limit: u32,
     /// Whether it may receive replicas.
     pub receives: bool,
     /// Whether it has to give all its replicas away, because it is drained, removed or gone for good. Then it receives

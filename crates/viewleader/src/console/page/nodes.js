@@ -4,7 +4,7 @@ import { counted, nodeName, number, size, span } from "./format.js";
 import { light } from "./ring.js";
 import { $, put, rows } from "./rows.js";
 
-const ROWS_MAX = 12;
+const ROWS_MAX = 12, ZONES_MAX = 6;
 let chosen = 0;                   // the node whose partitions the ring shows alone
 let shown;
 
@@ -19,6 +19,7 @@ export function showNodes(cluster) {
   put($("nodes-sum"), details(cluster.byId.get(chosen)) || `${number(alive)} of ${number(nodes.length)} alive`
     + (many ? "; in rows: those with news, then the fullest" : ""));
   $("nodes").style.setProperty("--rows", Math.max(4, listed.length));        // room for one more, without a jump
+  put($("safety"), safety(cluster));
   showCells(many ? nodes : [], colour);
   rows("node-rows", listed, node => node.id, (node, row) => {
     const share = filled(node), bar = row.querySelector(".bar");
@@ -32,6 +33,17 @@ export function showNodes(cluster) {
   });
   $("stuck").hidden = !cluster.stuck?.length;
   rows("stuck", cluster.stuck || [], text => text, text => ({ text }));
+}
+
+/** What may fail, and how many nodes are alive in each zone. */
+function safety({ may_fail: mayFail, nodes }) {
+  const zones = [...new Set(nodes.map(node => node.zone))].sort(), groups = new Set(nodes.map(node => node.group).filter(Boolean));
+  const ofZone = zone => {
+    const all = nodes.filter(node => node.zone === zone);
+    return `${zone || "–"} ${number(all.filter(node => node.alive).length)}/${number(all.length)}`;
+  };
+  return [mayFail && `May fail now: ${mayFail}.`, zones.length > 1 && zones.length <= ZONES_MAX && `Alive by zone: ${zones.map(ofZone).join(", ")}.`,
+    groups.size && `${counted(groups.size, "group")}.`].filter(Boolean).join(" ");
 }
 
 /** How much of its share a node has, in percent, while that changes. */
@@ -50,7 +62,8 @@ function state(node, now) {
   return words.join(", ");
 }
 
-const details = node => node && `${nodeName(node.id)} is at ${node.address}, weight ${node.weight}; stores ${counted(node.partitions, "partition")}`;
+const inGroup = node => node.group ? `, group ${node.group}` : "";
+const details = node => node && `${nodeName(node.id)} is at ${node.address}, weight ${node.weight}${inGroup(node)}; stores ${counted(node.partitions, "partition")}`;
 
 /** A small square for each node, filled like its disk compared with the fullest one. */
 function showCells(nodes, colour) {
@@ -58,7 +71,7 @@ function showCells(nodes, colour) {
   const cells = [...nodes].sort((a, b) => a.zone.localeCompare(b.zone) || a.id - b.id);
   $("cells").hidden = !nodes.length;
   rows("cells", cells, node => node.id, (node, cell) => {
-    cell.title = `${nodeName(node.id)}, zone ${node.zone || "–"}, ${state(node, shown.now)}, ${size(node.bytes)}`;
+    cell.title = `${nodeName(node.id)}, zone ${node.zone || "–"}${inGroup(node)}, ${state(node, shown.now)}, ${size(node.bytes)}`;
     cell.className = !node.alive ? "gone" : node.low_space || node.sickness || node.duty !== "active" ? "news" : "";
     cell.tabIndex = node.id === (chosen || cells[0].id) ? 0 : -1;
     cell.style.setProperty("--colour", colour(node));

@@ -166,6 +166,7 @@ impl Cluster {
             peers,
             join: Vec::new(),
             addresses_changed: false,
+            zone: String::new(),
             http: None,
             http_allow_hosts: Vec::new(),
             insecure: false,

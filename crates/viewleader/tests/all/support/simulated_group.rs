@@ -72,6 +72,7 @@ fn config(place: usize, directory: &Path) -> Config {
         peers: MEMBERS.iter().map(|member| address(member)).collect(),
         join: Vec::new(),
         addresses_changed: false,
+        zone: String::new(),
         http: None,
         http_allow_hosts: Vec::new(),
         insecure: true,

@@ -5,6 +5,7 @@ use bytesize::ByteSize;
 use client::{ClusterStatus, CompactReply, Examination, Examined};
 use std::collections::BTreeMap;
 use types::NodeId;
+use types::limits::PARTITIONS_MAX;
 
 /// Clocks that differ by more cause refused requests.
 const CLOCKS_APART_MAX_MS: i64 = 1_000;
@@ -22,6 +23,9 @@ const FSYNC_MAX_US: u32 = 500_000;
 const OPEN_FILES_ENOUGH: u64 = 4_096;
 /// Certificates are renewed after half of their time.
 const CERTIFICATE_LEFT_MIN_PERCENT: u64 = 25;
+/// With fewer partitions for each node, one more is a quarter more requests.
+const PARTITIONS_PER_NODE_MIN: usize = 4;
+const PARTITIONS_PER_NODE_GOOD: usize = 16;
 const DAY_S: u64 = 24 * 3600;
 
 pub(super) struct Facts {
@@ -153,10 +157,24 @@ fn cluster(status: &Result<ClusterStatus, String>) -> Check {
                 0 => "partitions are not assigned yet".to_owned(),
                 _ => format!("{lost} of {partitions} have lost their majority"),
             };
-            (summary, verdict.chain(alarms).collect())
+            (summary, verdict.chain(alarms).chain(outgrown_partitions(status)).collect())
         }
     };
     Check { name: "cluster", summary, findings }
+}
+
+/// The number of partitions is fixed, so the only cure is a new cluster.
+fn outgrown_partitions(status: &ClusterStatus) -> Option<Finding> {
+    let nodes = status.nodes.iter().filter(|node| !node.info.duty.leaves()).count();
+    let partitions = status.partition_count as usize;
+    (nodes > status.replication as usize && partitions < PARTITIONS_PER_NODE_MIN * nodes).then(|| {
+        let what = format!(
+            "{nodes} nodes have outgrown {}: their shares of data and requests are uneven",
+            counted(partitions, "partition")
+        );
+        let enough = (PARTITIONS_PER_NODE_GOOD * nodes).next_power_of_two().min(PARTITIONS_MAX as usize);
+        note(what, format!("before you add nodes, restore a backup into a new cluster with --partitions {enough}"))
+    })
 }
 
 /// Clients don't notice a partial network cut with a detour, so nothing else would make anyone repair it.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) const HELP: &str = "Checks whether every server answers, whether all partitions have a majority, detours around network cuts, the \
+pub(crate) const HELP: &str = "Checks whether every server answers, whether all partitions have a majority, whether there are enough of them, detours around network cuts, the \
     clocks, free disk space, space that a compaction would give back, how fast the disks are, versions, certificates, and the limit on open files. It changes nothing.\n\n\
     The exit code is 0 if nothing is wrong, and 1 if something needs your attention. Remarks, which begin with \"note\", don't \
     count. In a cluster with users, the doctor needs the permission operate.";

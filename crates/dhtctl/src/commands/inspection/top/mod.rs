@@ -41,7 +41,7 @@ pub(crate) struct TopFlags {
 pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, &flags.cluster)?;
     let view = View { selection: flags.selection.clone(), ..View::default() };
-    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves(None))?;
+    let ((status, details), moves) = tokio::try_join!(admin.status_in_detail(), admin.moves())?;
     let health = health(&status, &details);
     let is_live = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     if globals.output != Format::Table || !is_live {
@@ -61,7 +61,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &TopFlags) -> Result<Exit,
 }
 
 async fn fetch(admin: &Admin) -> Result<((ClusterStatus, StatusDetails), Moves), Failure> {
-    tokio::try_join!(admin.status_in_detail(), admin.moves(None))
+    tokio::try_join!(admin.status_in_detail(), admin.moves())
 }
 
 async fn watch(

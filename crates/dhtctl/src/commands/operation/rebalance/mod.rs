@@ -9,7 +9,7 @@ use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
 use crate::parsers::NodeName;
 use crate::terminal::output::{counted, print};
 use clap::{Args, Subcommand};
-use client::{Configure, Operation};
+use client::{Configure, Operation, Order};
 use daemon::{Exit, Failure};
 use serde_json::json;
 use types::Duty;
@@ -31,12 +31,12 @@ pub(crate) enum RebalanceAction {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlanFlags {
-    /// Show what draining this node would move.
-    #[arg(long, value_name = "NODE", group = "if_done")]
-    drain: Option<NodeName>,
-    /// Show what removing this node would move.
-    #[arg(long, value_name = "NODE", group = "if_done")]
-    remove: Option<NodeName>,
+    /// Show what draining these nodes would move.
+    #[arg(long, value_name = "NODE,…", group = "if_done", value_delimiter = ',')]
+    drain: Vec<NodeName>,
+    /// Show what removing these nodes would move.
+    #[arg(long, value_name = "NODE,…", group = "if_done", value_delimiter = ',')]
+    remove: Vec<NodeName>,
     /// Show what another number of replicas would move.
     #[arg(long, value_name = "N", group = "if_done", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICATION_MAX)))]
     replication: Option<u8>,
@@ -49,7 +49,7 @@ pub(crate) struct PlanFlags {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusFlags {
-    /// Wait until all data is where it belongs. A terminal shows a progress bar.
+    /// Wait until all data is where it belongs. Exits with 3 if some can't get there now. A terminal shows a progress bar.
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) async fn run(globals: &GlobalFlags, action: RebalanceAction) -> Resul
     match action {
         RebalanceAction::Plan(flags) => {
             let admin = Admin::new(globals, &flags.cluster)?;
-            let if_done = operation(&admin, &flags).await?;
+            let if_done = order(&admin, &flags).await?;
             plan::run(globals, &admin, if_done.as_ref()).await
         }
         RebalanceAction::Status(flags) => {
@@ -78,16 +78,16 @@ pub(crate) async fn run(globals: &GlobalFlags, action: RebalanceAction) -> Resul
 }
 
 /// The change whose moves are to be planned, if there is one.
-async fn operation(admin: &Admin, flags: &PlanFlags) -> Result<Option<Operation>, Failure> {
-    Ok(if let Some(name) = &flags.drain {
-        Some(Operation::SetDuty { node: admin.node_id(name).await?, duty: Duty::Draining })
-    } else if let Some(name) = &flags.remove {
-        Some(Operation::SetDuty { node: admin.node_id(name).await?, duty: Duty::Removed })
+async fn order(admin: &Admin, flags: &PlanFlags) -> Result<Option<Order>, Failure> {
+    Ok(if !flags.drain.is_empty() {
+        Some(Order::set_duties(&admin.node_ids(&flags.drain).await?, Duty::Draining))
+    } else if !flags.remove.is_empty() {
+        Some(Order::set_duties(&admin.node_ids(&flags.remove).await?, Duty::Removed))
     } else if let Some((name, weight)) = &flags.weight {
-        Some(Operation::SetWeight { node: admin.node_id(name).await?, weight: *weight })
+        Some(Order::from(&Operation::SetWeight { node: admin.node_id(name).await?, weight: *weight }))
     } else {
         let replication = |replication| Configure { replication: Some(replication), ..Configure::default() };
-        flags.replication.map(replication).map(Operation::Configure)
+        flags.replication.map(|replicas| Order::from(&Operation::Configure(replication(replicas))))
     })
 }
 
@@ -95,7 +95,7 @@ async fn operation(admin: &Admin, flags: &PlanFlags) -> Result<Option<Operation>
 async fn control(globals: &GlobalFlags, cluster: &ClusterFlags, operation: &Operation) -> Result<Exit, Failure> {
     let admin = Admin::new(globals, cluster)?;
     let epoch = admin.operate(operation).await?;
-    let moves = admin.moves(None).await?;
+    let moves = admin.moves().await?;
     let (underway, planned) = (moves.underway.len(), moves.planned.len());
     let text = || match operation {
         Operation::ResumeMoves => {

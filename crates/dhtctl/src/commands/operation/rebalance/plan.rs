@@ -3,7 +3,7 @@
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::GlobalFlags;
 use crate::terminal::output::{self, counted, print};
-use client::{ClusterStatus, Move, Moves, Operation};
+use client::{ClusterStatus, Move, Moves, Order, Outlook, Spread};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -52,12 +52,42 @@ struct Estimate {
     rounds: u32,
 }
 
-/// Prints the planned moves. With `if_done`, prints those that this operation would cause.
-pub(crate) async fn run(globals: &GlobalFlags, admin: &Admin, if_done: Option<&Operation>) -> Result<Exit, Failure> {
-    let moves = admin.moves(if_done).await?;
-    let status = admin.status().await?;
-    let plan = Plan::new(&moves, &status);
-    print(globals.output, || plan.text(), || plan.json(), || vec![plan.moves.to_string()])
+/// Prints the planned moves. With `if_done`, prints those that this order would cause.
+pub(crate) async fn run(globals: &GlobalFlags, admin: &Admin, if_done: Option<&Order>) -> Result<Exit, Failure> {
+    let (moves, outlook) = admin.outlook(if_done).await?;
+    let plan = Plan::new(&moves, &admin.status().await?);
+    let json = || {
+        let mut json = plan.json();
+        json["outlook"] = outlook.group_size.map(|_| outlook_json(&outlook)).into();
+        json
+    };
+    print(globals.output, || plan.text() + &outlook_text(&outlook), json, || vec![plan.moves.to_string()])
+}
+
+/// What the moves gain and what they cost, as far as it changes.
+fn outlook_text(Outlook { now, then, unfinished, concessions, .. }: &Outlook) -> String {
+    let mut lines = Vec::new();
+    if now.exposed_partitions != then.exposed_partitions {
+        let (now, then) = (counted(now.exposed_partitions as usize, "partition"), then.exposed_partitions);
+        lines.push(format!("{now} would stop with one zone now, {then} afterwards"));
+    }
+    if now.peer_pairs_percent() != then.peer_pairs_percent() {
+        lines.push(format!(
+            "a node shares partitions with up to {} others now, {} afterwards",
+            now.peers_max, then.peers_max
+        ));
+        let (now, then) = (now.peer_pairs_percent(), then.peer_pairs_percent());
+        lines.push(format!("{now} % of all pairs of nodes share a partition now, {then} % afterwards"));
+    }
+    lines.iter().chain(unfinished).chain(concessions).flat_map(|line| ["\n", line]).collect()
+}
+
+fn outlook_json(outlook: &Outlook) -> Value {
+    let spread = |Spread { peers_max, peer_pairs, nodes, exposed_partitions, .. }| json!({ "peers_max": peers_max, "peer_pairs": peer_pairs, "nodes": nodes, "exposed_partitions": exposed_partitions });
+    json!({
+        "zones_suffice": outlook.zones_suffice, "now": spread(outlook.now), "then": spread(outlook.then),
+        "unfinished": outlook.unfinished, "concessions": outlook.concessions,
+    })
 }
 
 impl Amount {

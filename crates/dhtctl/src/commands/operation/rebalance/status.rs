@@ -5,7 +5,7 @@ use crate::connection::admin::Admin;
 use crate::connection::global_flags::GlobalFlags;
 use crate::terminal::output::{self, counted, print};
 use crate::terminal::waiting;
-use client::{Move, Moves};
+use client::{Move, Moves, Outlook};
 use daemon::{Exit, Failure};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -19,11 +19,16 @@ const ROWS_MAX: usize = 16;
 const BLOCKED_BELOW_BAR_MAX: usize = 5;
 
 pub(super) async fn run(globals: &GlobalFlags, admin: &Admin, watch: bool) -> Result<Exit, Failure> {
-    let moves = if watch { watch_until_complete(admin).await? } else { admin.moves(None).await? };
-    print(globals.output, || text(&moves), || json(&moves), || vec![state(&moves).to_owned()])
+    let (moves, outlook) = if watch { watch_until_complete(admin).await? } else { admin.outlook(None).await? };
+    let unfinished = &outlook.unfinished;
+    let raw = || vec![state(&moves, unfinished).to_owned()];
+    let exit = print(globals.output, || text(&moves, unfinished), || json(&moves, unfinished), raw)?;
+    // A script that has waited for the end must not go on as if it had come.
+    Ok(if watch && !unfinished.is_empty() { Exit::Unavailable } else { exit })
 }
 
-async fn watch_until_complete(admin: &Admin) -> Result<Moves, Failure> {
+/// Also ends if nothing more can move before a dead node returns or is replaced.
+async fn watch_until_complete(admin: &Admin) -> Result<(Moves, Outlook), Failure> {
     let style = ProgressStyle::with_template("{wide_bar} {msg}")
         .map_err(|error| Failure::bug(format!("the progress bar's template: {error}")))?;
     let bar = if waiting::take_terminal() { ProgressBar::new(1).with_style(style) } else { ProgressBar::hidden() };
@@ -32,10 +37,10 @@ async fn watch_until_complete(admin: &Admin) -> Result<Moves, Failure> {
     refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         refresh.tick().await;
-        let moves = admin.moves_with_retries().await?;
+        let (moves, outlook) = admin.outlook_with_retries().await?;
         if moves.complete {
             bar.finish_and_clear();
-            return Ok(moves);
+            return Ok((moves, outlook));
         }
         let progress = meter.read(started.elapsed(), &moves);
         // Empty partitions have no bytes, so the bar counts partitions.
@@ -45,19 +50,20 @@ async fn watch_until_complete(admin: &Admin) -> Result<Moves, Failure> {
         };
         bar.set_length(total.max(1));
         bar.set_position(done);
-        bar.set_message(bar_text(&progress, &moves));
+        bar.set_message(bar_text(&progress, &moves, &outlook.unfinished));
     }
 }
 
-fn bar_text(progress: &Progress, moves: &Moves) -> String {
-    let mut text = match state(moves) {
-        "balancing" | "clearing" => headline(moves),
+fn bar_text(progress: &Progress, moves: &Moves, unfinished: &[String]) -> String {
+    let mut text = match state(moves, unfinished) {
+        "balancing" | "clearing" => headline(moves, unfinished),
         _ => progress.text(),
     };
     if moves.paused {
         text.push_str("  PAUSED: dhtctl rebalance resume");
     }
-    let blocked = blocked(moves);
+    let mut blocked = blocked(moves);
+    blocked.extend(unfinished.iter().map(String::as_str));
     blocked.iter().take(BLOCKED_BELOW_BAR_MAX).for_each(|line| text.push_str(&format!("\n  blocked: {line}")));
     let more = blocked.len().saturating_sub(BLOCKED_BELOW_BAR_MAX);
     if more > 0 {
@@ -72,12 +78,14 @@ fn blocked(moves: &Moves) -> Vec<&str> {
 }
 
 /// The state of all moves, in one word.
-fn state(moves: &Moves) -> &'static str {
+fn state(moves: &Moves, unfinished: &[String]) -> &'static str {
     let blocked = blocked(moves).len();
-    if moves.complete && moves.stranded.is_empty() {
-        "complete"
-    } else if moves.complete {
+    if moves.complete && !moves.stranded.is_empty() {
         "stranded"
+    } else if !unfinished.is_empty() && replicas_left(moves) == 0 {
+        "incomplete"
+    } else if moves.complete {
+        "complete"
     } else if blocked > 0 && blocked == moves.underway.len() {
         "blocked"
     } else if moves.paused && moves.underway.is_empty() && !moves.planned.is_empty() {
@@ -91,9 +99,10 @@ fn state(moves: &Moves) -> &'static str {
     }
 }
 
-fn headline(moves: &Moves) -> String {
-    match state(moves) {
+fn headline(moves: &Moves, unfinished: &[String]) -> String {
+    match state(moves, unfinished) {
         "complete" => "Complete: every replica is where it belongs, and nothing is left to delete".to_owned(),
+        "incomplete" => "nothing can move now, but some replicas are not where they belong".to_owned(),
         "stranded" => "nothing is moving, but partitions have lost their majority".to_owned(),
         "balancing" => {
             let partitions = counted(moves.handovers as usize, "partition");
@@ -107,8 +116,8 @@ fn headline(moves: &Moves) -> String {
     }
 }
 
-fn text(moves: &Moves) -> String {
-    let mut text = headline(moves);
+fn text(moves: &Moves, unfinished: &[String]) -> String {
+    let mut text = headline(moves, unfinished);
     if moves.paused {
         text.push_str("\nmoves are paused; start them with: dhtctl rebalance resume");
     }
@@ -122,6 +131,9 @@ fn text(moves: &Moves) -> String {
     if !blocked.is_empty() {
         text.push_str("\n\nblocked");
         blocked.iter().for_each(|line| text.push_str(&format!("\n  {line}")));
+    }
+    if !unfinished.is_empty() {
+        text.push_str(&format!("\n\nleft undone\n  {}", unfinished.join("\n  ")));
     }
     if !moves.stranded.is_empty() {
         let partitions: Vec<PartitionId> = moves.stranded.iter().map(|stranded| stranded.partition).collect();
@@ -183,7 +195,7 @@ fn moves_table(moves: &[Move]) -> String {
     }
 }
 
-fn json(moves: &Moves) -> Value {
+fn json(moves: &Moves, unfinished: &[String]) -> Value {
     let id = |node: Option<NodeId>| node.map(|node| node.0);
     let moving = |moving: &Move| {
         json!({
@@ -199,8 +211,9 @@ fn json(moves: &Moves) -> Value {
     };
     json!({
         "epoch": moves.epoch.0,
-        "state": state(moves),
-        "complete": moves.complete,
+        "state": state(moves, unfinished),
+        "complete": moves.complete && unfinished.is_empty(),
+        "unfinished": unfinished,
         "paused": moves.paused,
         "bytes_to_copy": bytes_left(moves),
         "underway": all(&moves.underway),
@@ -239,7 +252,7 @@ mod tests {
     #[test]
     fn status_shows_all_moves_and_what_blocks_them() {
         assert_eq!(
-            text(&moves()),
+            text(&moves(), &[]),
             "\
 moving: 2 under way, 1 planned, 5.0 MiB to copy
 
@@ -259,7 +272,7 @@ old copies to delete: 2 on n1
 
 sent to other nodes since the last start: n1 5.0 MiB"
         );
-        let json = json(&moves());
+        let json = json(&moves(), &[]);
         assert_eq!((&json["state"], &json["bytes_to_copy"]), (&json!("moving"), &json!(5 << 20)));
         assert_eq!(json["underway"][1]["leaves"], Value::Null);
     }
@@ -268,13 +281,20 @@ sent to other nodes since the last start: n1 5.0 MiB"
     #[test]
     fn complete_is_printed_only_if_the_viewleaders_say_so() {
         let mut moved = Moves { underway: vec![], planned: vec![], ..moves() };
-        assert_eq!(state(&moved), "clearing");
-        assert!(!text(&moved).to_lowercase().contains("complete"), "{}", text(&moved));
-        assert!(text(&moved).contains("not checked for old copies since the last change: n2"), "{}", text(&moved));
+        assert_eq!(state(&moved, &[]), "clearing");
+        assert!(!text(&moved, &[]).to_lowercase().contains("complete"), "{}", text(&moved, &[]));
+        assert!(
+            text(&moved, &[]).contains("not checked for old copies since the last change: n2"),
+            "{}",
+            text(&moved, &[])
+        );
         moved.handovers = 3;
-        assert!(text(&moved).contains("3 partitions will get another primary"), "{}", text(&moved));
+        assert!(text(&moved, &[]).contains("3 partitions will get another primary"), "{}", text(&moved, &[]));
         moved.complete = true;
-        assert!(text(&moved).starts_with("Complete: "), "{}", text(&moved));
+        assert!(text(&moved, &[]).starts_with("Complete: "), "{}", text(&moved, &[]));
+        let lacking = ["a replica is missing".to_owned()];
+        assert!(!text(&moved, &lacking).contains("Complete") && text(&moved, &lacking).contains(&lacking[0]));
+        assert_eq!(json(&moved, &lacking)["complete"], false);
     }
 
     /// Guards against a cluster that looks fine although partitions are lost or moves can't continue.
@@ -282,15 +302,15 @@ sent to other nodes since the last start: n1 5.0 MiB"
     fn lost_partitions_and_blocked_moves_are_shown() {
         let stranded =
             Stranded { partition: PartitionId(3), members: vec![], survivors: vec![], primary_survives: false };
-        let lost = text(&Moves { complete: true, stranded: vec![stranded], ..Moves::default() });
+        let lost = text(&Moves { complete: true, stranded: vec![stranded], ..Moves::default() }, &[]);
         assert!(!lost.contains("Complete"), "{lost}");
         assert!(lost.contains("WITHOUT A MAJORITY: 1 partition (p3)") && lost.contains("dhtctl recover"), "{lost}");
         let paused = Moves { paused: true, underway: vec![], ..moves() };
-        assert_eq!(state(&paused), "paused");
+        assert_eq!(state(&paused, &[]), "paused");
         let all_blocked = Moves { underway: moves().underway.split_off(1), ..moves() };
-        assert_eq!(state(&all_blocked), "blocked");
+        assert_eq!(state(&all_blocked, &[]), "blocked");
         let progress = ProgressMeter::default().read(Duration::ZERO, &all_blocked);
-        let text = bar_text(&progress, &all_blocked);
+        let text = bar_text(&progress, &all_blocked, &[]);
         assert!(text.contains("\n  blocked: p7 has no majority"), "{text}");
     }
 }

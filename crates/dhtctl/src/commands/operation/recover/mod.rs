@@ -100,7 +100,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
     for name in &flags.on {
         on.push(admin.node_id(name).await?);
     }
-    let mut moves = admin.moves(None).await?;
+    let mut moves = admin.moves().await?;
     let mut confirmed: Option<Vec<Recovery>> = None;
     for attempts_left in (0..ATTEMPTS_MAX).rev() {
         let recoveries = choose(&moves, &flags.partitions, &on)?;
@@ -128,7 +128,7 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &RecoverFlags) -> Result<E
                 return print_recovered(globals, epoch, &recoveries);
             }
             Err(refused) if refused.exit == Exit::Denied && attempts_left > 0 => {
-                let now = admin.moves(None).await?;
+                let now = admin.moves().await?;
                 if now.epoch == moves.epoch {
                     return Err(refused);
                 }
@@ -213,7 +213,7 @@ async fn accept_lost_changes(globals: &GlobalFlags, admin: &Admin, yes: bool) ->
 /// P32 (stale copies): the copy counts only for partitions that have no other living replica.
 async fn accept_stale_copy(globals: &GlobalFlags, admin: &Admin, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
     let copy = StaleCopy::open(data_dir)?;
-    let ((cluster, node), stranded) = (copy.owner(), admin.moves(None).await?.stranded);
+    let ((cluster, node), stranded) = (copy.owner(), admin.moves().await?.stranded);
     let (view, shown) = (admin.view().await?, data_dir.display());
     let refuse = |why: String| Err(Failure::new(Exit::Denied, format!("{shown} can't be accepted: {why}")));
     let Some(info) = view.nodes.get(&node).filter(|_| cluster == view.cluster) else {

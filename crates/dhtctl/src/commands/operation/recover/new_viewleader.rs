@@ -190,7 +190,7 @@ fn consequences(refounding: &Refounding, nodes: usize, is_encrypted: bool) -> St
     format!(
         "The disks of {} know epoch {} of cluster {}, with {}.\n{writes}\n\n\
          All leases and locks end, and keys that depend on a lease are deleted.\n\
-         replace-after, moves-per-node and the weights set with dhtctl return to their defaults, and paused moves go on.{certificates}\n\n\
+         replace-after, moves-per-node, group-size and the weights set with dhtctl return to their defaults, and paused moves go on.{certificates}\n\n\
          If any viewleader still has its disk, use --last-viewleader instead. Never start an old one after this.",
         counted(nodes, "storage node"),
         found.0,

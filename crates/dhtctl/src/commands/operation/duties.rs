@@ -1,0 +1,59 @@
+//! Gives storage nodes another duty, and finds out what has truly come of it.
+
+use crate::connection::admin::Admin;
+use crate::terminal::{output, question};
+use client::{Moves, Order};
+use daemon::{Exit, Failure};
+use types::{Duty, Epoch, NodeId, View};
+
+/// Returns the epoch from which the nodes have the duty, and the moves that follow.
+///
+/// P64 (zones): if too few zones are left afterwards, it asks at a terminal unless `is_confirmed`, and otherwise warns.
+pub(crate) async fn give(
+    admin: &Admin,
+    nodes: &[NodeId],
+    duty: Duty,
+    is_confirmed: bool,
+) -> Result<(Epoch, Moves), Failure> {
+    let warning = format!(
+        "without {}, the other nodes are in too few zones: some keys will stop if one zone fails; to keep that safety, first add \
+         a node to the zone that is left empty",
+        output::node_list(nodes)
+    );
+    let mut has_to_warn = duty.leaves() && admin.outlook(None).await?.1.zones_suffice;
+    if has_to_warn && !is_confirmed && question::is_attended() {
+        has_to_warn = admin.outlook(Some(&Order::set_duties(nodes, duty))).await?.1.zones_suffice;
+        if !has_to_warn {
+            question::confirm(&format!("Warning: {warning}.\n"), "give up the zone", "changed")?;
+        }
+    }
+    let epoch = order(admin, nodes, duty).await?;
+    // Another command may have taken the zone's other nodes meanwhile.
+    let (moves, outlook) = admin.outlook_with_retries().await?;
+    if has_to_warn && !outlook.zones_suffice {
+        output::note(&format!("warning: {warning}"));
+    }
+    Ok((epoch, moves))
+}
+
+/// An empty node that leaves is forgotten, so a repeated order is refused because it has worked. The view tells.
+async fn order(admin: &Admin, nodes: &[NodeId], duty: Duty) -> Result<Epoch, Failure> {
+    let (before, mut left) = (admin.view().await?, nodes.to_vec());
+    let is_forgotten =
+        |view: &View, node: &NodeId| duty.leaves() && before.nodes.contains_key(node) && !view.nodes.contains_key(node);
+    loop {
+        let failure = match admin.carry_out(&Order::set_duties(&left, duty)).await {
+            Ok(epoch) => return Ok(epoch),
+            Err(failure) => failure,
+        };
+        let Ok(view) = admin.confirmed_view().await else { return Err(failure) };
+        let has_forgotten = left.iter().any(|node| is_forgotten(&view, node));
+        left.retain(|node| !is_forgotten(&view, node) && view.nodes.get(node).is_none_or(|info| info.duty != duty));
+        if left.is_empty() && (has_forgotten || failure.exit == Exit::Unknown) {
+            return Ok(view.epoch);
+        }
+        if !has_forgotten {
+            return Err(failure);
+        }
+    }
+}

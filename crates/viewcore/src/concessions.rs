@@ -1,0 +1,59 @@
+//! What a plan can't reach, in words: each line says what has given way, to what, and what helps.
+
+use crate::cluster_state::ClusterState;
+use crate::plan::layout::{Concession, Obstacle};
+use crate::words::{number, partitions};
+use types::NodeId;
+use types::health::{Severity, Trouble};
+
+/// A replica that can't leave is an alarm. Everything else is a notice.
+pub(crate) fn trouble(state: &ClusterState, concession: &Concession) -> Trouble {
+    let zone = |node: NodeId| state.node(node).map_or("", |info| &info.zone);
+    let line = match *concession {
+        Concession::Held { node, replicas, obstacle } => {
+            let held = format!("{} can't move off {node}", partitions(replicas));
+            return Severity::Warning.because(match obstacle {
+                Obstacle::Room => format!("{held}: no node that may take them has room; free some space, or add a storage node"),
+                Obstacle::Zones => format!(
+                    "{held}: they must stay in zone {} so that any one zone may fail, but its other nodes are dead or cordoned; \
+                     start or uncordon one, or add a storage node there",
+                    zone_name(zone(node))
+                ),
+            });
+        }
+        Concession::TooSmall { node, fits, share, weight } => {
+            let (fits, share) = (number(fits as usize), number(share as usize));
+            let cure = match weight {
+                Some(weight) => format!("this weight would fit: dhtctl node weight {node} {weight}"),
+                None if zone(node).is_empty() => {
+                    "no weight would help; enlarge its disk, or add a storage node".to_owned()
+                }
+                None => format!("no weight would help; enlarge its disk, or add a storage node to zone {}", zone(node)),
+            };
+            format!("the disk of {node} is too small for its share: it fits about {fits} of {share} replicas; {cure}")
+        }
+        Concession::LargeGroup { nodes } => {
+            format!(
+                "a group has {nodes} nodes, because the zones are too unequal for smaller ones; add nodes to the smallest zone"
+            )
+        }
+        Concession::Strays { partitions: count } => format!(
+            "{} can't be kept within one group, because nodes there are cordoned or lack room; uncordon them, or free some space",
+            partitions(count)
+        ),
+        Concession::Uneven { node, percent, by_zones: true } => format!(
+            "{node} holds {percent} % more than its weight asks for, so that replicas are in different zones; add nodes to zone {}",
+            zone_name(zone(node))
+        ),
+        Concession::Uneven { node, percent, by_zones: false } => format!(
+            "{node} holds {percent} % more than its weight asks for, so that groups stay small; even out the weights, or raise \
+             group-size"
+        ),
+    };
+    Severity::Notice.because(line)
+}
+
+/// The empty name is a zone like any other.
+pub(crate) fn zone_name(zone: &str) -> &str {
+    if zone.is_empty() { "\"\"" } else { zone }
+}

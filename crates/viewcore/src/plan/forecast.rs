@@ -1,0 +1,149 @@
+//! Turns the replicated state into the planner's [`Problem`], and tells where its plan leads.
+
+use super::layout::{self, Concession, Groups, Life, Problem, Site, Step};
+use crate::cluster_state::ClusterState;
+use crate::heartbeats::Heartbeats;
+use crate::zones::{self, Zones};
+use std::collections::{BTreeMap, BTreeSet};
+use types::placement::Spread;
+use types::{Configuration, NodeId, NodeInfo, PartitionId};
+
+/// A replica that should move, be added, or be removed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PlannedMove {
+    pub partition: PartitionId,
+    /// The node that gets the replica, unless one is only removed.
+    pub joins: Option<NodeId>,
+    /// The node that gives the replica up, unless one is only added.
+    pub leaves: Option<NodeId>,
+}
+
+impl PlannedMove {
+    pub(super) fn of(problem: &Problem, step: &Step) -> PlannedMove {
+        let id = |place: usize| problem.sites[place].id;
+        PlannedMove { partition: PartitionId(step.partition), joins: step.joins.map(id), leaves: step.leaves.map(id) }
+    }
+}
+
+/// All moves that have not started yet, and their result. Empty before the first partition map.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Forecast {
+    /// In the order in which they will begin. A partition may have several.
+    pub moves: Vec<PlannedMove>,
+    /// What gives way in the end.
+    pub concessions: Vec<Concession>,
+    /// P64 (zones): nodes that are gone don't count.
+    pub zones_suffice: bool,
+    pub now: Spread,
+    pub then: Spread,
+}
+
+impl Forecast {
+    /// `gone` are nodes that have been dead for so long that their replicas are rebuilt on other nodes.
+    pub fn new(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>, mut groups: Groups) -> Forecast {
+        if !state.view().is_some_and(|view| view.has_map()) {
+            return Forecast::default();
+        }
+        let mut problem = problem(state, heartbeats, gone);
+        let present = state.configurations().map(|(_, configuration)| places(&problem.sites, &configuration.replicas));
+        let now = spread(&problem.sites, &Vec::from_iter(present));
+        let all = layout::all_rounds(&mut problem, &mut groups);
+        let moves = all.steps.iter().map(|step| PlannedMove::of(&problem, step)).collect();
+        let zones_suffice = problem.zones_suffice();
+        Forecast {
+            moves,
+            concessions: all.concessions,
+            zones_suffice,
+            now,
+            then: spread(&problem.sites, &problem.members),
+        }
+    }
+}
+
+/// All nodes, in the order of their IDs.
+pub(super) fn sites(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>) -> Vec<Site> {
+    let (zones, room_bytes) = (Zones::of(state), room_bytes(state, heartbeats));
+    let site = |info: &NodeInfo| Site {
+        id: info.id,
+        zone: zones.number(info.id),
+        weight: info.weight,
+        duty: info.duty,
+        life: match info.alive {
+            true => Life::Alive,
+            false if gone.contains(&info.id) => Life::Gone,
+            false => Life::Away,
+        },
+        room_bytes: room_bytes.get(&info.id).copied(),
+        reusable_bytes: heartbeats.report(info.id).map_or(0, |report| report.reusable_bytes),
+    };
+    state.nodes().map(site).collect()
+}
+
+/// P66 (room): what each node that has said so can store besides the replicas that are on their way to it.
+pub(super) fn room_bytes(state: &ClusterState, heartbeats: &Heartbeats) -> BTreeMap<NodeId, u64> {
+    let reported = state.nodes().filter_map(|info| Some((info.id, heartbeats.room_bytes(info.id)?)));
+    let mut room_bytes = BTreeMap::from_iter(reported);
+    for (partition, underway) in state.moves() {
+        let bytes = heartbeats.size(*partition).disk_bytes();
+        room_bytes.entry(underway.joins).and_modify(|room| *room = room.saturating_sub(bytes));
+    }
+    room_bytes
+}
+
+/// A partition with a learner counts as if its move were already done, so a new plan does not undo it.
+pub(super) fn problem(state: &ClusterState, heartbeats: &Heartbeats, gone: &BTreeSet<NodeId>) -> Problem {
+    let sites = sites(state, heartbeats, gone);
+    let replication = state.view().map_or(1, |view| view.replication.max(1));
+    let members = state.configurations().map(|(id, it)| places(&sites, &members_after_move(state, id, it))).collect();
+    Problem {
+        sites,
+        members,
+        bytes: state.configurations().map(|(partition, _)| heartbeats.size(partition).disk_bytes()).collect(),
+        replicas: replication.into(),
+        group_size: state.group_size().nodes(replication.into()).map(|nodes| nodes as usize),
+    }
+}
+
+/// The partition's members once its present move is done. P3 (damage): damaged replicas don't count, they have nothing
+/// to keep.
+pub(super) fn members_after_move(
+    state: &ClusterState,
+    partition: PartitionId,
+    configuration: &Configuration,
+) -> Vec<NodeId> {
+    let underway = state.moves.get(&partition);
+    let mut members: Vec<NodeId> = configuration
+        .replicas
+        .iter()
+        .copied()
+        .filter(|node| underway.is_none_or(|underway| underway.leaves != Some(*node)))
+        .filter(|node| !state.out_of_service.contains_key(&(partition, *node)))
+        .collect();
+    members.extend(underway.map(|underway| underway.joins));
+    members
+}
+
+fn places(sites: &[Site], nodes: &[NodeId]) -> Vec<usize> {
+    nodes.iter().filter_map(|node| sites.binary_search_by_key(node, |site| site.id).ok()).collect()
+}
+
+fn spread(sites: &[Site], partitions: &[Vec<usize>]) -> Spread {
+    let mut spread = Spread::default();
+    // Each node is among its own partners.
+    let mut partners: Vec<Vec<usize>> = vec![Vec::new(); sites.len()];
+    for members in partitions {
+        members.iter().for_each(|place| partners[*place].extend(members));
+        let crowd = zones::crowd(members.iter().map(|place| sites[*place].zone));
+        spread.exposed_partitions += u32::from(crowd > zones::spare(members.len()));
+    }
+    for mut partners in partners.into_iter().filter(|partners| !partners.is_empty()) {
+        partners.sort_unstable();
+        partners.dedup();
+        let peers = partners.len() as u32 - 1;
+        spread.peers_max = spread.peers_max.max(peers);
+        spread.peer_pairs += u64::from(peers);
+        spread.nodes += 1;
+    }
+    spread.peer_pairs /= 2;
+    spread
+}

@@ -1,0 +1,220 @@
+//! Chooses the next step of each partition: the suggested one if it keeps zones and disks safe, and otherwise a better one.
+
+use super::disks::{Disks, Fit};
+use super::groups::Division;
+use super::problem::{Life, Problem};
+use crate::plan::placement::PlacementStep;
+use crate::zones;
+
+/// One step of one partition. At least one of `joins` and `leaves` is there.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Step {
+    pub partition: u32,
+    /// The place of the node that gets a replica.
+    pub joins: Option<usize>,
+    /// The place of the node that gives its replica up, once the new one is filled.
+    pub leaves: Option<usize>,
+    /// P66 (room): the step may only begin if it leaves the new node more room than this.
+    pub headroom_bytes: u64,
+}
+
+/// A replica that should leave its node, but has nowhere to go.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Held {
+    pub(super) place: usize,
+    /// Otherwise only the zones are in the way.
+    pub(super) lacks_room: bool,
+}
+
+/// Why a partition takes a step, from the most urgent reason on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Need {
+    /// It has only so many replicas.
+    Replica(usize),
+    /// A replica is on a dead node that won't be waited for.
+    Repair,
+    /// P64 (zones): one zone has too many of its replicas.
+    Zones,
+    /// A replica is on a draining node.
+    Departure,
+}
+
+/// `suggested` is indexed by partition. Returns the steps, the most urgent first.
+///
+/// Suggestions depend on each other: a node may get a replica only because it should pass another one on. So unless all of them
+/// are taken, each one has to be a gain by itself.
+pub(super) fn choose(
+    problem: &Problem,
+    division: &Division,
+    disks: &Disks,
+    suggested: &[Option<PlacementStep>],
+) -> (Vec<Step>, Vec<Held>) {
+    let promised = problem.zones_suffice().then(|| zones::spare(problem.replicas));
+    let per_zone = problem.per_zone();
+    let chooser = |demands_gain| Chooser {
+        problem,
+        division,
+        disks: disks.clone(),
+        promised,
+        per_zone,
+        demands_gain,
+        held: Vec::new(),
+    };
+    let (steps, held) = chooser(false).choose(suggested);
+    let is_suggested = |step: &&Step| suggested[step.partition as usize].is_some_and(|it| it.joins == step.joins);
+    if steps.iter().filter(is_suggested).count() == suggested.iter().flatten().count() {
+        return (steps, held);
+    }
+    chooser(true).choose(suggested)
+}
+
+struct Chooser<'a> {
+    problem: &'a Problem,
+    division: &'a Division,
+    /// As they are after the steps so far.
+    disks: Disks,
+    /// The most replicas of a partition in one zone: as P64 (zones) promises if the zones suffice, and at best.
+    promised: Option<usize>,
+    per_zone: usize,
+    demands_gain: bool,
+    held: Vec<Held>,
+}
+
+impl Chooser<'_> {
+    fn choose(mut self, suggested: &[Option<PlacementStep>]) -> (Vec<Step>, Vec<Held>) {
+        let with_needs = |(partition, suggested): (usize, &Option<PlacementStep>)| {
+            let needs = self.needs(partition, suggested.and_then(|step| step.leaves));
+            (suggested.is_some() || !needs.is_empty()).then_some((partition, needs))
+        };
+        let mut partitions: Vec<_> = suggested.iter().enumerate().filter_map(with_needs).collect();
+        // The urgent ones get the room first.
+        partitions.sort_by_key(|(_, needs)| (needs.is_empty(), needs.first().map(|(need, _)| *need)));
+        let step = |(partition, needs): (usize, Vec<_>)| self.step(partition, &needs, suggested[partition]);
+        (partitions.into_iter().filter_map(step).collect(), self.held)
+    }
+
+    /// How many of the partition's replicas are in the zone of `place`, apart from `without`.
+    fn in_zone_of(&self, partition: usize, place: usize, without: Option<usize>) -> usize {
+        let zone = |place: usize| self.problem.sites[place].zone;
+        let others = self.problem.members[partition].iter().filter(|other| Some(**other) != without);
+        others.filter(|other| zone(**other) == zone(place)).count()
+    }
+
+    /// What is wrong with the partition, the worst first, each with the replica that has to go for it.
+    fn needs(&self, partition: usize, suggested: Option<usize>) -> Vec<(Need, Option<usize>)> {
+        let members = &self.problem.members[partition];
+        if members.len() > self.problem.replicas {
+            return Vec::new();
+        }
+        let need = |place: usize| {
+            let site = &self.problem.sites[place];
+            let is_crowded = self.promised.is_some_and(|most| self.in_zone_of(partition, place, None) > most);
+            match site.life {
+                Life::Away | Life::Gone => (!site.stays()).then_some(Need::Repair),
+                Life::Alive if site.stays() => (is_crowded && site.receives()).then_some(Need::Zones),
+                Life::Alive => Some(Need::Departure),
+            }
+        };
+        let mut needs = Vec::from_iter(members.iter().filter_map(|place| Some((need(*place)?, Some(*place)))));
+        // A replica that has to go anyway cures its zone first.
+        let crowds = |place: &usize| self.promised.is_some_and(|most| self.in_zone_of(partition, *place, None) > most);
+        let leaving = members.iter().filter(|place| need(**place) == Some(Need::Departure));
+        needs.extend(leaving.filter(|place| crowds(place)).map(|place| (Need::Zones, Some(*place))));
+        needs.extend((members.len() < self.problem.replicas).then_some((Need::Replica(members.len()), None)));
+        let stays = |leaves: Option<usize>| leaves.is_some_and(|place| self.problem.sites[place].stays());
+        needs.sort_by_key(|(need, leaves)| (*need, stays(*leaves), *leaves != suggested));
+        needs
+    }
+
+    fn step(
+        &mut self,
+        partition: usize,
+        needs: &[(Need, Option<usize>)],
+        suggested: Option<PlacementStep>,
+    ) -> Option<Step> {
+        let cure = |(need, leaves): &(Need, Option<usize>)| {
+            let joins = self.receiver(partition, *need, *leaves, suggested.and_then(|step| step.joins))?;
+            Some((Some(joins), *leaves))
+        };
+        let harmless = || suggested.filter(|step| self.is_harmless(partition, step)).map(|it| (it.joins, it.leaves));
+        let Some((joins, leaves)) = needs.iter().find_map(cure).or_else(harmless) else {
+            self.note_held(partition, needs);
+            return None;
+        };
+        let bytes = self.problem.bytes[partition];
+        let keeps_headroom = joins.filter(|place| self.disks.fit(*place, bytes) == Fit::Well);
+        let headroom_bytes = keeps_headroom.map_or(0, |place| self.disks.headroom_bytes(place));
+        self.disks.note_move(bytes, joins, leaves);
+        Some(Step { partition: partition as u32, joins, leaves, headroom_bytes })
+    }
+
+    /// The nodes that could get a replica of the partition.
+    fn candidates(&self, partition: usize) -> impl Iterator<Item = usize> {
+        let is_free = move |place: &usize| !self.problem.members[partition].contains(place);
+        (0..self.problem.sites.len()).filter(|place| self.problem.sites[*place].receives()).filter(is_free)
+    }
+
+    /// Whether the step puts no more than `most` replicas into a zone, or stays within one.
+    fn keeps_apart(&self, partition: usize, joins: usize, leaves: Option<usize>, most: usize) -> bool {
+        let zone = |place: usize| self.problem.sites[place].zone;
+        self.in_zone_of(partition, joins, leaves) < most || leaves.is_some_and(|leaves| zone(leaves) == zone(joins))
+    }
+
+    /// P64 (zones).
+    fn keeps_promise(&self, partition: usize, need: Need, joins: usize, leaves: Option<usize>) -> bool {
+        let Some(most) = self.promised else { return true };
+        match need {
+            Need::Replica(_) => true,
+            Need::Repair if leaves.is_some_and(|place| self.problem.sites[place].life == Life::Gone) => true,
+            Need::Zones => self.in_zone_of(partition, joins, leaves) < most,
+            Need::Repair | Need::Departure => self.keeps_apart(partition, joins, leaves, most),
+        }
+    }
+
+    /// The best node for a step that the partition needs.
+    fn receiver(&self, partition: usize, need: Need, leaves: Option<usize>, suggested: Option<usize>) -> Option<usize> {
+        let fit = |place: usize| self.disks.fit(place, self.problem.bytes[partition]);
+        let is_allowed = |place: &usize| fit(*place) != Fit::Not && self.keeps_promise(partition, need, *place, leaves);
+        let drawbacks = |place: usize| {
+            let crowding = (self.in_zone_of(partition, place, leaves) + 1).saturating_sub(self.per_zone);
+            (crowding, fit(place), self.division.group_of[place] != Some(self.division.homes[partition]))
+        };
+        let load = |place: usize| (f64::from(self.disks.held(place) + 1) / self.division.shares[place] * 1e6) as u64;
+        suggested.filter(|place| is_allowed(place) && drawbacks(*place) == (0, Fit::Well, false)).or_else(|| {
+            let allowed = self.candidates(partition).filter(is_allowed);
+            allowed.min_by_key(|place| (drawbacks(*place), Some(*place) != suggested, load(*place)))
+        })
+    }
+
+    /// For a step that only serves groups and shares, or removes a surplus replica.
+    fn is_harmless(&self, partition: usize, step: &PlacementStep) -> bool {
+        let Some(joins) = step.joins else { return true };
+        // The dead node's replica may have to take that very place.
+        let are_all_alive =
+            self.problem.members[partition].iter().all(|it| self.problem.sites[*it].life == Life::Alive);
+        are_all_alive
+            && self.keeps_apart(partition, joins, step.leaves, self.per_zone)
+            && self.disks.fit(joins, self.problem.bytes[partition]) == Fit::Well
+            && (!self.demands_gain || step.leaves.is_none_or(|leaves| self.is_gain(partition, joins, leaves)))
+    }
+
+    /// Whether the step brings a replica home, thins out a zone, or makes the loads more even.
+    fn is_gain(&self, partition: usize, joins: usize, leaves: usize) -> bool {
+        let load = |place: usize, more: f64| (f64::from(self.disks.held(place)) + more) / self.division.shares[place];
+        let (here, there) = (self.in_zone_of(partition, leaves, None), self.in_zone_of(partition, joins, None));
+        self.division.group_of[leaves] != self.division.group_of[joins]
+            || here > self.per_zone && there < self.per_zone
+            || load(leaves, -0.5) > load(joins, 0.5) + 1e-6
+    }
+
+    fn note_held(&mut self, partition: usize, needs: &[(Need, Option<usize>)]) {
+        // That there are too few nodes at all is said elsewhere.
+        if self.candidates(partition).next().is_none() {
+            return;
+        }
+        for (need, place) in needs.iter().filter_map(|(need, leaves)| Some((*need, (*leaves)?))) {
+            let lacks_room = self.candidates(partition).any(|to| self.keeps_promise(partition, need, to, Some(place)));
+            self.held.extend((need != Need::Zones).then_some(Held { place, lacks_room }));
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds what a plan can't reach, so that operators are told.
+
+use super::choice::{Held, Step};
+use super::disks::Disks;
+use super::grouping::OVERLOAD_MAX;
+use super::groups::Division;
+use super::problem::{Life, Problem};
+use std::collections::BTreeMap;
+use types::NodeId;
+
+/// A weight that fits fills this part of the node's capacity.
+const FITTING_PART: f64 = 0.95;
+/// A share that exceeds the weighted one by this factor is worth a word.
+const UNEVEN_FROM: f64 = 1.25;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Concession {
+    /// Replicas stay on a node that should give them up.
+    Held { node: NodeId, replicas: usize, obstacle: Obstacle },
+    /// P66 (room): the node's share is more than `fits`. With `weight` it would not be, if there is such a weight.
+    TooSmall { node: NodeId, fits: u32, share: u32, weight: Option<u32> },
+    /// P65 (groups): the zones allow no smaller groups.
+    LargeGroup { nodes: usize },
+    /// P65 (groups): these partitions stay in more than one group.
+    Strays { partitions: usize },
+    /// The node holds this much more than its weight asks for, because its zone has few nodes or because of the groups.
+    Uneven { node: NodeId, percent: u32, by_zones: bool },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    /// P64 (zones): the nodes that could take them without exposing their partitions are dead or cordoned.
+    Zones,
+    /// P66 (room).
+    Room,
+}
+
+pub(super) fn find(
+    problem: &Problem,
+    division: &Division,
+    disks: &Disks,
+    steps: &[Step],
+    held: Vec<Held>,
+) -> Vec<Concession> {
+    let mut counts: BTreeMap<(NodeId, Obstacle), usize> = BTreeMap::new();
+    for Held { place, lacks_room } in held {
+        let obstacle = if lacks_room { Obstacle::Room } else { Obstacle::Zones };
+        *counts.entry((problem.sites[place].id, obstacle)).or_default() += 1;
+    }
+    let held = counts.into_iter().map(|((node, obstacle), replicas)| Concession::Held { node, replicas, obstacle });
+    let mut found = Vec::from_iter(held.chain(too_small(problem, disks)).chain(large_group(problem, division)));
+    // Until then, these are only not reached yet.
+    if steps.is_empty() && problem.sites.iter().all(|site| site.life == Life::Alive) {
+        found.extend(strays(problem, division).into_iter().chain(uneven(problem, division, disks)));
+    }
+    found
+}
+
+fn too_small(problem: &Problem, disks: &Disks) -> Vec<Concession> {
+    let (per_zone, weight) = (problem.per_zone(), |place: usize| problem.sites[place].weight.max(1));
+    let exceeds = |shares: &[f64], place: usize| shares[place] >= f64::from(disks.capacity(place)) + 1.0;
+    let wanted = problem.shares(per_zone, |place| (weight(place), u32::MAX));
+    let has_data = problem.bytes.iter().any(|bytes| *bytes > 0);
+    let small = Vec::from_iter(problem.staying().filter(|place| has_data && exceeds(&wanted, *place)));
+    if small.is_empty() {
+        return Vec::new();
+    }
+    // The weights are found together, because each of them raises the shares of all other nodes.
+    let goal = |place: usize| (f64::from(disks.capacity(place)) * FITTING_PART) as u32;
+    let limited = problem.shares(per_zone, |place| (weight(place), goal(place)));
+    let level = |zone: Option<usize>| {
+        let roomy = problem.staying().filter(|place| limited[*place] < f64::from(goal(*place)));
+        let near = roomy.filter(|place| zone.is_none_or(|zone| problem.sites[*place].zone == zone));
+        near.map(|place| limited[place] / f64::from(weight(place))).max_by(f64::total_cmp)
+    };
+    let mut weights = Vec::from_iter((0..problem.sites.len()).map(weight));
+    for place in small.iter().copied() {
+        let level = level(Some(problem.sites[place].zone)).or_else(|| level(None));
+        weights[place] = level.map_or(weight(place), |level| ((f64::from(goal(place)) / level) as u32).max(1));
+    }
+    let then = problem.shares(per_zone, |place| (weights[place], u32::MAX));
+    let concession = |place: usize| Concession::TooSmall {
+        node: problem.sites[place].id,
+        fits: disks.capacity(place),
+        share: wanted[place].round() as u32,
+        weight: (!exceeds(&then, place)).then_some(weights[place]),
+    };
+    small.into_iter().map(concession).collect()
+}
+
+fn large_group(problem: &Problem, division: &Division) -> Option<Concession> {
+    let size = |group: usize| division.group_of.iter().filter(|of| **of == Some(group)).count();
+    let nodes = (0..division.count).map(size).max()?;
+    (nodes >= 2 * problem.group_size?).then_some(Concession::LargeGroup { nodes })
+}
+
+fn strays(problem: &Problem, division: &Division) -> Option<Concession> {
+    let is_stray = |members: &&Vec<usize>| {
+        let mut groups = members.iter().filter_map(|place| division.group_of[*place]);
+        groups.next().is_some_and(|first| groups.any(|other| other != first))
+    };
+    let partitions = problem.members.iter().filter(is_stray).count();
+    (partitions > 0).then_some(Concession::Strays { partitions })
+}
+
+/// The node that is furthest above what its weight asks for, if the zones or the groups are the reason.
+fn uneven(problem: &Problem, division: &Division, disks: &Disks) -> Option<Concession> {
+    let by_weight = problem.shares(problem.replicas, |place| (problem.sites[place].weight, disks.limit(place)));
+    let with_zones = problem.shares(problem.per_zone(), |place| (problem.sites[place].weight, disks.limit(place)));
+    let ratio = |place: usize| f64::from(disks.held(place)) / by_weight[place];
+    let reason = |place: usize| {
+        let (held, by_zones) = (f64::from(disks.held(place)), with_zones[place] > UNEVEN_FROM * by_weight[place]);
+        let by_groups = division.count > 1 && held > OVERLOAD_MAX * division.shares[place] + 1.0;
+        (by_zones && held > UNEVEN_FROM * by_weight[place] + 1.0 || by_groups).then_some((place, by_zones))
+    };
+    let open = problem.staying().filter(|place| problem.sites[*place].receives() && by_weight[*place] > 0.0);
+    let (place, by_zones) = open.filter_map(reason).max_by(|a, b| ratio(a.0).total_cmp(&ratio(b.0)))?;
+    let percent = (100.0 * (ratio(place) - 1.0)).round() as u32;
+    Some(Concession::Uneven { node: problem.sites[place].id, percent, by_zones })
+}

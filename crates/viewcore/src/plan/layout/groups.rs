@@ -1,0 +1,165 @@
+//! P65 (groups): what the leader remembers of them, and how they divide the partitions.
+//!
+//! Groups are not in the replicated state. The leader passes them on in its [notes](crate::notes). Without notes, the nodes
+//! that are linked by partitions are taken for a group.
+
+use super::disks::Disks;
+use super::grouping::{self, Member, Shape};
+use super::homes;
+use super::problem::{Problem, Site};
+use std::collections::BTreeMap;
+use types::{Duty, NodeId};
+
+/// Shares that free space has changed by less than this part change no group, and no group's number of partitions.
+const SHARE_TOLERANCE: f64 = 0.05;
+/// A cordoned node keeps its share unless it holds far less. So a cordon by itself moves nothing.
+const CORDONED_SLACK: f64 = 1.5;
+/// Turns a share into a weight.
+const WEIGHT_PER_REPLICA: f64 = 1_000.0;
+
+/// The groups of the last plan.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Groups {
+    /// Nodes that have been together for longest are next to each other.
+    nodes: Vec<Vec<NodeId>>,
+    /// What they were formed for.
+    basis: Option<(Shape, Vec<(Described, Member)>)>,
+}
+
+/// A node with its weight and its duty.
+type Described = (NodeId, u32, Duty);
+
+/// The groups for one plan. Without groups, all nodes and partitions are in group 0.
+#[derive(Debug)]
+pub(super) struct Division {
+    pub(super) count: usize,
+    /// By place; `None` for a node that leaves.
+    pub(super) group_of: Vec<Option<usize>>,
+    /// By partition.
+    pub(super) homes: Vec<usize>,
+    /// By place: what the node would hold without groups, and its weight within its group.
+    pub(super) shares: Vec<f64>,
+    pub(super) weights: Vec<u32>,
+}
+
+impl Division {
+    /// The partitions of each group.
+    pub(super) fn partitions(&self) -> Vec<Vec<usize>> {
+        let mut partitions = vec![Vec::new(); self.count];
+        self.homes.iter().enumerate().for_each(|(partition, home)| partitions[*home].push(partition));
+        partitions
+    }
+}
+
+impl Groups {
+    /// From each node's group, as [`Groups::numbers`] has told it.
+    pub fn from_numbers(numbers: impl Iterator<Item = (NodeId, u32)>) -> Groups {
+        let mut nodes: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
+        numbers.for_each(|(node, number)| nodes.entry(number).or_default().push(node));
+        Groups { nodes: nodes.into_values().collect(), basis: None }
+    }
+
+    /// Each node's group, counted from 1. Empty unless there are several groups.
+    pub fn numbers(&self) -> BTreeMap<NodeId, u32> {
+        let several = (1..).zip(&self.nodes).filter(|_| self.nodes.len() > 1);
+        several.flat_map(|(number, nodes)| nodes.iter().map(move |node| (*node, number))).collect()
+    }
+
+    /// Brings the groups up to date.
+    pub(super) fn divide(&mut self, problem: &Problem, disks: &Disks) -> Division {
+        let limit = |place: usize| match problem.sites[place].duty {
+            Duty::Cordoned => disks.limit(place).min((f64::from(disks.held(place)) * CORDONED_SLACK) as u32 + 1),
+            _ => disks.limit(place),
+        };
+        let mut division = Division {
+            count: 1,
+            group_of: problem.sites.iter().map(|site| site.stays().then_some(0)).collect(),
+            homes: vec![0; problem.members.len()],
+            shares: problem.shares(problem.per_zone(), |place| (problem.sites[place].weight, limit(place))),
+            weights: problem.sites.iter().map(|site| site.weight).collect(),
+        };
+        let Some(least) = problem.group_size else {
+            *self = Groups::default();
+            return division;
+        };
+        let shape = Shape {
+            partitions: problem.members.len(),
+            replicas: problem.replicas,
+            per_zone: problem.per_zone(),
+            least,
+        };
+        let places: Vec<usize> = problem.staying().collect();
+        let (members, groups) = self.follow(problem, shape, &places, &division.shares);
+        if groups.len() > 1 {
+            for (group, indexes) in groups.iter().enumerate() {
+                for index in indexes {
+                    division.group_of[places[*index]] = Some(group);
+                    division.weights[places[*index]] = (members[*index].share * WEIGHT_PER_REPLICA).round() as u32;
+                }
+            }
+            let quotas = grouping::quotas(&members, shape, &groups);
+            (division.count, division.homes) = (groups.len(), homes::assign(problem, &division.group_of, quotas));
+        }
+        division
+    }
+
+    /// Returns the nodes at these places, and the groups as indexes of them.
+    fn follow(
+        &mut self,
+        problem: &Problem,
+        shape: Shape,
+        places: &[usize],
+        shares: &[f64],
+    ) -> (Vec<Member>, Vec<Vec<usize>>) {
+        let member = |place: usize, shares: &[f64]| Member { zone: problem.sites[place].zone, share: shares[place] };
+        let describe = |site: &Site| (site.id, site.weight, site.duty);
+        let now = Vec::from_iter(places.iter().map(|place| (describe(&problem.sites[*place]), member(*place, shares))));
+        let indexes: BTreeMap<NodeId, usize> =
+            now.iter().enumerate().map(|(index, ((id, ..), _))| (*id, index)).collect();
+        let known = |nodes: &Vec<NodeId>| Vec::from_iter(nodes.iter().filter_map(|node| indexes.get(node).copied()));
+        let mut groups: Vec<Vec<usize>> = self.nodes.iter().map(known).filter(|group| !group.is_empty()).collect();
+        if let Some((_, then)) = self.basis.as_ref().filter(|(of, then)| *of == shape && are_alike(then, &now)) {
+            return (then.iter().map(|(_, member)| *member).collect(), groups);
+        }
+        if groups.is_empty() {
+            groups = linked(problem, places);
+        }
+        let members = Vec::from_iter(now.iter().map(|(_, member)| *member));
+        let if_equal = problem.shares(shape.per_zone, |_| (1, u32::MAX));
+        let if_equal = Vec::from_iter(places.iter().map(|place| member(*place, &if_equal)));
+        groups = grouping::regroup(&members, &if_equal, shape, groups);
+        groups.sort_by_key(|group| group.iter().min().copied());
+        self.nodes =
+            groups.iter().map(|group| group.iter().map(|index| problem.sites[places[*index]].id).collect()).collect();
+        self.basis = Some((shape, now));
+        (members, groups)
+    }
+}
+
+fn are_alike(then: &[(Described, Member)], now: &[(Described, Member)]) -> bool {
+    let is_alike = |((id, then), (other, now)): (&(Described, Member), &(Described, Member))| {
+        (id, then.zone) == (other, now.zone) && (then.share - now.share).abs() <= SHARE_TOLERANCE * then.share
+    };
+    then.len() == now.len() && then.iter().zip(now).all(is_alike)
+}
+
+/// The sets of nodes that partitions link, as indexes of `places`. Nodes without replicas are in none.
+fn linked(problem: &Problem, places: &[usize]) -> Vec<Vec<usize>> {
+    // Each node has the index of one node of its set.
+    let mut labels: Vec<Option<usize>> = vec![None; places.len()];
+    for members in &problem.members {
+        let mut common = None;
+        for index in members.iter().filter_map(|place| places.binary_search(place).ok()) {
+            let own = *labels[index].get_or_insert(index);
+            let common = *common.get_or_insert(own);
+            if own != common {
+                labels.iter_mut().flatten().filter(|label| **label == own).for_each(|label| *label = common);
+            }
+        }
+    }
+    let mut sets: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (index, label) in labels.into_iter().enumerate() {
+        label.into_iter().for_each(|label| sets.entry(label).or_default().push(index));
+    }
+    sets.into_values().collect()
+}

@@ -1,0 +1,133 @@
+//! P64 (zones): what may fail, and why a zone may not although the nodes are in enough of them.
+
+use super::facts::{Facts, Node};
+use super::sentence::{Level, Verdict, named, said, what_users_notice};
+use crate::concessions::zone_name;
+use crate::words::partitions;
+use crate::zones;
+use std::collections::BTreeMap;
+use types::Duty;
+use types::health::{Severity, Trouble};
+use types::placement::MayFail;
+
+/// What may fail now. A zone takes its viewleaders with it.
+pub fn may_fail(facts: &Facts) -> MayFail {
+    match facts.zones.may_fail {
+        _ if !facts.has_leader || facts.halted => MayFail::Nothing,
+        MayFail::Zone if needed_zone(facts).is_some() => MayFail::Node,
+        may_fail => may_fail,
+    }
+}
+
+/// A zone without which the viewleaders may have no majority. One without a zone may be in any, and the result is then empty.
+fn needed_zone(facts: &Facts) -> Option<&str> {
+    let voters = || facts.viewleaders.iter().filter(|viewleader| !viewleader.is_joining);
+    let zones = || voters().filter(|viewleader| viewleader.is_reachable).map(|viewleader| viewleader.zone.as_str());
+    let is_needed =
+        |zone: &&str| zones().filter(|other| other != zone && !other.is_empty()).count() <= voters().count() / 2;
+    zones().find(is_needed).map(|zone| if zones().any(str::is_empty) { "" } else { zone })
+}
+
+/// The exceptions to the promise, and the viewleaders' limit.
+pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
+    let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0).map(|exposed| {
+        Severity::Warning.because(format!(
+            "{} would stop if one zone failed: {}",
+            partitions(exposed),
+            cause(facts).words(facts)
+        ))
+    });
+    let are_all_there = facts.zones.may_fail == MayFail::Zone && facts.missing_viewleaders().next().is_none();
+    let limit = needed_zone(facts).filter(|_| are_all_there).map(|zone| {
+        let why = match zone {
+            _ if facts.viewleaders.len() < 3 => "there are too few of them; run three, in three zones".to_owned(),
+            "" => "not all of their zones are known; start each with --zone".to_owned(),
+            zone => format!("too many are in zone {zone}; move one to another zone"),
+        };
+        Severity::Notice
+            .because(format!("the storage nodes would survive the loss of a zone, but the viewleaders may not: {why}"))
+    });
+    exposed.into_iter().chain(limit)
+}
+
+pub(super) fn zone_exposed(facts: &Facts) -> Option<Verdict> {
+    let exposed = Some(facts.zones.exposed).filter(|exposed| facts.zones.suffice && *exposed > 0)?;
+    let cause = cause(facts);
+    let meaning = format!(
+        "{} But {} would stop if one zone failed: {}.",
+        what_users_notice(facts),
+        partitions(exposed),
+        cause.words(facts)
+    );
+    let verdict = said(Level::Care, "No zone may fail yet.", meaning);
+    Some(match cause {
+        Cause::Closed(zone) => match in_zone(facts, zone).find(|node| node.alive && node.duty == Duty::Cordoned) {
+            Some(node) => verdict.advise("Let it take replicas:", format!("dhtctl node uncordon {}", node.id)),
+            None => {
+                verdict.advise(format!("Free some space there, or add a storage node to zone {}.", zone_name(zone)), "")
+            }
+        },
+        Cause::Cordoned => {
+            let nodes = Vec::from_iter(cordoned(facts).map(|node| node.id.to_string()));
+            verdict.advise("Let their replicas move:", format!("dhtctl node uncordon {}", nodes.join(" ")))
+        }
+        _ => verdict
+            .advise("Stop no zone until the replicas have moved. To watch that:", "dhtctl rebalance status --watch"),
+    })
+}
+
+enum Cause<'a> {
+    /// This zone takes no replicas, and the others are too few.
+    Closed(&'a str),
+    /// Cordoned nodes keep their replicas, even in a crowded zone.
+    Cordoned,
+    Short,
+    Surplus,
+    Moving,
+}
+
+fn in_zone<'a>(facts: &'a Facts, zone: &'a str) -> impl Iterator<Item = &'a Node> {
+    facts.nodes.iter().filter(move |node| node.zone == zone && !node.duty.leaves())
+}
+
+fn cordoned(facts: &Facts) -> impl Iterator<Item = &Node> {
+    facts.nodes.iter().filter(|node| node.duty == Duty::Cordoned && node.replicas > 0)
+}
+
+fn cause(facts: &Facts) -> Cause<'_> {
+    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
+    for node in facts.nodes.iter().filter(|node| !node.duty.leaves()) {
+        let is_full = node.low_space || node.is_too_small && node.arriving == 0;
+        *open.entry(&node.zone).or_default() += usize::from(node.alive && node.duty == Duty::Active && !is_full);
+    }
+    let suffice = zones::suffice(&Vec::from_iter(open.values().copied()), facts.replication as usize);
+    let lacks_nodes = |(zone, open): &(&str, usize)| !suffice && *open < in_zone(facts, zone).count();
+    match open.into_iter().filter(lacks_nodes).min_by_key(|(_, open)| *open) {
+        Some((zone, _)) => Cause::Closed(zone),
+        None if facts.zones.surplus > 0 => Cause::Surplus,
+        None if facts.zones.short > 0 => Cause::Short,
+        None if cordoned(facts).next().is_some() && facts.nodes.iter().all(|node| node.arriving == 0) => {
+            Cause::Cordoned
+        }
+        None => Cause::Moving,
+    }
+}
+
+impl Cause<'_> {
+    fn words(&self, facts: &Facts) -> String {
+        match *self {
+            Cause::Closed(zone) => match named(in_zone(facts, zone).filter(|node| !node.alive)) {
+                (names, _) if names.is_empty() => {
+                    format!("the nodes of zone {} are cordoned or lack room", zone_name(zone))
+                }
+                (names, are) => {
+                    format!("replicas that belong in zone {} are elsewhere while {names} {are} dead", zone_name(zone))
+                }
+            },
+            Cause::Cordoned => "cordoned nodes keep their replicas".to_owned(),
+            Cause::Short => "replicas are being added, after damage or for a higher replication".to_owned(),
+            Cause::Surplus => "the replication is being lowered".to_owned(),
+            Cause::Moving => "their replicas are moving into separate zones".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! P64 (zones): when a partition keeps its majority without any one zone.
+
+use crate::cluster_state::ClusterState;
+use std::collections::BTreeMap;
+use types::placement::MayFail;
+use types::{Configuration, NodeId, PartitionId};
+
+/// How many of so many replicas may fail, and so may share a zone.
+pub(crate) fn spare(replicas: usize) -> usize {
+    replicas.saturating_sub(1) / 2
+}
+
+/// The most of these replicas that share a zone.
+pub(crate) fn crowd(zones: impl Iterator<Item = usize> + Clone) -> usize {
+    let all = zones.clone();
+    zones.map(|zone| all.clone().filter(|other| *other == zone).count()).max().unwrap_or(0)
+}
+
+/// The number of nodes in each zone.
+pub(crate) fn sizes(zones: impl Iterator<Item = usize>) -> Vec<usize> {
+    let mut sizes = Vec::new();
+    for zone in zones {
+        sizes.resize(sizes.len().max(zone + 1), 0);
+        sizes[zone] += 1;
+    }
+    sizes
+}
+
+/// How many replicas fit into zones of these sizes, with at most `per_zone` in each.
+pub(crate) fn places(sizes: &[usize], per_zone: usize) -> usize {
+    sizes.iter().map(|size| *size.min(&per_zone)).sum()
+}
+
+/// Whether zones of these sizes can hold the replicas so that any one zone may fail.
+pub(crate) fn suffice(sizes: &[usize], replicas: usize) -> bool {
+    places(sizes, spare(replicas)) >= replicas
+}
+
+/// The zone of each node, numbered from 0 without gaps.
+pub(crate) struct Zones(BTreeMap<NodeId, usize>);
+
+impl Zones {
+    pub(crate) fn of(state: &ClusterState) -> Zones {
+        let mut numbers = BTreeMap::new();
+        let zones = state.nodes().map(|info| {
+            let next = numbers.len();
+            (info.id, *numbers.entry(&info.zone).or_insert(next))
+        });
+        Zones(zones.collect())
+    }
+
+    pub(crate) fn number(&self, node: NodeId) -> usize {
+        self.0.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Whether these nodes are in enough zones.
+    pub(crate) fn suffice(&self, nodes: impl Iterator<Item = NodeId>, replicas: usize) -> bool {
+        suffice(&sizes(nodes.map(|node| self.number(node))), replicas)
+    }
+
+    /// Whether the cluster's nodes are in enough zones: dead ones included, but not those that an operator lets go.
+    pub(crate) fn suffice_for(&self, state: &ClusterState) -> bool {
+        let staying = state.nodes().filter(|info| !info.duty.leaves()).map(|info| info.id);
+        state.view().is_some_and(|view| self.suffice(staying, view.replication.into()))
+    }
+
+    /// Whether one zone has so many of these members that the others are no majority.
+    pub(crate) fn expose(&self, members: &[NodeId]) -> bool {
+        crowd(members.iter().map(|node| self.number(*node))) > spare(members.len())
+    }
+
+    /// What may fail as far as the storage nodes go. `counts` says whether a replica can confirm writes.
+    pub(crate) fn may_fail(
+        &self,
+        state: &ClusterState,
+        counts: impl Fn(PartitionId, &Configuration, NodeId) -> bool,
+    ) -> MayFail {
+        let mut working = Vec::new();
+        let of_partition = |(partition, configuration): (PartitionId, &std::sync::Arc<Configuration>)| {
+            let majorities = [&configuration.replicas, &configuration.prior].into_iter().filter(|it| !it.is_empty());
+            let of_members = |members: &Vec<NodeId>| {
+                working.clear();
+                let counting = members.iter().filter(|node| counts(partition, configuration, **node));
+                working.extend(counting.map(|node| self.number(*node)));
+                match working.len().saturating_sub(Configuration::majority_of(members)) {
+                    0 => MayFail::Nothing,
+                    spare if crowd(working.iter().copied()) <= spare => MayFail::Zone,
+                    _ => MayFail::Node,
+                }
+            };
+            majorities.map(of_members).min().unwrap_or_default()
+        };
+        state.configurations().map(of_partition).min().unwrap_or_default()
+    }
+}

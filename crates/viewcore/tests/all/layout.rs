@@ -1,0 +1,379 @@
+//! The planner of a whole cluster: zones, disks, groups and shares, through random histories.
+
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{Duty, NodeId};
+use viewcore::plan::layout::{Concession, Groups, Life, Obstacle, Problem, Site, Step, next_round, place_all};
+
+/// The size of a usual partition.
+const BYTES: u64 = 1_000;
+
+#[derive(Clone, Debug)]
+struct Cluster {
+    problem: Problem,
+    groups: Groups,
+    /// How many replicas were copied.
+    copies: usize,
+}
+
+fn site(place: usize, zone: usize, weight: u32) -> Site {
+    Site {
+        id: NodeId(place as u64 + 1),
+        zone,
+        weight,
+        duty: Duty::Active,
+        life: Life::Alive,
+        room_bytes: None,
+        reusable_bytes: 0,
+    }
+}
+
+impl Cluster {
+    /// From the zone and the weight of each node.
+    fn new(
+        nodes: impl IntoIterator<Item = (usize, u32)>,
+        partitions: usize,
+        replicas: usize,
+        has_groups: bool,
+    ) -> Cluster {
+        let sites = nodes.into_iter().enumerate().map(|(place, (zone, weight))| site(place, zone, weight)).collect();
+        let (members, bytes) = (vec![Vec::new(); partitions], vec![BYTES; partitions]);
+        let mut problem =
+            Problem { sites, members, bytes, replicas, group_size: has_groups.then_some(2 * replicas.max(3)) };
+        let mut groups = Groups::default();
+        problem.members = place_all(&problem, &mut groups);
+        Cluster { problem, groups, copies: 0 }
+    }
+
+    /// Equal nodes, dealt to the zones in turn.
+    fn even(nodes: usize, zones: usize, has_groups: bool) -> Cluster {
+        Cluster::new((0..nodes).map(|place| (place % zones, 100)), 256, 3, has_groups)
+    }
+
+    fn join(&mut self, zone: usize, weight: u32, room_bytes: Option<u64>) {
+        self.problem.sites.push(Site { room_bytes, ..site(self.problem.sites.len(), zone, weight) });
+    }
+
+    fn zone_sizes(&self) -> BTreeMap<usize, usize> {
+        let mut sizes = BTreeMap::new();
+        self.problem
+            .sites
+            .iter()
+            .filter(|site| site.stays())
+            .for_each(|site| *sizes.entry(site.zone).or_default() += 1);
+        sizes
+    }
+
+    fn zones_suffice(&self) -> bool {
+        let spare = (self.problem.replicas - 1) / 2;
+        self.zone_sizes().values().map(|size| *size.min(&spare)).sum::<usize>() >= self.problem.replicas
+    }
+
+    fn survives_any_zone(&self, partition: usize) -> bool {
+        let members = &self.problem.members[partition];
+        let outside = |zone: usize| members.iter().filter(|place| self.problem.sites[**place].zone != zone).count();
+        members.iter().all(|place| 2 * outside(self.problem.sites[*place].zone) > members.len())
+    }
+
+    fn loads(&self) -> Vec<usize> {
+        let mut loads = vec![0; self.problem.sites.len()];
+        self.problem.members.iter().flatten().for_each(|place| loads[*place] += 1);
+        loads
+    }
+
+    fn peers(&self) -> Vec<usize> {
+        let mut partners = vec![BTreeSet::<usize>::new(); self.problem.sites.len()];
+        for members in &self.problem.members {
+            members.iter().for_each(|place| partners[*place].extend(members));
+        }
+        partners.iter().map(|partners| partners.len().saturating_sub(1)).collect()
+    }
+
+    fn peers_max(&self) -> usize {
+        self.peers().into_iter().max().unwrap()
+    }
+
+    /// P64 (zones) and P66 (room) hold after each single step.
+    fn take(&mut self, step: Step) {
+        let (partition, sites) = (step.partition as usize, &self.problem.sites);
+        let members = &self.problem.members[partition];
+        assert!(step.joins.is_none_or(|joins| sites[joins].receives() && !members.contains(&joins)), "{step:?}");
+        assert!(step.leaves.is_none_or(|leaves| members.contains(&leaves)), "{step:?}");
+        assert!(step.joins.is_some() || members.len() > self.problem.replicas, "{step:?} drops a needed replica");
+        let is_exception = members.len() != self.problem.replicas
+            || step.leaves.is_some_and(|leaves| sites[leaves].life == Life::Gone);
+        let is_promised = self.zones_suffice() && self.survives_any_zone(partition) && !is_exception;
+        self.problem.carry_out(partition, step.joins, step.leaves);
+        assert!(!is_promised || self.survives_any_zone(partition), "{step:?} gives up the zones");
+        assert!(
+            step.joins.is_none_or(|joins| self.problem.sites[joins].room_bytes != Some(0)),
+            "{step:?} fills a disk"
+        );
+        self.copies += usize::from(step.joins.is_some());
+    }
+
+    /// Takes every `nth` step of one round. Returns whether there was any.
+    fn advance(&mut self, nth: usize) -> bool {
+        let steps = next_round(&self.problem, &mut self.groups).steps;
+        steps.iter().step_by(nth).for_each(|step| self.take(*step));
+        !steps.is_empty()
+    }
+
+    /// Returns what has given way.
+    fn settle(&mut self) -> Vec<Concession> {
+        assert!(
+            (0..24).any(|_| !self.advance(1)),
+            "the moves never end: {:?} of {}",
+            next_round(&self.problem, &mut self.groups.clone()),
+            self.describe()
+        );
+        next_round(&self.problem, &mut self.groups).concessions
+    }
+
+    /// The zone, the weight and the load of the nodes in each group.
+    fn describe(&self) -> String {
+        let (numbers, mut groups) = (self.groups.numbers(), BTreeMap::<_, Vec<_>>::new());
+        for (site, load) in self.problem.sites.iter().zip(self.loads()).filter(|(site, _)| site.stays()) {
+            groups.entry(numbers.get(&site.id)).or_default().push((site.zone, site.weight, load));
+        }
+        format!("{} × {} on {groups:?}", self.problem.members.len(), self.problem.replicas)
+    }
+
+    /// A new leader knows only each node's group.
+    fn change_leader(&mut self) {
+        self.groups = Groups::from_numbers(self.groups.numbers().into_iter());
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Join(usize, u32, Option<u64>),
+    Duty(usize, Duty),
+    Life(usize, Life),
+    ZoneLife(usize, Life),
+    Weight(usize, u32),
+    Replicas(usize),
+    /// Some steps are taken.
+    Progress(usize),
+    Settle,
+    NewLeader,
+}
+
+fn weight() -> impl Strategy<Value = u32> {
+    prop_oneof![3 => Just(100u32), 1 => 50u32..=200]
+}
+
+fn event(has_small_disks: bool) -> impl Strategy<Value = Event> {
+    let life = || prop_oneof![Just(Life::Alive), Just(Life::Away), Just(Life::Gone)];
+    let duty = prop_oneof![3 => Just(Duty::Draining), 1 => Just(Duty::Cordoned), 1 => Just(Duty::Active)];
+    let room = (0..200 * BYTES).prop_map(move |room| has_small_disks.then_some(room));
+    prop_oneof![
+        4 => (0..60usize, weight(), room).prop_map(|(zone, weight, room)| Event::Join(zone, weight, room)),
+        4 => (0..60usize, duty).prop_map(|(place, duty)| Event::Duty(place, duty)),
+        3 => (0..60usize, life()).prop_map(|(place, life)| Event::Life(place, life)),
+        1 => (0..60usize, life()).prop_map(|(zone, life)| Event::ZoneLife(zone, life)),
+        2 => (0..60usize, weight()).prop_map(|(place, weight)| Event::Weight(place, weight)),
+        1 => prop_oneof![Just(3), Just(5)].prop_map(Event::Replicas),
+        4 => (1..4usize).prop_map(Event::Progress),
+        3 => Just(Event::Settle),
+        1 => Just(Event::NewLeader),
+    ]
+}
+
+/// The number of zones, and a cluster whose zones are equal or not.
+fn cluster() -> impl Strategy<Value = (usize, Cluster)> {
+    let nodes = proptest::collection::vec((0..60usize, weight()), 5..45);
+    let shape = (
+        prop_oneof![1 => 1..=2usize, 4 => Just(3), 2 => 4..=6usize],
+        any::<bool>(),
+        prop_oneof![2 => Just(3), 1 => Just(5)],
+    );
+    (nodes, shape, 7..10u32, any::<bool>()).prop_map(|(nodes, (zones, are_equal, replicas), bits, has_groups)| {
+        let zone = |place: usize, drawn: usize| if are_equal { place % zones } else { (drawn % (zones + 1)) % zones };
+        let nodes = nodes.into_iter().enumerate().map(|(place, (drawn, weight))| (zone(place, drawn), weight));
+        let mut cluster = Cluster::new(nodes, 1 << bits, replicas, has_groups);
+        // Half of the clusters have just been switched over.
+        cluster.problem.group_size = Some(2 * replicas);
+        (zones, cluster)
+    })
+}
+
+fn live_through(cluster: &mut Cluster, zones: usize, events: Vec<Event>) {
+    for event in events {
+        let (count, sites) = (cluster.problem.sites.len(), &mut cluster.problem.sites);
+        match event {
+            Event::Join(zone, weight, room) => cluster.join(zone % zones, weight, room),
+            Event::Duty(place, duty) => sites[place % count].duty = duty,
+            Event::Life(place, life) => sites[place % count].life = life,
+            Event::ZoneLife(zone, life) => {
+                sites.iter_mut().filter(|it| it.zone == zone % zones).for_each(|it| it.life = life);
+            }
+            Event::Weight(place, weight) => sites[place % count].weight = weight,
+            Event::Replicas(replicas) => {
+                (cluster.problem.replicas, cluster.problem.group_size) = (replicas, Some(2 * replicas));
+            }
+            Event::Progress(nth) => drop(cluster.advance(nth)),
+            Event::Settle => drop(cluster.settle()),
+            Event::NewLeader => cluster.change_leader(),
+        }
+    }
+    cluster.settle();
+    // Nodes that are away return, and cordons end.
+    for site in &mut cluster.problem.sites {
+        site.life = if site.life == Life::Away { Life::Alive } else { site.life };
+        site.duty = if site.duty == Duty::Cordoned { Duty::Active } else { site.duty };
+    }
+}
+
+proptest! {
+    // A history takes too long to shrink it to the end.
+    #![proptest_config(ProptestConfig { max_shrink_time: 3_000, ..ProptestConfig::default() })]
+
+    /// P64 (zones), P65 (groups). `PROPTEST_CASES` sets the number of histories.
+    #[test]
+    fn any_history_keeps_the_zones_and_ends_in_small_even_groups(
+        (zones, mut cluster) in cluster(),
+        events in proptest::collection::vec(event(false), 0..20),
+    ) {
+        live_through(&mut cluster, zones, events);
+        let concessions = cluster.settle();
+        let (problem, loads, sizes) = (&cluster.problem, cluster.loads(), cluster.zone_sizes());
+        if sizes.values().sum::<usize>() < problem.replicas {
+            return Ok(());
+        }
+        for (partition, members) in problem.members.iter().enumerate() {
+            prop_assert!(members.len() == problem.replicas && members.iter().all(|place| problem.sites[*place].stays()));
+            prop_assert!(!cluster.zones_suffice() || cluster.survives_any_zone(partition), "{:?}", members);
+        }
+        let are_equal = sizes.values().max().unwrap() - sizes.values().min().unwrap() <= 1;
+        let is_excused = !are_equal && concessions.iter().any(|it| matches!(it, Concession::LargeGroup { .. }));
+        prop_assert!(cluster.peers_max() <= 4 * problem.replicas - 2 || is_excused, "{}", cluster.describe());
+
+        let mut without_groups = Cluster { problem: Problem { group_size: None, ..problem.clone() }, ..cluster.clone() };
+        without_groups.settle();
+        for (place, (load, even)) in loads.iter().zip(without_groups.loads()).enumerate() {
+            // Without groups, a very small share may have been rounded down by more than a fifth.
+            let most = 1.2 * if even < 5 { even + 1 } else { even } as f64 + 1.0;
+            prop_assert!(*load as f64 <= most, "{} holds {} instead of {}: {}", place, load, even, cluster.describe());
+        }
+        cluster.change_leader();
+        prop_assert!(!cluster.advance(1), "a new leader moves replicas: {}", cluster.describe());
+    }
+
+    /// P66 (room).
+    #[test]
+    fn any_history_fills_no_disk(
+        (zones, mut cluster) in cluster(),
+        events in proptest::collection::vec(event(true), 0..20),
+        large in proptest::collection::vec((0..128usize, 2..60u64), 0..4),
+    ) {
+        large.into_iter().for_each(|(partition, times)| cluster.problem.bytes[partition] = times * BYTES);
+        live_through(&mut cluster, zones, events);
+        let concessions = cluster.settle();
+        let problem = &cluster.problem;
+        for (members, bytes) in problem.members.iter().zip(&problem.bytes) {
+            let free = || (0..problem.sites.len()).filter(|place| problem.sites[*place].receives() && !members.contains(place));
+            let has_room = free().any(|place| problem.sites[place].room_bytes.is_none_or(|room| room > *bytes));
+            let is_gone = |place: &usize| problem.sites[*place].life == Life::Gone;
+            prop_assert!(!has_room || members.len() == problem.replicas && !members.iter().any(is_gone), "a repair waits");
+            for site in members.iter().map(|place| problem.sites[*place]).filter(|site| !site.stays()) {
+                let is_named = concessions.iter().any(|it| matches!(it, Concession::Held { node, .. } if *node == site.id));
+                prop_assert!(is_named || free().next().is_none(), "{:?} keeps a replica, and nobody is told", site);
+            }
+        }
+    }
+}
+
+/// P65 (groups). Guards against an upgrade, or a restart of any nodes, that moves data.
+#[test]
+fn nothing_moves_without_a_reason() {
+    for (nodes, zones) in (3..=40).flat_map(|nodes| [(nodes, 1), (nodes, 3), (nodes, 4)]) {
+        for has_groups in [false, true] {
+            let mut cluster = Cluster::even(nodes, zones, has_groups);
+            assert!(!cluster.advance(1), "{nodes} nodes in {zones} zones");
+            cluster.groups = Groups::default();
+            assert!(!cluster.advance(1), "{nodes} nodes in {zones} zones, without notes");
+            cluster.problem.sites[1].duty = Duty::Cordoned;
+            cluster.problem.sites.iter_mut().step_by(3).for_each(|site| site.life = Life::Away);
+            assert!(!cluster.advance(1), "{nodes} nodes in {zones} zones, some away");
+        }
+        let [with, without] = [true, false].map(|has_groups| Cluster::even(nodes, zones, has_groups).problem.members);
+        assert_eq!(with == without, nodes <= 11, "{nodes} nodes in {zones} zones");
+    }
+}
+
+/// P65 (groups).
+#[test]
+fn a_growing_cluster_keeps_its_groups_small_and_moves_little() {
+    for zones in [1, 3] {
+        let (mut cluster, mut received) = (Cluster::new((0..12).map(|place| (place % zones, 100)), 1024, 3, true), 0);
+        for nodes in 13..=60 {
+            cluster.join((nodes - 1) % zones, 100, None);
+            cluster.settle();
+            received += cluster.loads()[nodes - 1];
+            assert!(cluster.peers_max() <= 10, "{nodes} nodes: {:?}", cluster.peers());
+            let pairs = cluster.peers().iter().sum::<usize>() / 2;
+            assert!(nodes != 30 || 5 * pairs <= 30 * 29 / 2, "{pairs} pairs share a partition");
+        }
+        println!("{zones} zones: {} copies for {received} replicas on new nodes", cluster.copies);
+        assert!(2 * cluster.copies <= 5 * received);
+    }
+}
+
+/// P64 (zones). Guards against a drain that silently costs a zone, and against a repair that waits for one for ever.
+#[test]
+fn a_zone_that_is_away_still_counts_until_it_is_gone() {
+    let mut cluster = Cluster::even(6, 3, true);
+    (cluster.problem.sites[2].duty, cluster.problem.sites[5].life) = (Duty::Draining, Life::Away);
+    assert_eq!(cluster.settle(), [Concession::Held { node: NodeId(3), replicas: 128, obstacle: Obstacle::Zones }]);
+    assert_eq!(cluster.copies, 0);
+    cluster.problem.sites[2].life = Life::Gone;
+    cluster.settle();
+    assert_eq!((cluster.loads()[2], cluster.loads()[5]), (0, 128));
+
+    // The zone returns, while another node is drained and a new one joins.
+    (cluster.problem.sites[5].life, cluster.problem.sites[0].duty) = (Life::Alive, Duty::Draining);
+    cluster.join(1, 100, None);
+    let steps = next_round(&cluster.problem, &mut cluster.groups).steps;
+    assert!(
+        steps.len() > 128 && steps[..128].iter().all(|step| step.joins == Some(5)),
+        "those replicas move back first"
+    );
+}
+
+/// P66 (room). Guards against advice that doesn't help.
+#[test]
+fn the_weight_that_is_named_fits() {
+    for (nodes, zones) in [(3, 1), (6, 3), (24, 3), (8, 4)] {
+        let mut cluster = Cluster::even(nodes, zones, true);
+        [0, 1].into_iter().for_each(|zone| cluster.join(zone % zones, 100, Some(20 * BYTES)));
+        let weights = |concessions: Vec<Concession>| -> Vec<(NodeId, Option<u32>)> {
+            let named =
+                |it| if let Concession::TooSmall { node, weight, .. } = it { Some((node, weight)) } else { None };
+            concessions.into_iter().filter_map(named).collect()
+        };
+        let named = weights(cluster.settle());
+        assert!(
+            named.len() == 2 && cluster.loads()[nodes..].iter().all(|load| (8..=16).contains(load)),
+            "{:?}",
+            cluster.loads()
+        );
+        named.iter().for_each(|(node, weight)| cluster.problem.sites[node.0 as usize - 1].weight = weight.unwrap());
+        assert_eq!(weights(cluster.settle()), [], "after {named:?}");
+    }
+    let mut alone = Cluster::even(3, 3, true);
+    alone.problem.sites[0].room_bytes = Some(0);
+    assert!(matches!(alone.settle()[..], [Concession::TooSmall { node: NodeId(1), weight: None, .. }]));
+}
+
+/// Guards against a new node that takes the replicas of the living nodes, and has to swap them for those of the dead one.
+#[test]
+fn a_new_node_waits_for_the_replicas_of_a_dead_one() {
+    let mut cluster = Cluster::even(3, 1, true);
+    cluster.problem.sites[2].life = Life::Away;
+    cluster.join(0, 100, None);
+    cluster.settle();
+    cluster.problem.sites[2].duty = Duty::Removed;
+    cluster.settle();
+    assert_eq!((cluster.loads(), cluster.copies), (vec![256, 256, 0, 256], 256));
+}

@@ -1,0 +1,127 @@
+//! The leader's part in placing replicas: orders for several nodes, groups, and moves that become wrong while they run.
+
+use crate::support::{all_serve, change, ids, registration};
+use std::collections::BTreeSet;
+use types::placement::GroupSize;
+use types::{ClusterId, Duty, NodeId, PartitionCount};
+use viewcore::heartbeats::{NodeReport, PartitionSize};
+use viewcore::notes::{Moment, Notes};
+use viewcore::plan::replica_moves::next_steps;
+use viewcore::plan::{self, MoveQueue, PartitionIndex};
+use viewcore::{
+    Bootstrap, ClusterState, Command, Event, Heartbeat, Heartbeats, Leader, LeaderSettings, Registration, Step,
+};
+
+fn bootstrap(cluster: ClusterId) -> Bootstrap {
+    Bootstrap { cluster, partition_count: PartitionCount::new(16).unwrap(), replication: 3, expected_nodes: 3 }
+}
+
+/// Node `n` is in zone `n % 3`.
+fn in_zones(cluster: ClusterId, nodes: u64) -> ClusterState {
+    let mut state = ClusterState::default();
+    state.apply(&Command::Bootstrap(bootstrap(cluster))).unwrap();
+    (1..=nodes).for_each(|node| join(&mut state, node));
+    let map = plan::first_map(&state, &mut MoveQueue::default()).unwrap();
+    state.apply(&Command::Change(map)).unwrap();
+    state
+}
+
+fn join(state: &mut ClusterState, node: u64) {
+    state
+        .apply(&Command::Register(Registration { zone: format!("z{}", node % 3), ..registration(0, 1, node) }))
+        .unwrap();
+}
+
+fn leader(state: &ClusterState) -> Leader {
+    Leader::new(
+        LeaderSettings { node_timeout_ms: 60_000, replace_after_ms: 60_000, bootstrap: bootstrap(state.cluster()) },
+        0,
+    )
+}
+
+/// Plans, applies and returns the next steps.
+fn advance(state: &mut ClusterState, heartbeats: &Heartbeats, gone: &[NodeId], queue: &mut MoveQueue) -> Vec<Step> {
+    let gone = BTreeSet::from_iter(gone.iter().copied());
+    let Some(planned) = next_steps(state, &PartitionIndex::of(state), heartbeats, &gone, &BTreeSet::new(), queue)
+    else {
+        return Vec::new();
+    };
+    state.apply(&Command::Change(planned.clone())).unwrap();
+    planned.steps.into_iter().map(|(_, step)| step).collect()
+}
+
+/// P64 (zones). Guards against a repair that is completed in another zone although its own has returned.
+#[test]
+fn a_repair_is_given_up_when_its_zone_returns() {
+    let (mut state, queue) = (in_zones(ClusterId(7), 5), &mut MoveQueue::default());
+    let heartbeats = all_serve(&state);
+    change(&mut state, |change| change.dead = ids([3]));
+    assert_eq!(advance(&mut state, &heartbeats, &[], queue), []);
+    let repairs = advance(&mut state, &heartbeats, &ids([3]), queue).len();
+    assert!(repairs > 0 && state.moves().len() == repairs);
+    change(&mut state, |change| change.alive = ids([3]));
+    assert_eq!(advance(&mut state, &heartbeats, &[], queue), vec![Step::GiveUp; repairs]);
+}
+
+/// P66 (room). Guards against a move that was planned before the disk filled up.
+#[test]
+fn a_planned_move_begins_only_if_it_still_fits() {
+    let (mut state, queue) = (in_zones(ClusterId(7), 3), &mut MoveQueue::default());
+    let mut heartbeats = all_serve(&state);
+    let sizes =
+        state.configurations().map(|(partition, _)| (partition, PartitionSize { keys: 0, bytes: 1_000 })).collect();
+    heartbeats.add(NodeId(1), Heartbeat { sizes, ..Heartbeat::default() });
+    join(&mut state, 4);
+    let tell = |heartbeats: &mut Heartbeats, room_bytes| {
+        let report = NodeReport { room_bytes: Some(room_bytes), ..NodeReport::default() };
+        heartbeats.add(NodeId(4), Heartbeat { report, ..Heartbeat::default() });
+    };
+    tell(&mut heartbeats, 100_000);
+    assert_eq!(advance(&mut state, &heartbeats, &[], queue).len(), 4);
+    let more = types::Configure { moves_per_node: Some(16), ..types::Configure::default() };
+    state.apply(&Command::Operate(types::Operation::Configure(more))).unwrap();
+    // 6,000 bytes are on their way, and 20,000 are headroom.
+    tell(&mut heartbeats, 28_000);
+    assert_eq!(advance(&mut state, &heartbeats, &[], queue).len(), 1);
+}
+
+/// P65 (groups). Guards against an upgrade that moves data, and against a new leader that forms other groups.
+#[test]
+fn only_new_clusters_have_groups_and_leaders_pass_them_on() {
+    let mut old = in_zones(ClusterId(7), 12);
+    assert_eq!((old.group_size(), leader(&old).moves(0, &old).planned.len()), (GroupSize::Unlimited, 0));
+    old.apply(&Command::SetGroupSize(GroupSize::Nodes(3))).unwrap_err();
+    old.apply(&Command::SetGroupSize(GroupSize::Auto)).unwrap();
+    let (moves, outlook) = leader(&old).outlook(0, &old);
+    assert!(!moves.planned.is_empty() && outlook.then.peers_max == 4 && outlook.now.peers_max > 4, "{outlook:?}");
+
+    let new = in_zones(ClusterId::drawn(7), 18);
+    let (mut first, mut next) = (leader(&new), leader(&new));
+    first.step(200, Event::Tick, &new);
+    assert!(first.groups().is_empty(), "it plans before it knows the disks");
+    for node in (1..=18).map(NodeId) {
+        first.step(200, Event::Heartbeat(node, Heartbeat::default()), &new);
+    }
+    first.step(250, Event::Tick, &new);
+    next.recall(&Notes { nodes: first.notes(&new), ..Notes::default() }, Moment::default());
+    assert_eq!((first.groups().values().max(), first.groups()), (Some(&3), next.groups()));
+}
+
+/// Guards against replicas that move to a node which leaves with the same order, and against a drain that can't end.
+#[test]
+fn several_nodes_leave_with_one_plan() {
+    let before = in_zones(ClusterId(7), 9);
+    let after = |before: &ClusterState, nodes: &[NodeId], duty| {
+        let mut state = before.clone();
+        for command in before.commands_for_duty(nodes, duty) {
+            state.apply(&command).unwrap();
+            assert!(leader(&state).moves(0, &state).planned.iter().all(|it| !nodes.contains(&it.joins.unwrap())));
+        }
+        state
+    };
+    let drained = after(&before, &ids([3, 6]), Duty::Draining);
+    assert_eq!(leader(&before).objection(0, &before, &drained), None);
+    let cordoned = after(&before, &ids([9]), Duty::Cordoned);
+    let objection = leader(&before).objection(0, &cordoned, &after(&cordoned, &ids([3, 6]), Duty::Draining));
+    assert!(objection.is_some_and(|why| why.contains("must stay in zone z0")));
+}
