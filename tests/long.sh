@@ -78,12 +78,19 @@ for suite in "${suites[@]}"; do
             run tests/upgrade/run.py "$LAST_RELEASE"
             run tests/upgrade/fronts.py "$LAST_RELEASE"
             run tests/upgrade/viewleaders.py "$LAST_RELEASE"
+            run tests/upgrade/groups.py "$LAST_RELEASE"
             run tests/upgrade/early.py "$LAST_RELEASE" ;;
         power) # 300 power cuts under load, with both engines
             run cargo run --release -p chaos -- run --rapid --rounds 100 --faults power-one,power-majority,power-all \
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
         chaos) # real processes, half an hour of faults
             run cargo run --release -p chaos -- run --minutes 30 ;;
+        zones) # real processes in three zones, which die while groups merge and split
+            run cargo run --release -p chaos -- run --minutes 10 --nodes 12 --zones 3 --partitions 128 \
+                --faults zones,kill,members,long-pause ;;
+        planner) # 10,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
+            run env PROPTEST_CASES=10000 cargo test -p viewcore --test all layout::
+            run cargo run --release -p viewcore --example planning_speed ;;
         ansible) # installing and upgrading hosts over ssh; needs root
             run cargo build --release --locked -p viewleader -p storaged -p dhtctl
             run tests/ansible/rolling_upgrade.sh ;;

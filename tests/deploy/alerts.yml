@@ -62,6 +62,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="RingleaderNextFailureHurts",namespace="tight"}', value: 1 }
 
+  - name: only a cluster with enough zones is expected to survive the loss of one
+    interval: 1m
+    input_series:
+      - { series: 'build_info{program="viewleader",namespace="safe"}', values: 1+0x20 }
+      - { series: 'viewleader_zones_suffice{namespace="safe"}', values: 1+0x20 }
+      - { series: 'viewleader_zones_suffice{namespace="exposed"}', values: 1+0x20 }
+      - { series: 'viewleader_zones_suffice{namespace="small"}', values: 0+0x20 }
+      - { series: 'viewleader_may_fail{what="zone",namespace="safe"}', values: 1+0x20 }
+      - { series: 'viewleader_may_fail{what="zone",namespace="exposed"}', values: 0+0x20 }
+      - { series: 'viewleader_may_fail{what="zone",namespace="small"}', values: 0+0x20 }
+    promql_expr_test:
+      - expr: count by (namespace) (ALERTS{alertstate="firing",alertname="RingleaderNoZoneMayFail"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{namespace="exposed"}', value: 1 }
+
   - name: each tenant has its own alerts
     interval: 1m
     input_series:

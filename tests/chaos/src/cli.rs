@@ -63,6 +63,9 @@ pub(crate) struct RunFlags {
     /// Number of storage nodes.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=32))]
     pub(crate) nodes: u8,
+    /// Number of zones, to which the servers are dealt in turn.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
+    pub(crate) zones: u8,
     /// Number of viewleaders: 1, 3 or 5.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = odd_count)]
     pub(crate) viewleaders: u8,
@@ -190,6 +193,11 @@ impl RunFlags {
                 Err(format!("{name} destroys the files of a viewleader; that needs more than one viewleader"))
             }
             FaultKind::LeaderDiskHangs if self.viewleaders < 3 => Err(format!("{name} needs three viewleaders")),
+            FaultKind::Zones
+                if self.zones != 3 || self.viewleaders < 3 || self.nodes < 12 || !self.nodes.is_multiple_of(6) =>
+            {
+                Err(format!("{name} needs --zones 3, three viewleaders, and 12, 18, 24 or 30 nodes"))
+            }
             _ => Ok(()),
         }
     }
@@ -243,6 +251,9 @@ impl RunFlags {
             format!("--floor {}", self.floor),
             format!("--unexplained-max {}", self.unexplained_max),
         ];
+        if self.zones > 1 {
+            words.push(format!("--zones {}", self.zones));
+        }
         if !self.engine.is_empty() {
             let names: Vec<&str> = self.engine.iter().map(|engine| engine.name()).collect();
             words.push(format!("--engine {}", names.join(",")));

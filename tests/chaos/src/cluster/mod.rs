@@ -55,6 +55,7 @@ pub(crate) struct ClusterShape {
     pub(crate) nodes: u8,
     /// Unused slots for storage nodes that join later.
     pub(crate) spares: u8,
+    pub(crate) zones: u8,
     pub(crate) partitions: u32,
     pub(crate) replication: u8,
     /// Of each storage node, spares included. A bug in one engine can't destroy all copies if they are mixed.
@@ -171,6 +172,11 @@ impl TestCluster {
         (0..self.slots.len()).rev().find(|index| self.processes[*index].is_none())
     }
 
+    /// `None` if the cluster has no zones.
+    pub(crate) fn zone(&self, index: usize) -> Option<u8> {
+        (self.shape.zones > 1).then(|| index as u8 % self.shape.zones)
+    }
+
     pub(crate) fn names(&self, indices: &[usize]) -> String {
         indices.iter().map(|index| self.slots[*index].name.as_str()).collect::<Vec<_>>().join(" ")
     }
@@ -267,6 +273,7 @@ impl TestCluster {
             }
         };
         arguments.push(security);
+        arguments.extend(self.zone(index).map(|zone| format!("--zone=z{zone}")));
         arguments
     }
 

@@ -45,6 +45,7 @@ pub(crate) enum FaultKind {
     LeaderClock,
     AllClocks,
     Members,
+    Zones,
     Rotate,
     EmptyCut,
     OwnEnd,
@@ -104,6 +105,7 @@ pub(crate) const KINDS: &[(FaultKind, &str, &str)] = &[
     (FaultKind::LeaderClock, "leader-clock", "move the wall clock of a viewleader by hours or days"),
     (FaultKind::AllClocks, "all-clocks", "move all wall clocks by hours or days, and correct them again"),
     (FaultKind::Members, "members", "add and remove a storage node, change weights, abort moves, kill a server"),
+    (FaultKind::Zones, "zones", "kill whole zones while groups merge and split; needs --zones 3 and --nodes 12"),
     (FaultKind::Rotate, "rotate", "replace the certificate authority of an encrypted cluster, and kill a server"),
 ];
 

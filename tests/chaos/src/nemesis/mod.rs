@@ -31,6 +31,7 @@ mod sick_servers;
 mod slow_disks;
 mod viewleader_wipe;
 mod wrong_clocks;
+mod zone_loss;
 
 pub(crate) use fault_context::FaultContext;
 pub(crate) use fault_kind::{FaultKind, KINDS};
@@ -92,6 +93,7 @@ impl FaultKind {
             FaultKind::AllClocks => wrong_clocks::all(context).await,
             FaultKind::Revert => reverted_disk::run(context).await,
             FaultKind::Members => join_and_leave::run(context).await,
+            FaultKind::Zones => zone_loss::run(context).await,
             FaultKind::Rotate => new_authority::run(context).await,
         }
     }

@@ -109,6 +109,7 @@ fn shape(flags: &RunFlags, seed: u64, secure: bool, kinds: &[FaultKind]) -> Clus
         viewleaders: flags.viewleaders,
         nodes: flags.nodes,
         spares: SPARES,
+        zones: flags.zones,
         partitions: flags.partitions,
         replication: REPLICATION,
         preferred_primary: flags.preferred_primary.unwrap_or_else(|| Random::part(seed, DRAWS_PRIMARIES).below(3) == 0),

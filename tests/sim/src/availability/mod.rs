@@ -16,6 +16,7 @@
 //! | `moves` | P60 (moves end): a move ends if it can, and is an alarm if it can't |
 //! | `truth` | P56 (all right): each claim of the verdict holds |
 //! | `memory` | P62 (lasting knowledge): a new leader knows what the last one has said |
+//! | `zones` | P64 (zones): no move gives up the safety of zones, and `status` claims it only if it is there |
 
 mod fronts;
 mod majority;
@@ -28,6 +29,7 @@ mod service;
 mod troubles;
 mod truth;
 mod writers;
+mod zones;
 
 use crate::event_queue::{Micros, SECOND};
 use crate::events::{ToViewleaders, WorldEvent};
@@ -65,6 +67,7 @@ struct Judges {
     moves: moves::Moves,
     truth: truth::Truth,
     memory: memory::Memory,
+    zones: zones::Zones,
 }
 
 struct Run {
@@ -128,11 +131,12 @@ impl Run {
     fn judge(&mut self) {
         let scene = Scene { world: &self.world, load: &self.load, outages: &self.outages, writers: &self.writers };
         let status = truth::Status::ask(scene);
-        let Judges { service, moves, truth, memory } = &mut self.judges;
+        let Judges { service, moves, truth, memory, zones } = &mut self.judges;
         let findings = [
             ("service", service.look(scene)),
             ("moves", moves.look(scene, status.as_ref())),
             ("truth", truth.look(scene, status.as_ref())),
+            ("zones", zones.look(scene, status.as_ref())),
             ("memory", memory.look(scene, status.as_ref(), &self.fronts)),
         ];
         let (now, said) = (scene.now(), status.map(|status| status.verdict));

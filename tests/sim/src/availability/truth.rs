@@ -7,7 +7,7 @@ use types::{Configuration, NodeId, PartitionId};
 use viewcore::verdict::{self, Facts, Level, Verdict, Viewleader};
 
 /// A claim may be false for as long as the leader needs to notice a silent node, or a follower that is behind.
-const NOTICE_MAX: Micros = 2_300 * MS;
+pub(super) const NOTICE_MAX: Micros = 2_300 * MS;
 /// The level becomes `bad` only if a wait lasts after it was noticed.
 const LEVEL_MAX: Micros = NOTICE_MAX + 2 * SECOND;
 /// A primary that has just begun to serve needs this long to find that its writes wait, and to say so.
@@ -30,6 +30,7 @@ impl Status {
         let member = |id: usize| Viewleader {
             id: id as u64,
             address: format!("viewleader{id}:1"),
+            zone: format!("z{}", id % scene.world.ctx.plan.zones),
             is_reachable: missing_member(scene) != Some(id),
             ..Viewleader::default()
         };
