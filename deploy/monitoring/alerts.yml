@@ -116,6 +116,15 @@ groups:
         annotations:
           summary: If another storage node fails, some keys can't be read or written
           runbook: docs/operations.md#a-storage-node-is-dead
+      - alert: RingleaderNoZoneMayFail
+        expr: >-
+          sum by (cluster, namespace) (viewleader_zones_suffice) == 1
+          and sum by (cluster, namespace) (viewleader_may_fail{what="zone"}) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The nodes are in enough zones, but the cluster would not survive the loss of one
+          runbook: docs/large-clusters.md#what-may-fail
       - alert: RingleaderViewleaderMissing
         expr: min by (cluster, namespace) (viewleader_reachable_members - viewleader_members) < 0
         for: 2m

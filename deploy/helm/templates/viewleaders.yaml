@@ -80,6 +80,8 @@ spec:
             - { name: DHT_ADVERTISE, value: "$(POD_NAME).viewleader.$(POD_NAMESPACE).svc:39000" }
             - { name: DHT_LISTEN, value: "{{ $anyHost }}:39000" }
             - { name: DHT_HTTP, value: "{{ $anyHost }}:39080" }
+            # Kubernetes 1.35 and later give pods this label. Without it, status can't tell whether a zone may fail.
+            - { name: DHT_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
             # Only needed by a pod whose volume is empty.
             - { name: DHT_TOKEN, valueFrom: { secretKeyRef: { name: ringleader-join, key: token, optional: true } } }
             {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
