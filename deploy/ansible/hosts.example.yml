@@ -21,5 +21,6 @@ storaged:
     10.0.0.2: { zone: rack-2 }
     10.0.0.3: { zone: rack-3 }
   vars:
-    # Any setting of `storaged --help`, with underscores. `viewleader_settings` does the same for viewleaders.
+    # Any setting of `storaged --help`, with underscores. `viewleader_settings` does the same for viewleaders,
+    # for example their zone: viewleader_settings: { zone: "{{ zone }}" }
     storaged_settings: {}

@@ -2,6 +2,8 @@
 //!
 //! Deletions take memory until the engine has them, and a million keys may end together. So they wait while the engine is busy.
 //! But they must not fall behind for good under a steady load. Each lifetime that begins pays for two deletions.
+//!
+//! An exact count of the keys waits until the engine has all deletions. So it gets those that nothing has paid for in small portions.
 
 use crate::basics::clock::Moment;
 
@@ -10,11 +12,14 @@ const LOOK_EVERY_MS: u64 = 5;
 /// A busy shard still deletes one batch after this time.
 const WAIT_MAX_MS: u64 = 250;
 const CREDIT_MAX: usize = 4096;
+const PORTION_KEYS: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(super) struct ExpiryPace {
     /// Deletions that need not wait.
     credit: usize,
+    /// Deletions beyond the credit since the engine last got changes.
+    unpaid: usize,
     last_batch: Moment,
     waits_until: Moment,
 }
@@ -31,13 +36,24 @@ impl ExpiryPace {
 
     /// Whether a batch may begin now.
     pub(super) fn allows(&mut self, now: Moment, is_busy: bool) -> bool {
-        let allows = !is_busy || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
+        let allows =
+            !(is_busy || self.has_portion()) || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
         self.waits_until = if allows { now } else { now.after_ms(LOOK_EVERY_MS) };
         allows
     }
 
     pub(super) fn deleted(&mut self, now: Moment, keys: usize) {
+        self.unpaid += keys.saturating_sub(self.credit);
         (self.last_batch, self.credit) = (now, self.credit.saturating_sub(keys));
+    }
+
+    /// Whether the engine should get the deletions so far.
+    pub(super) fn has_portion(&self) -> bool {
+        self.unpaid >= PORTION_KEYS
+    }
+
+    pub(super) fn handed_over(&mut self) {
+        self.unpaid = 0;
     }
 }
 
@@ -50,6 +66,9 @@ mod tests {
         let mut pace = ExpiryPace::default();
         let batch = |now: &Moment| {
             (0..beginning).for_each(|_| pace.lifetime_begins());
+            if pace.has_portion() {
+                pace.handed_over();
+            }
             pace.allows(*now, is_busy).then(|| pace.deleted(*now, 100)).is_some()
         };
         (1..=1_000).map(Moment).filter(batch).count() * 100
@@ -60,5 +79,24 @@ mod tests {
     fn a_busy_shard_deletes_little_but_keeps_up_with_new_lifetimes() {
         assert_eq!((deleted(0, false), deleted(0, true)), (100_000, 400));
         assert!(deleted(40, true) >= 40_000);
+    }
+
+    /// Guards against a count that waits for all the keys that have expired together, and against a steady load whose rewrites no
+    /// longer merge.
+    #[test]
+    fn keys_that_end_together_reach_the_engine_in_portions() {
+        let (mut together, mut steady) = (ExpiryPace::default(), ExpiryPace::default());
+        let mut deleted = 0;
+        for now in (1..100).map(Moment) {
+            if together.allows(now, false) {
+                together.deleted(now, 256);
+                deleted += 256;
+            }
+            (0..256).for_each(|_| steady.lifetime_begins());
+            steady.deleted(now, 256);
+        }
+        assert_eq!((deleted, together.has_portion(), steady.has_portion()), (PORTION_KEYS, true, false));
+        together.handed_over();
+        assert!(together.allows(Moment(100), false));
     }
 }

@@ -262,3 +262,21 @@ async fn an_older_snapshot_does_not_replace_a_newer_one() {
     let kept = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(kept.meta.last_log_id, Some(log_id(1, 1, 6)));
 }
+
+/// P65 (groups). Guards against a setting that a snapshot forgets, and against one that version 0.5 would silently drop.
+#[test]
+fn a_snapshot_keeps_the_group_size() {
+    use super::codec::decode;
+    use super::snapshot_store::SnapshotContent;
+    use types::placement::GroupSize;
+
+    for (size, offset) in [(None, 0), (None, 9), (Some(GroupSize::Unlimited), 0), (Some(GroupSize::Nodes(8)), 9)] {
+        let mut state = viewcore::ClusterState::default();
+        (state.chosen_group_size, state.version_offset) = (size, offset);
+        let bytes = SnapshotContent::new(&state, 3, &viewcore::Coordination::default()).encode().unwrap();
+        assert_eq!(SnapshotContent::decode(&bytes).unwrap().restore().0, state);
+        let is_of_earlier_format =
+            decode::<SnapshotContent>(&bytes).is_ok() || decode::<(SnapshotContent, u64)>(&bytes).is_ok();
+        assert_eq!(is_of_earlier_format, size.is_none());
+    }
+}

@@ -54,7 +54,7 @@ impl Shard {
     pub(super) fn is_hand_over_due(&self) -> bool {
         let is_due = self.checkpoints.backlog.is_due(self.now, self.checkpoints.durable);
         match self.disk.here() {
-            Room::Enough => is_due,
+            Room::Enough => is_due || (self.expiry.pace.has_portion() && self.checkpoints.backlog.is_ready()),
             // At once: what waits here can't be measured, and even deletes make the engine's file longer at first.
             Room::Low => is_due || self.checkpoints.backlog.is_ready(),
             // P63 (honest repairs): the log can be trimmed only after a hand-over.
@@ -88,6 +88,7 @@ impl Shard {
             // trimmed.
             replicas.iter_mut().for_each(take);
         }
+        self.expiry.pace.handed_over();
         let any = !batches.is_empty();
         if any {
             self.metrics.handed_over(batches.iter().map(|(_, apply)| apply.changes.len()).sum());

@@ -5,7 +5,7 @@ use crate::shard::expiry_timers::ExpiryTimers;
 
 pub(in crate::shard) struct Expiry {
     pub(in crate::shard) timers: ExpiryTimers,
-    pub(super) pace: ExpiryPace,
+    pub(in crate::shard) pace: ExpiryPace,
 }
 
 impl Expiry {
