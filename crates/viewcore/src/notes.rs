@@ -52,6 +52,9 @@ pub struct FrontNotes {
     pub(crate) new_since_ms: Option<u64>,
     /// When it was last heard, if it has died.
     pub(crate) dead_since_ms: Option<u64>,
+    /// The same, if another front has started since. That one takes its place if it turns out to be dead.
+    #[serde(default)]
+    pub(crate) silent_since_ms: Option<u64>,
 }
 
 impl Notes {

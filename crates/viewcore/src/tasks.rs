@@ -124,11 +124,13 @@ struct Front {
     /// When it was first heard. 0 once it has taken the place of a front, so that it takes no other.
     new_since_ms: u64,
     heard_ms: u64,
+    /// Its silence counts from here: from its last report, or from the beginning of this leadership.
+    awaited_ms: u64,
 }
 
 impl Front {
     fn is_dead(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.heard_ms) > SILENCE_MAX_MS
+        now_ms.saturating_sub(self.awaited_ms) > SILENCE_MAX_MS
     }
 }
 
@@ -178,7 +180,10 @@ impl Programs {
             }
         };
         if !program.is_leaving && self.fronts.len() < PROGRAMS_MAX {
-            self.fronts.insert(program.id, Front { address: address.clone(), new_since_ms, heard_ms: now_ms });
+            self.fronts.insert(
+                program.id,
+                Front { address: address.clone(), new_since_ms, heard_ms: now_ms, awaited_ms: now_ms },
+            );
         }
     }
 
@@ -200,22 +205,26 @@ impl Programs {
 
     /// P62 (lasting knowledge).
     pub fn notes(&self, now_ms: u64) -> Vec<FrontNotes> {
+        let fronts = self.known_fronts(now_ms);
+        let last_start_ms = fronts.values().map(|front| front.new_since_ms).max().unwrap_or(0);
         let notes = |(id, front): (u64, Front)| FrontNotes {
             id,
             new_since_ms: Some(front.new_since_ms).filter(|since_ms| *since_ms > 0),
             dead_since_ms: front.is_dead(now_ms).then_some(front.heard_ms),
+            silent_since_ms: Some(front.heard_ms).filter(|heard_ms| *heard_ms < last_start_ms),
             address: front.address,
         };
-        self.known_fronts(now_ms).into_iter().map(notes).collect()
+        fronts.into_iter().map(notes).collect()
     }
 
     /// This member begins to lead. The fronts that were running get the usual time to report to it.
     pub fn recall(&mut self, notes: &Notes, now: Moment) {
         let convert = notes.clock(now);
         let front = |notes: &FrontNotes| {
-            let heard_ms = notes.dead_since_ms.map_or(now.steady_ms.saturating_sub(1), convert);
+            let awaited_ms = notes.dead_since_ms.map_or(now.steady_ms.saturating_sub(1), convert);
+            let heard_ms = notes.silent_since_ms.map_or(awaited_ms, convert);
             let new_since_ms = notes.new_since_ms.map_or(0, convert);
-            (notes.id, Front { address: notes.address.clone(), new_since_ms, heard_ms })
+            (notes.id, Front { address: notes.address.clone(), new_since_ms, heard_ms, awaited_ms })
         };
         self.fronts = notes.fronts.iter().take(PROGRAMS_MAX).map(front).collect();
     }

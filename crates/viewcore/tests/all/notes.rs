@@ -82,3 +82,32 @@ fn the_roster_carries_the_newest_notes() {
     assert_eq!(own.notes(), "new");
     assert!(Programs::default().tasks(&own, (0, DEATH.calendar_ms), true).is_empty());
 }
+
+/// Guards against a front that is missed for an hour because the leader has changed just after another one took its place.
+#[test]
+fn a_front_is_replaced_whenever_the_leaders_change() {
+    let at = |second: u64| Moment { steady_ms: HOUR_MS + second * 1_000, calendar_ms: HOUR_MS + second * 1_000 };
+    for (first, second, is_replaced) in (1..25).flat_map(|a| (a..25).flat_map(move |b| [(a, b, true), (a, b, false)])) {
+        let (mut programs, mut roster) = (Programs::default(), Roster::default());
+        for now in 0..40 {
+            if [first, second].contains(&now) {
+                let notes = Notes { written: at(now), nodes: Vec::new(), fronts: programs.notes(at(now).steady_ms) };
+                programs = Programs::default();
+                programs.recall(&notes, at(now));
+            }
+            // Front 1 runs all the time. Front 3 takes the place of front 2, at another address.
+            let running = [(1, true), (2, now < 5), (3, is_replaced && now > 6)].into_iter().filter(|(_, runs)| *runs);
+            for (id, _) in running {
+                let front =
+                    Program { id, kind: Program::FRONT.into(), address: format!("f{id}:1"), ..Program::default() };
+                programs.report(front, &mut roster, at(now).steady_ms, at(now).calendar_ms);
+            }
+        }
+        let dead = programs.dead_fronts(at(40).steady_ms);
+        assert_eq!(
+            dead,
+            if is_replaced { vec![] } else { vec!["f2:1".to_owned()] },
+            "changes at {first} s and {second} s"
+        );
+    }
+}

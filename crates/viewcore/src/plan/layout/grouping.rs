@@ -311,7 +311,7 @@ impl<'a> Grouping<'a> {
         best
     }
 
-    /// Nobody, and the newest of each kind of node in the group.
+    /// What the group can give in a trade: the newest of each kind of node, or none.
     fn offers(&self, group: &[usize]) -> Vec<Option<usize>> {
         let is_newest = |nth: &usize| group[nth + 1..].iter().all(|it| self.members[*it] != self.members[group[*nth]]);
         (0..group.len()).filter(is_newest).map(|nth| Some(group[nth])).chain([None]).collect()
