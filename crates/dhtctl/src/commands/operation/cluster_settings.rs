@@ -191,12 +191,12 @@ mod tests {
     fn settings_are_printed_as_they_are_set() {
         assert_eq!(
             text(&moves(), Some(GroupSize::Auto)),
-            "  setting            value  meaning
-  replication            3  3 replicas of each partition
-  replace-after      1m30s  a node is replaced once it has been dead for 1m 30s
+            "  setting         value     meaning
+  replication     3         3 replicas of each partition
+  replace-after   1m30s     a node is replaced once it has been dead for 1m 30s
   rebalance-rate  67108864  a node fills others with at most 64.0 MiB/s
-  moves-per-node         1  a node sends or receives 1 replica at a time
-  group-size          auto  the replicas of a partition are within a group of 6 to 11 nodes"
+  moves-per-node  1         a node sends or receives 1 replica at a time
+  group-size      auto      the replicas of a partition are within a group of 6 to 11 nodes"
         );
         let unlimited = Moves { fill_bytes_per_second: 0, paused: true, ..moves() };
         let shown = text(&unlimited, None);
