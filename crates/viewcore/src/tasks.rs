@@ -83,7 +83,7 @@ impl Roster {
         self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, calendar_ms)
     }
 
-    /// The text of the leader's [`Notes`]; empty if there are none.
+    /// The leader's [`Notes`] as text. It is empty if no leader has written notes yet.
     pub fn notes(&self) -> &str {
         self.get(NOTES.0, NOTES.1).map_or("", |entry| &entry.note)
     }
