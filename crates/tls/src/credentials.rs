@@ -327,7 +327,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
         let mut provider = rustls::crypto::ring::default_provider();
         // The fastest cipher comes first. It is as strong as the keys of the certificates.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-        // The same for the key exchange. rustls would prefer P-384, which takes several times as long as the rest of a handshake.
+        // The same for the key exchange: a client begins with the first one.
         provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
         Arc::new(provider)
     };
@@ -340,7 +340,10 @@ fn for_rustls(key: &PrivateKey, chain: &[Bytes]) -> (Vec<CertificateDer<'static>
 }
 
 fn client_config(verifier: &Verifier, own: Option<(&PrivateKey, &[Bytes])>) -> Result<Arc<ClientConfig>, Error> {
-    let builder = ClientConfig::builder_with_provider(verifier.provider.clone())
+    // A server of rustls insists on P-384 if it is offered. That costs a round trip, and several times the rest of a handshake.
+    let mut provider = CryptoProvider::clone(&verifier.provider);
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier.clone()));
@@ -377,9 +380,28 @@ fn server_config(
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::{Authority, Request, now_s};
+    use std::time::Duration;
+    use types::{ClusterId, NodeId};
+
     /// Guards against a new default of rustls that makes reconnections so expensive that they prolong an overload.
-    #[test]
-    fn the_fastest_key_exchange_comes_first() {
-        assert_eq!(super::provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    #[tokio::test]
+    async fn a_handshake_takes_one_round_trip_and_the_fastest_key_exchange() {
+        let (authority, key) = (Authority::create(ClusterId(7), now_s()).unwrap(), PrivateKey::generate().unwrap());
+        let (identity, valid) = (&Identity::Node(NodeId(1)), Duration::from_secs(1000));
+        let request = Request { identity, public_key: key.public_key(), hosts: &[], valid };
+        let root = Bytes::from(authority.certificate().to_vec());
+        let chain = vec![authority.sign(&request, now_s()).unwrap().into(), root.clone()];
+        let credentials = Credentials::default();
+        credentials.install(Trust { authorities: vec![root], ..Trust::default() }, key, chain).unwrap();
+
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let connector = TlsConnector::from(credentials.current().unwrap().client.clone());
+        let connecting = connector.connect(ServerName::try_from("ringleader").unwrap(), near);
+        let (_accepted, connected) = tokio::join!(credentials.accept(far, Protocol::Http2), connecting);
+        let (_, connection) = connected.unwrap().into_inner();
+        assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+        assert_eq!(connection.handshake_kind(), Some(rustls::HandshakeKind::Full));
     }
 }
