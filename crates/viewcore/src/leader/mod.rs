@@ -3,39 +3,28 @@
 //! The Raft leader passes everything that concerns storage nodes to [`Leader::step`] and carries out the effects: it
 //! proposes commands, one at a time, and probes addresses. Each leadership starts with a new `Leader`.
 
+mod events;
+mod next_change;
+mod outlook;
+
+pub use events::{Effect, Event};
+
 use crate::backoff::Backoff;
 use crate::cluster_state::ClusterState;
-use crate::command::{Bootstrap, Change, Command};
-use crate::concessions;
+use crate::command::{Bootstrap, Command};
 use crate::failure_detector::FailureDetector;
-use crate::heartbeats::{Heartbeat, Heartbeats};
+use crate::heartbeats::Heartbeats;
 use crate::lost_changes::LostChanges;
 use crate::notes::{Moment, NodeNotes, Notes};
-use crate::plan::layout::{Concession, Groups};
-use crate::plan::{self, Forecast, MoveQueue, PartitionIndex, PlannedMove};
-use crate::rebalance_progress;
+use crate::plan::layout::Groups;
+use crate::plan::{self, MoveQueue, PartitionIndex};
 use crate::sickness::{Sickness, Sicknesses};
 use crate::waits::Waits;
 use std::collections::{BTreeMap, BTreeSet};
 use types::health::Trouble;
 use types::limits::HEARTBEAT_EVERY;
-use types::placement::Outlook;
-use types::rebalance::Moves;
-use types::{BootNonce, Duty, Epoch, NodeId, PartitionId, Term};
+use types::{BootNonce, NodeId, PartitionId, Term};
 
-/// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
-const BALANCE_MOVES_MAX: usize = 32;
-/// The same if some nodes are preferred. They get many more partitions, and their clients should be interrupted only once.
-const PREFERRED_MOVES_MAX: usize = 256;
-/// The time between two balancing changes, and from the last failure or return of a node to the next one.
-const BALANCE_PAUSE_MS: u64 = 2_000;
-/// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
-/// meanwhile go together.
-const STEPS_PAUSE_MS: u64 = 100;
-/// P66 (room): so long, no move begins while a node has not told its room, or a new leader doesn't know the sizes.
-const DISKS_WAIT_MS: u64 = 2_000;
-/// A stuck primary repeats its report. One that was not repeated for this long is ignored.
-const STUCK_REPORT_VALID_MS: u64 = 5_000;
 /// P55 (slow disks): a takeover needs this many writes one after the other, with time to spare. So long may a primary wait.
 const WRITES_PER_STEP: u64 = 10;
 const SLOW_WAIT_MAX_MS: u64 = 30_000;
@@ -70,69 +59,6 @@ pub struct LeaderSettings {
     pub replace_after_ms: u64,
     /// The settings of a new cluster, proposed if there is none yet.
     pub bootstrap: Bootstrap,
-}
-
-/// Something that a leader reacts to.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::large_enum_variant, reason = "nearly all events are heartbeats")]
-pub enum Event {
-    /// Time has passed. Must be sent about every 50 ms.
-    Tick,
-    /// The last proposal was applied, refused or lost.
-    Settled,
-    /// The replicated state has changed.
-    Changed,
-    /// A node registered, and its session with this leader is open.
-    Registered {
-        node: NodeId,
-        /// Whether this is a new process of a node that was known before.
-        restarted: bool,
-    },
-    /// The node that has just registered says that its last start has crashed.
-    Crashed(NodeId),
-    /// A node's session ended.
-    SessionEnded(NodeId),
-    /// A node sent a heartbeat.
-    Heartbeat(NodeId, Heartbeat),
-    /// Another node suspects that this one is dead.
-    Suspect(NodeId),
-    /// A probe has ended.
-    Probed {
-        node: NodeId,
-        /// Whether the connection was refused, so nothing listens there. Every other result proves nothing.
-        refused: bool,
-    },
-    /// P20 (node registration): a node was refused because it has seen a later epoch than the group's.
-    SawLaterEpoch { node: NodeId, seen: Epoch },
-    /// An operator says that this node is gone. That is evidence, unless the node was heard within the timeout.
-    Vouched(NodeId),
-    /// P19 (failover): a primary can't commit, can't finish its takeover, or lost its memory of the term.
-    Stuck {
-        /// The primary.
-        node: NodeId,
-        partition: PartitionId,
-        /// The term in which it is stuck.
-        term: Term,
-        /// Members that it can't reach.
-        unreachable: BTreeSet<NodeId>,
-        /// The member that has entries which the primary lacks and can't get any more.
-        holder: Option<NodeId>,
-        /// For how long it has made no progress. `None` if waiting doesn't help.
-        waited_ms: Option<u64>,
-    },
-}
-
-/// Something that a leader wants done.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Effect {
-    /// Write this command to the log. Then send [`Event::Settled`], whatever the result.
-    Propose(Command),
-    /// Try to connect to the node. Then send [`Event::Probed`].
-    Probe {
-        node: NodeId,
-        /// Its address, `host:port`.
-        address: String,
-    },
 }
 
 #[derive(Clone, Debug)]
@@ -447,136 +373,6 @@ impl Leader {
         }
     }
 
-    /// The most urgent change: failures first, then stuck partitions, then moves of replicas, then balancing.
-    fn next_change(&mut self, now_ms: u64, state: &ClusterState) -> Option<Change> {
-        self.partitions.follow(state);
-        let alive: BTreeSet<NodeId> = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
-        self.notice_registrations(now_ms, &alive);
-        let verdict = self.detector.verdict(&alive, now_ms);
-        // P37 (sick servers).
-        let out = self.sicknesses.out(state, now_ms);
-        let returned = self
-            .sessions
-            .iter()
-            .copied()
-            .filter(|node| !alive.contains(node) && !out.contains(node) && self.detector.answers(*node, now_ms))
-            .collect();
-        self.held_back = verdict.held_back;
-        let avoid = self.avoided(now_ms);
-        let doubtful = self.doubtful(now_ms);
-        let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful };
-        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &findings, &avoid) {
-            self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
-            self.unrest_ms = now_ms;
-            return Some(change);
-        }
-        // A node that is marked alive but has no session may already be gone.
-        if alive.is_subset(&self.sessions)
-            && let Some(change) = plan::first_map(state, &mut self.move_queue)
-        {
-            return Some(change);
-        }
-        if let Some(change) = self.next_stuck(now_ms, state, &avoid) {
-            return Some(change);
-        }
-        let gone = self.gone(now_ms, state);
-        let avoid = self.without_new_work(now_ms);
-        if now_ms.saturating_sub(self.stepped_ms) >= STEPS_PAUSE_MS {
-            self.move_queue.awaits_disks = self.awaits_disks(now_ms, state, &alive);
-            let (partitions, queue) = (&self.partitions, &mut self.move_queue);
-            queue.expire(now_ms);
-            let steps = plan::replica_moves::next_steps(state, partitions, &self.heartbeats, &gone, &avoid, queue);
-            if let Some(change) = steps {
-                (self.unrest_ms, self.stepped_ms) = (now_ms, now_ms);
-                return Some(change);
-            }
-        }
-        if now_ms.saturating_sub(self.unrest_ms) < BALANCE_PAUSE_MS {
-            return None;
-        }
-        // The pause starts again even if nothing has to move: this plan is the most expensive part of a tick.
-        self.unrest_ms = now_ms;
-        let moves_max = if self.heartbeats.preferred().is_empty() { BALANCE_MOVES_MAX } else { PREFERRED_MOVES_MAX };
-        plan::balance_primaries(state, &self.heartbeats, &avoid, moves_max)
-    }
-
-    fn awaits_disks(&self, now_ms: u64, state: &ClusterState, alive: &BTreeSet<NodeId>) -> bool {
-        let partitions = state.view().map_or(0, |view| view.configurations.len());
-        now_ms < self.joined_ms + DISKS_WAIT_MS && alive.iter().any(|node| self.heartbeats.report(*node).is_none())
-            || now_ms < self.began_ms + DISKS_WAIT_MS && self.heartbeats.lack_sizes(partitions)
-    }
-
-    /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
-    fn notice_registrations(&mut self, now_ms: u64, alive: &BTreeSet<NodeId>) {
-        let was_alive = self.was_alive.get_or_insert_with(|| alive.clone());
-        if was_alive != alive {
-            for node in alive.difference(was_alive) {
-                self.joined_ms = now_ms;
-                if !self.detector.answers(*node, now_ms) {
-                    self.detector.registered(*node, now_ms);
-                }
-            }
-            was_alive.clone_from(alive);
-        }
-    }
-
-    /// Nodes that are of no use, though they are marked alive: silent ones that are held back, and sick ones that are needed.
-    fn doubtful(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        &self.held_back | &self.sicknesses.grave(now_ms)
-    }
-
-    /// Nodes that lead partitions only if no other node can: those that restarted or stalled often, have no room for new values, or are
-    /// sick but needed.
-    fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        let mut avoided = self.backoff.avoided(now_ms);
-        avoided.extend(self.sicknesses.stalling(now_ms));
-        avoided.extend(self.heartbeats.low_space());
-        avoided.extend(self.sicknesses.grave(now_ms));
-        avoided
-    }
-
-    /// Those, and the nodes that may turn out to be dead or sick.
-    fn without_new_work(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        self.avoided(now_ms)
-            .into_iter()
-            .chain(self.held_back.iter().copied())
-            .chain(self.sicknesses.accused())
-            .collect()
-    }
-
-    /// The number of nodes that can fail now, whichever they are. Sick and silent nodes have failed already.
-    pub fn tolerates(&self, now_ms: u64, state: &ClusterState) -> u32 {
-        let failed = self.sicknesses.all(state, now_ms).into_keys().chain(self.held_back.iter().copied());
-        rebalance_progress::tolerates_now(&state.without(failed))
-    }
-
-    /// Gives all stuck partitions that need not wait another primary, in one change.
-    fn next_stuck(&mut self, now_ms: u64, state: &ClusterState, avoid: &BTreeSet<NodeId>) -> Option<Change> {
-        let view = state.view()?;
-        self.stuck.retain(|partition, stuck| {
-            now_ms.saturating_sub(stuck.reported_ms) <= STUCK_REPORT_VALID_MS
-                && view.configuration(*partition).is_some_and(|current| current.term == stuck.term)
-        });
-        let answers = |node| self.detector.answers(node, now_ms);
-        // P59 (known cures): the pause protects against guesses. A replica that has the missing entries is none.
-        let has_cure = |partition: PartitionId, stuck: &Stuck| {
-            stuck.report.holder.is_some_and(|holder| state.is_usable(partition, holder) && answers(holder))
-        };
-        let stuck: BTreeMap<PartitionId, &plan::StuckReport> = self
-            .stuck
-            .iter()
-            .filter(|(partition, stuck)| has_cure(**partition, stuck) || self.backoff.may_move(**partition, now_ms))
-            .map(|(partition, stuck)| (*partition, &stuck.report))
-            .collect();
-        let change = plan::replace_stuck(state, &self.partitions, &stuck, avoid, answers)?;
-        let moved = change.placements.iter().map(|(partition, _)| partition);
-        for partition in moved.chain(change.steps.iter().map(|(partition, _)| partition)) {
-            self.backoff.moved(*partition, now_ms);
-        }
-        self.unrest_ms = now_ms;
-        Some(change)
-    }
-
     /// Nodes that have been dead for so long that their replicas are rebuilt on other nodes.
     pub fn gone(&self, now_ms: u64, state: &ClusterState) -> BTreeSet<NodeId> {
         let after_ms = self.replace_after_ms(state);
@@ -588,62 +384,5 @@ impl Leader {
     /// How long a node must be dead before its replicas are rebuilt on other nodes.
     pub fn replace_after_ms(&self, state: &ClusterState) -> u64 {
         state.policy().replace_after_ms.unwrap_or(self.settings.replace_after_ms)
-    }
-
-    /// Moves that are planned and have not started yet, as far as the last plan goes. Unlike [`Leader::moves`], this makes no
-    /// new plan, so it costs little.
-    pub fn queued_moves(&self) -> impl Iterator<Item = PlannedMove> + '_ {
-        self.move_queue.waiting()
-    }
-
-    /// P65 (groups): each node's group in the last plan, counted from 1. Empty unless there are several.
-    pub fn groups(&self) -> BTreeMap<NodeId, u32> {
-        self.move_queue.groups.numbers()
-    }
-
-    /// What has given way in the last plan.
-    pub(crate) fn concessions(&self) -> &[Concession] {
-        self.move_queue.concessions()
-    }
-
-    fn forecast(&self, now_ms: u64, state: &ClusterState) -> Forecast {
-        Forecast::new(state, &self.heartbeats, &self.gone(now_ms, state), self.move_queue.groups.clone())
-    }
-
-    /// Why the drains that an order begins could not end, if they couldn't. The order has turned `before` into `after`.
-    pub fn objection(&self, now_ms: u64, before: &ClusterState, after: &ClusterState) -> Option<String> {
-        let drains =
-            |state: &ClusterState, node| state.node(node).is_some_and(|it| it.alive && it.duty == Duty::Draining);
-        let begins = |node: NodeId| drains(after, node) && !drains(before, node);
-        let concessions =
-            after.nodes().any(|info| begins(info.id)).then(|| self.forecast(now_ms, after).concessions)?;
-        let held = concessions.iter().find(|it| matches!(it, Concession::Held { node, .. } if begins(*node)))?;
-        Some(concessions::trouble(after, held).what)
-    }
-
-    /// What moves, what will, and what is blocked, for operators.
-    pub fn moves(&self, now_ms: u64, state: &ClusterState) -> Moves {
-        self.outlook(now_ms, state).0
-    }
-
-    /// The same, and where it leads. `state` may be a copy in which an order was tried out.
-    pub fn outlook(&self, now_ms: u64, state: &ClusterState) -> (Moves, Outlook) {
-        let forecast = self.forecast(now_ms, state);
-        let mut moves = rebalance_progress::moves(state, &self.heartbeats, &forecast);
-        let stuck: BTreeMap<PartitionId, &str> = self.waits.stuck_moves(now_ms).collect();
-        for moving in moves.underway.iter_mut().filter(|moving| moving.filling && moving.blocked.is_none()) {
-            moving.blocked = stuck.get(&moving.partition).map(|cause| (*cause).to_owned());
-        }
-        let avoid = self.without_new_work(now_ms);
-        let balance = plan::balance_primaries(state, &self.heartbeats, &avoid, usize::MAX);
-        let handovers = balance.map_or(0, |change| change.placements.len() as u32);
-        let moves = Moves {
-            handovers,
-            tolerates_now: self.tolerates(now_ms, state),
-            complete: moves.complete && handovers == 0,
-            replace_after_ms: self.replace_after_ms(state),
-            ..moves
-        };
-        (moves, rebalance_progress::outlook(state, &forecast))
     }
 }

@@ -1,0 +1,148 @@
+//! Chooses the next change of the view, and its time. What the change contains is decided in [`plan`].
+
+use super::{Leader, Stuck};
+use crate::cluster_state::ClusterState;
+use crate::command::Change;
+use crate::plan;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{NodeId, PartitionId};
+
+/// The most primaries that one balancing change moves. Each move interrupts its partition for a moment.
+const BALANCE_MOVES_MAX: usize = 32;
+/// The same if some nodes are preferred. They get many more partitions, and their clients should be interrupted only once.
+const PREFERRED_MOVES_MAX: usize = 256;
+/// The time between two balancing changes, and from the last failure or return of a node to the next one.
+const BALANCE_PAUSE_MS: u64 = 2_000;
+/// The time between two changes that move replicas. Every change costs every node an fsync, so steps that become ready
+/// meanwhile go together.
+const STEPS_PAUSE_MS: u64 = 100;
+/// P66 (room): so long, no move begins while a node has not told its room, or a new leader doesn't know the sizes.
+const DISKS_WAIT_MS: u64 = 2_000;
+/// A stuck primary repeats its report. One that was not repeated for this long is ignored.
+const STUCK_REPORT_VALID_MS: u64 = 5_000;
+
+impl Leader {
+    /// The most urgent change: failures first, then stuck partitions, then moves of replicas, then balancing.
+    pub(super) fn next_change(&mut self, now_ms: u64, state: &ClusterState) -> Option<Change> {
+        self.partitions.follow(state);
+        let alive: BTreeSet<NodeId> = state.nodes().filter(|node| node.alive).map(|node| node.id).collect();
+        self.notice_registrations(now_ms, &alive);
+        let verdict = self.detector.verdict(&alive, now_ms);
+        // P37 (sick servers).
+        let out = self.sicknesses.out(state, now_ms);
+        let returned = self
+            .sessions
+            .iter()
+            .copied()
+            .filter(|node| !alive.contains(node) && !out.contains(node) && self.detector.answers(*node, now_ms))
+            .collect();
+        self.held_back = verdict.held_back;
+        let avoid = self.avoided(now_ms);
+        let doubtful = self.doubtful(now_ms);
+        let findings = plan::Findings { dead: &verdict.dead | &out, alive: returned, doubtful };
+        if let Some(change) = plan::failover(state, &self.partitions, &self.heartbeats, &findings, &avoid) {
+            self.detector.declared_dead(&Vec::from_iter(verdict.dead), now_ms);
+            self.unrest_ms = now_ms;
+            return Some(change);
+        }
+        // A node that is marked alive but has no session may already be gone.
+        if alive.is_subset(&self.sessions)
+            && let Some(change) = plan::first_map(state, &mut self.move_queue)
+        {
+            return Some(change);
+        }
+        if let Some(change) = self.next_stuck(now_ms, state, &avoid) {
+            return Some(change);
+        }
+        let gone = self.gone(now_ms, state);
+        let avoid = self.without_new_work(now_ms);
+        if now_ms.saturating_sub(self.stepped_ms) >= STEPS_PAUSE_MS {
+            self.move_queue.awaits_disks = self.awaits_disks(now_ms, state, &alive);
+            let (partitions, queue) = (&self.partitions, &mut self.move_queue);
+            queue.expire(now_ms);
+            let steps = plan::replica_moves::next_steps(state, partitions, &self.heartbeats, &gone, &avoid, queue);
+            if let Some(change) = steps {
+                (self.unrest_ms, self.stepped_ms) = (now_ms, now_ms);
+                return Some(change);
+            }
+        }
+        if now_ms.saturating_sub(self.unrest_ms) < BALANCE_PAUSE_MS {
+            return None;
+        }
+        // The pause starts again even if nothing has to move: this plan is the most expensive part of a tick.
+        self.unrest_ms = now_ms;
+        let moves_max = if self.heartbeats.preferred().is_empty() { BALANCE_MOVES_MAX } else { PREFERRED_MOVES_MAX };
+        plan::balance_primaries(state, &self.heartbeats, &avoid, moves_max)
+    }
+
+    fn awaits_disks(&self, now_ms: u64, state: &ClusterState, alive: &BTreeSet<NodeId>) -> bool {
+        let partitions = state.view().map_or(0, |view| view.configurations.len());
+        now_ms < self.joined_ms + DISKS_WAIT_MS && alive.iter().any(|node| self.heartbeats.report(*node).is_none())
+            || now_ms < self.began_ms + DISKS_WAIT_MS && self.heartbeats.lack_sizes(partitions)
+    }
+
+    /// A registration marks a node alive before its session begins. It must not be judged by its earlier silence meanwhile.
+    fn notice_registrations(&mut self, now_ms: u64, alive: &BTreeSet<NodeId>) {
+        let was_alive = self.was_alive.get_or_insert_with(|| alive.clone());
+        if was_alive != alive {
+            for node in alive.difference(was_alive) {
+                self.joined_ms = now_ms;
+                if !self.detector.answers(*node, now_ms) {
+                    self.detector.registered(*node, now_ms);
+                }
+            }
+            was_alive.clone_from(alive);
+        }
+    }
+
+    /// Nodes that are of no use, though they are marked alive: silent ones that are held back, and sick ones that are needed.
+    pub(super) fn doubtful(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        &self.held_back | &self.sicknesses.grave(now_ms)
+    }
+
+    /// Nodes that lead partitions only if no other node can: those that restarted or stalled often, have no room for new values, or are
+    /// sick but needed.
+    fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        let mut avoided = self.backoff.avoided(now_ms);
+        avoided.extend(self.sicknesses.stalling(now_ms));
+        avoided.extend(self.heartbeats.low_space());
+        avoided.extend(self.sicknesses.grave(now_ms));
+        avoided
+    }
+
+    /// Those, and the nodes that may turn out to be dead or sick.
+    pub(super) fn without_new_work(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        self.avoided(now_ms)
+            .into_iter()
+            .chain(self.held_back.iter().copied())
+            .chain(self.sicknesses.accused())
+            .collect()
+    }
+
+    /// Gives all stuck partitions that need not wait another primary, in one change.
+    fn next_stuck(&mut self, now_ms: u64, state: &ClusterState, avoid: &BTreeSet<NodeId>) -> Option<Change> {
+        let view = state.view()?;
+        self.stuck.retain(|partition, stuck| {
+            now_ms.saturating_sub(stuck.reported_ms) <= STUCK_REPORT_VALID_MS
+                && view.configuration(*partition).is_some_and(|current| current.term == stuck.term)
+        });
+        let answers = |node| self.detector.answers(node, now_ms);
+        // P59 (known cures): the pause protects against guesses. A replica that has the missing entries is none.
+        let has_cure = |partition: PartitionId, stuck: &Stuck| {
+            stuck.report.holder.is_some_and(|holder| state.is_usable(partition, holder) && answers(holder))
+        };
+        let stuck: BTreeMap<PartitionId, &plan::StuckReport> = self
+            .stuck
+            .iter()
+            .filter(|(partition, stuck)| has_cure(**partition, stuck) || self.backoff.may_move(**partition, now_ms))
+            .map(|(partition, stuck)| (*partition, &stuck.report))
+            .collect();
+        let change = plan::replace_stuck(state, &self.partitions, &stuck, avoid, answers)?;
+        let moved = change.placements.iter().map(|(partition, _)| partition);
+        for partition in moved.chain(change.steps.iter().map(|(partition, _)| partition)) {
+            self.backoff.moved(*partition, now_ms);
+        }
+        self.unrest_ms = now_ms;
+        Some(change)
+    }
+}
