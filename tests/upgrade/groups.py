@@ -88,7 +88,7 @@ def refuse_to_go_back(cluster: Cluster, old: pathlib.Path, new: pathlib.Path) ->
     server.stop()
 
     def files() -> dict[pathlib.Path, bytes]:
-        return {path: path.read_bytes() for path in server.directory.rglob("*") if path.is_file() and path.name != "lock"}
+        return {path: path.read_bytes() for path in server.directory.rglob("*") if path.is_file() and path.name != "LOCK"}
 
     before = files()
     cluster.start(server, old)
