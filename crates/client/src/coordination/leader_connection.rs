@@ -29,7 +29,7 @@ const PATIENCE_RESET_AFTER: Duration = Duration::from_secs(10);
 const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// A quiet leader is asked this often whether it is still there.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// A viewleader that didn't answer is avoided for this long. The others may still take it for the leader.
+/// A viewleader that didn't answer is avoided until it does, but at most this long. The others may still take it for the leader.
 const AVOID_SILENT: Duration = Duration::from_secs(3);
 /// The pause before the next viewleader is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(40);
@@ -125,8 +125,8 @@ pub(super) struct LeaderConnection {
     next_member: usize,
     /// The longest silence for now.
     patience: Duration,
-    /// The last viewleader that didn't answer, and when that was.
-    silent: Option<(String, Instant)>,
+    /// The last viewleader that didn't answer, and a task that waits for a sign of life from it.
+    silent: Option<(String, JoinHandle<()>)>,
     last_number: u64,
     open: BTreeMap<u64, OpenRequest>,
     leases: HashMap<LeaseId, RenewedLease>,
@@ -190,7 +190,9 @@ impl LeaderConnection {
             }
             if is_silent {
                 self.patience = (2 * self.patience).min(PATIENCE_MAX);
-                self.silent = Some((address.clone(), Instant::now()));
+                let (leaders, silent) = (self.leaders.clone(), address.clone());
+                let probe = tokio::spawn(async move { drop(connect(&leaders, &silent, AVOID_SILENT).await) });
+                self.silent = Some((address.clone(), probe));
             }
             tracing::debug!(%address, %why, ?leader, "trying another viewleader");
             self.last_failure.send_replace(format!("{address}: {why}"));
@@ -219,7 +221,7 @@ impl LeaderConnection {
     }
 
     fn is_silent(&self, address: &str) -> bool {
-        self.silent.as_ref().is_some_and(|(silent, since)| silent == address && since.elapsed() < AVOID_SILENT)
+        self.silent.as_ref().is_some_and(|(silent, probe)| silent == address && !probe.is_finished())
     }
 
     /// Returns the message that the command causes.

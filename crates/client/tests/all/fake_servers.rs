@@ -68,7 +68,7 @@ impl Drop for FakeServer {
     }
 }
 
-fn run(router: tonic::transport::server::Router) -> FakeServer {
+pub(crate) fn run(router: tonic::transport::server::Router) -> FakeServer {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let std_listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     std_listener.set_nonblocking(true).unwrap();

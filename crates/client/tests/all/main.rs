@@ -4,6 +4,7 @@
 
 mod fake_servers;
 mod finding_servers;
+mod leader_hiccups;
 mod malformed_answers;
 mod orders;
 mod outcomes;
