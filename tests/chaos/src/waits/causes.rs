@@ -7,11 +7,12 @@
 //! | The primary or the leading viewleader is sick, and is not replaced yet (P37, sick servers). | 6 s |
 //! | The primary or the leader reaches a majority only through slow disks or links (P55, slow disks). | ten writes |
 //! | A Redis client's own node doesn't work, or is cut off. | all of it |
+//! | A script or a read of all accounts must start over, because other clients keep succeeding with its keys. | 3 s |
 //! | A TTL can't begin or end, because most clocks are wrong (P30, agreed time). | all of it |
 //! | This machine did not run the harness, or did not complete an fsync. | all of it |
 
 use super::facts::{Facts, Placement};
-use super::long_wait::{LongWait, Subject};
+use super::long_wait::{LONG_WAIT, LongWait, Subject};
 use crate::cluster::{Conditions, Life};
 use crate::network::{LinkState, RETRANSMIT_AFTER};
 use std::time::{Duration, Instant};
@@ -22,6 +23,8 @@ const STEP: Duration = Duration::from_millis(50);
 const SICKNESS_NOTICED_WITHIN: Duration = Duration::from_secs(6);
 /// P55 (slow disks): a primary may need the time of so many writes for one step.
 const SLOW_WRITES_MAX: u32 = 10;
+/// A request counts as overtaken for this long before another client's success, and for at most [`LONG_WAIT`] in all.
+const OVERTAKEN_FOR: Duration = Duration::from_millis(250);
 /// A client may begin to wait this long after the event that makes it wait.
 const LEAD_TIME: Duration = Duration::from_secs(1);
 
@@ -78,7 +81,7 @@ fn obstacle(facts: &Facts, wait: &LongWait, time: Instant) -> Option<Obstacle> {
     match &wait.subject {
         Subject::Partition(partition, _) => moment.of_partition(partition.0 as usize),
         Subject::Viewleaders => moment.of_viewleaders(),
-        Subject::Workload { name, through } => {
+        Subject::Workload { name, through, overtaken } => {
             let partitions = (0..facts.placements.at(time)?.len()).map(|partition| moment.of_partition(partition));
             let own = match (*name, through) {
                 ("locks", _) => moment.of_viewleaders(),
@@ -86,7 +89,11 @@ fn obstacle(facts: &Facts, wait: &LongWait, time: Instant) -> Option<Obstacle> {
                 (_, Some(host)) => moment.of_own_node(host),
                 _ => None,
             };
-            partitions.chain([own]).flatten().max_by_key(|obstacle| obstacle.explains_max)
+            let by_others = overtaken.iter().any(|success| (time..time + OVERTAKEN_FOR).contains(success)).then(|| {
+                let what = format!("other clients of {name} kept succeeding with the keys that the request needed");
+                Obstacle { what, explains_max: LONG_WAIT }
+            });
+            partitions.chain([own, by_others]).flatten().max_by_key(|obstacle| obstacle.explains_max)
         }
     }
 }
@@ -312,11 +319,23 @@ mod tests {
     #[test]
     fn a_paused_node_explains_only_the_waits_of_its_own_clients() {
         let through = |host: &str| {
-            let subject = Subject::Workload { name: "redis", through: Some(host.to_owned()) };
+            let subject = Subject::Workload { name: "redis", through: Some(host.to_owned()), overtaken: Vec::new() };
             explained(subject, |now| now.servers[6].life = Life::Paused)
         };
         assert_eq!(through("s4"), ("the client talks to one node only: s4 was paused".to_owned(), 1_000));
         assert_eq!(through("s2"), (String::new(), 5_000));
+    }
+
+    /// Guards against excusing a request that starves, or one that waits while its competitors wait too.
+    #[test]
+    fn competition_explains_a_few_seconds_and_only_while_others_succeed() {
+        let zero = Instant::now();
+        let unexplained_s = |successes: u32| {
+            let overtaken = (1..=successes).map(|number| zero + number * Duration::from_millis(100)).collect();
+            let subject = Subject::Workload { name: "bank", through: None, overtaken };
+            explain(&facts(zero, |_| {}), &LongWait { subject, began: zero, ended: zero + Duration::from_secs(8) }).1
+        };
+        assert_eq!([0, 10, 80].map(|successes| unexplained_s(successes).as_secs_f64().round()), [8.0, 7.0, 5.0]);
     }
 
     /// Guards against a late cause that excuses the time before it.

@@ -18,6 +18,8 @@ pub(crate) enum Subject {
         name: &'static str,
         /// The host of the only storage node that the client talks to, if there is one.
         through: Option<String>,
+        /// When other clients succeeded meanwhile, if that can make the request start over.
+        overtaken: Vec<Instant>,
     },
 }
 

@@ -3,7 +3,8 @@
 
 use super::contract::never_read_back;
 use super::request_outcome::RequestOutcome;
-use super::timed_request::timed;
+use super::timed_request::{ask, timed};
+use super::workload_client::Competition;
 use super::{Workload, WorkloadClient};
 use crate::error::Error;
 use bytes::Bytes;
@@ -98,7 +99,7 @@ impl BankWorkload {
     }
 
     async fn read_all(&self, worker: &WorkloadClient) {
-        let read = timed(worker, worker.client.read_together(&self.all())).await;
+        let read = ask(worker, worker.client.read_together(&self.all()), Competition::ForKeys).await;
         // A failed read proves nothing.
         let RequestOutcome::Done(found) = &read.outcome else { return };
         self.record(Transaction {

@@ -2,6 +2,7 @@
 
 use super::WorkloadClient;
 use super::request_outcome::RequestOutcome;
+use super::workload_client::Competition;
 use client::{Error, Found, PutOutcome};
 use types::Condition;
 
@@ -27,7 +28,7 @@ pub(crate) async fn timed<T>(
     worker: &WorkloadClient,
     question: impl Future<Output = Result<T, Error>>,
 ) -> TimedRequest<T> {
-    ask(worker, question, false).await
+    ask(worker, question, Competition::None).await
 }
 
 /// Like [`timed`], for requests that may have to queue.
@@ -35,17 +36,18 @@ pub(crate) async fn in_line<T>(
     worker: &WorkloadClient,
     question: impl Future<Output = Result<T, Error>>,
 ) -> TimedRequest<T> {
-    ask(worker, question, true).await
+    ask(worker, question, Competition::InLine).await
 }
 
-async fn ask<T>(
+/// Like [`timed`], for any kind of request.
+pub(crate) async fn ask<T>(
     worker: &WorkloadClient,
     question: impl Future<Output = Result<T, Error>>,
-    in_line: bool,
+    competition: Competition,
 ) -> TimedRequest<T> {
     let called_us = worker.load.now_us();
     let outcome = RequestOutcome::of(question.await);
-    worker.count(&outcome, called_us, in_line);
+    worker.count(&outcome, called_us, competition);
     TimedRequest { called_us, answered_us: worker.load.now_us(), outcome }
 }
 

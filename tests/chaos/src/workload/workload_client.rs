@@ -40,6 +40,18 @@ pub(crate) struct SharedLoad {
     stopped: AtomicBool,
     all_clocks_wrong: Mutex<Vec<AllClocksWrong>>,
     long_waits: Mutex<Vec<LongWait>>,
+    /// For each workload, when its requests have succeeded.
+    successes: Mutex<Vec<Vec<Instant>>>,
+}
+
+/// How other clients can delay a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Competition {
+    None,
+    /// It starts over whenever another client of the workload changes one of its keys.
+    ForKeys,
+    /// It has to queue, so its latency says nothing about the servers.
+    InLine,
 }
 
 /// The pause between two operations. Without it, checking the histories would take longer than the run.
@@ -53,6 +65,7 @@ impl SharedLoad {
             stopped: AtomicBool::new(false),
             all_clocks_wrong: Mutex::default(),
             long_waits: Mutex::default(),
+            successes: Mutex::new(vec![Vec::new(); workloads]),
         }
     }
 
@@ -87,8 +100,9 @@ impl WorkloadClient {
         !self.load.has_ended()
     }
 
-    /// Counts an answer. `in_line` means that the client had to queue, so the latency says nothing about the servers.
-    pub(crate) fn count<T>(&self, outcome: &RequestOutcome<T>, called_us: u64, in_line: bool) {
+    /// Counts an answer.
+    pub(crate) fn count<T>(&self, outcome: &RequestOutcome<T>, called_us: u64, competition: Competition) {
+        let in_line = competition == Competition::InLine;
         let ended = match outcome {
             RequestOutcome::Done(_) => RequestEnd::Done,
             RequestOutcome::NotDone => RequestEnd::NotDone,
@@ -97,9 +111,15 @@ impl WorkloadClient {
         let called = Duration::from_micros(called_us);
         self.load.meter.record(CompletedRequest { workload: self.workload, called, ended, in_line });
         let began = self.load.began + called;
+        let successes = &mut self.load.successes.lock().unwrap_or_else(PoisonError::into_inner)[self.workload];
         if !in_line && began.elapsed() > LONG_WAIT {
-            let subject = Subject::Workload { name: self.workload_name, through: self.through.clone() };
+            let meanwhile = &successes[successes.partition_point(|time| *time < began)..];
+            let overtaken = if competition == Competition::ForKeys { meanwhile.to_vec() } else { Vec::new() };
+            let subject = Subject::Workload { name: self.workload_name, through: self.through.clone(), overtaken };
             self.load.long_waits().push(LongWait { subject, began, ended: Instant::now() });
+        }
+        if ended == RequestEnd::Done {
+            successes.push(Instant::now());
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::random::Random;
 use crate::workload::WorkloadClient;
 use crate::workload::request_outcome::RequestOutcome;
 use crate::workload::timed_request::TimedRequest;
+use crate::workload::workload_client::Competition;
 use client::{Connector, Leaders};
 use etcd_front::{Config, Front, Port};
 use std::sync::Arc;
@@ -155,7 +156,7 @@ impl<'a> Caller<'a> {
             None => RequestOutcome::NotDone,
         };
         let answered_us = self.worker.load.now_us();
-        self.worker.count(&outcome, called_us, true);
+        self.worker.count(&outcome, called_us, Competition::InLine);
         if matches!(outcome, RequestOutcome::Done(_)) {
             self.fronts.0.has_answered[index].store(true, Relaxed);
         } else {

@@ -6,6 +6,7 @@ mod programs;
 
 use super::contract::{never_read_back, read_all};
 use super::request_outcome::RequestOutcome;
+use super::workload_client::Competition;
 use super::{Workload, WorkloadClient};
 use crate::cluster::REDIS_PORT;
 use crate::error::Error;
@@ -221,7 +222,7 @@ impl RedisWorkload {
     async fn read(&self, worker: &WorkloadClient, connection: &mut MultiplexedConnection, key: &str) -> Option<i64> {
         let called_us = worker.load.now_us();
         let found = ask::<Option<i64>>(connection, cmd("GET").arg(key)).await;
-        worker.count(&found, called_us, false);
+        worker.count(&found, called_us, Competition::None);
         let RequestOutcome::Done(value) = found else { return None };
         let value = value.unwrap_or(0);
         self.record(worker, key, called_us, Action::Read(value), check::Outcome::Done);
@@ -238,7 +239,8 @@ impl RedisWorkload {
     ) -> RequestOutcome<Option<T>> {
         let called_us = worker.load.now_us();
         let outcome = ask::<Option<T>>(connection, command).await;
-        worker.count(&outcome, called_us, false);
+        let is_script = matches!(command.args_iter().next(), Some(redis::Arg::Simple(b"EVAL")));
+        worker.count(&outcome, called_us, if is_script { Competition::ForKeys } else { Competition::None });
         let checked = match &outcome {
             RequestOutcome::Done(None) => check::Outcome::NotDone,
             outcome => outcome.checked(),

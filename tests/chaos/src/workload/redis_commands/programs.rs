@@ -1,9 +1,9 @@
 //! Increments as programs send them: in scripts, in large transactions, and in pipelines that their library repeats.
 
-use super::{RedisWorkload, RequestOutcome, WorkloadClient, outcome_of};
+use super::{Competition, RedisWorkload, RequestOutcome, WorkloadClient, outcome_of};
 use check::counters::Action;
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncCommands, RedisError, RedisResult, cmd};
+use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::{AsyncCommands, FromRedisValue, Pipeline, RedisError, RedisResult, Value, cmd};
 
 /// Loses increments unless it is a transaction. The keys in `ARGV` are not declared.
 const SCRIPT: &str = "
@@ -40,8 +40,8 @@ impl RedisWorkload {
         for which in 0..MANY {
             transaction.incr(self.one_of_many(which), 1);
         }
-        let sums = outcome_of::<Vec<i64>>(transaction.atomic().query_async(connection).await);
-        worker.count(&sums, called_us, false);
+        let sums = outcome_of::<Vec<i64>>(exec_reply(connection, transaction.atomic()).await);
+        worker.count(&sums, called_us, Competition::None);
         self.record(worker, &first, called_us, Action::Add(1), sums.checked());
         if let RequestOutcome::Done(sums) = &sums {
             // If they differ, the sum becomes one that no counter can have.
@@ -69,8 +69,45 @@ impl RedisWorkload {
             }
             repeats += 1;
         };
-        worker.count(&sum, called_us, false);
+        worker.count(&sum, called_us, Competition::None);
         self.record(worker, counter, called_us, Action::Add(1), sum.checked());
         !matches!(sum, RequestOutcome::Unknown)
+    }
+}
+
+/// Sends a transaction, and returns the reply to its `EXEC`. `Pipeline::query_async` would turn `UNKNOWN` into `ERR`.
+async fn exec_reply<T: FromRedisValue>(connection: &mut impl ConnectionLike, transaction: &Pipeline) -> RedisResult<T> {
+    let before_exec = 1 + transaction.len();
+    let reply = connection.req_packed_commands(transaction, before_exec, 1).await?.pop();
+    T::from_owned_redis_value(reply.unwrap_or(Value::Nil).extract_error()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// Guards against a false violation: a transaction that took effect, but was recorded as not done.
+    #[tokio::test]
+    async fn an_unknown_outcome_of_exec_stays_unknown() {
+        let (ours, mut server) = tokio::io::duplex(1024);
+        tokio::spawn(async move {
+            let mut buffer = [0; 1024];
+            while let Ok(length @ 1..) = server.read(&mut buffer).await {
+                for word in String::from_utf8_lossy(&buffer[..length]).lines() {
+                    let reply = match word {
+                        "CLIENT" | "MULTI" => "+OK\r\n",
+                        "INCRBY" => "+QUEUED\r\n",
+                        "EXEC" => "-UNKNOWN no answer\r\n",
+                        _ => "",
+                    };
+                    server.write_all(reply.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        let (mut connection, driver) = MultiplexedConnection::new(&Default::default(), ours).await.unwrap();
+        tokio::spawn(driver);
+        let reply = exec_reply::<Vec<i64>>(&mut connection, redis::pipe().incr("a", 1).atomic()).await;
+        assert_eq!(reply.unwrap_err().code(), Some("UNKNOWN"));
     }
 }
