@@ -39,7 +39,8 @@ for suite in "${suites[@]}"; do
             run cargo run --release -p model -- --large ;;
         viewleaders) # openraft, gRPC and the log on a simulated network, with 100 seeds
             # Nearly all the time goes to generic code of other crates. Unlike --release, this keeps openraft's assertions.
-            run env SIMULATED_SEEDS=0..100 cargo test --config profile.dev.opt-level=1 -p viewleader --test all \
+            run env SIMULATED_SEEDS=0..100 cargo test --config profile.dev.opt-level=1 \
+                --config profile.dev.package.validit.debug-assertions=true -p viewleader --test all \
                 simulated_network -- --include-ignored ;;
         check) # our checker compared with another implementation
             run cargo test -p check --features porcupine ;;

@@ -110,6 +110,8 @@ impl Programs {
                 let (executable, directory) = program.with_context(|| format!("{package} has no tests {target}"))?;
                 let mut command = Command::new(executable);
                 command.current_dir(directory).arg(filter).arg("--include-ignored");
+                // Some bugs of the backup and the fronts need more seeds than the gate tries.
+                command.env("ALL_SERVICE_SEEDS", "1");
                 command
             }
         };
