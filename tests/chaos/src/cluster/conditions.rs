@@ -19,6 +19,8 @@ pub(crate) struct Conditions {
     pub(crate) servers: Vec<ServerCondition>,
     /// The links that are not open, as (from, to) slots.
     pub(crate) links: BTreeMap<(usize, usize), LinkState>,
+    /// The last step of replacing the authority is under way. It ends all connections with old certificates.
+    pub(crate) retires_authority: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -101,6 +103,10 @@ impl ConditionLog {
             server.fsync_delay = Duration::from_millis(value(Fault::FsyncDelayMs).unsigned_abs());
             server.has_wrong_clock = value(Fault::ClockMs) != 0;
         });
+    }
+
+    pub(crate) fn set_retires_authority(&self, retires_authority: bool) {
+        self.change(|now| now.retires_authority = retires_authority);
     }
 
     pub(super) fn set_links(&self, links: &[(usize, usize)], state: LinkState) {

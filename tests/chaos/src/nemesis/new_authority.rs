@@ -23,9 +23,13 @@ pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error>
     let name = context.name(target);
     context.begin(format!("the authority; {name}"));
     let kill_after = context.random.between(Duration::ZERO, KILL_WITHIN);
+    let conditions = context.cluster.conditions.clone();
     let replacing = async {
         for step in SecurityStep::NEW_AUTHORITY {
-            take(&leaders, step).await?;
+            conditions.set_retires_authority(Some(&step) == SecurityStep::NEW_AUTHORITY.last());
+            let taken = take(&leaders, step).await;
+            conditions.set_retires_authority(false);
+            taken?;
         }
         Ok::<(), Error>(())
     };

@@ -9,6 +9,7 @@
 //! | A Redis client's own node doesn't work, or is cut off. | all of it |
 //! | A script or a read of all accounts must start over, because other clients keep succeeding with its keys. | 3 s |
 //! | A TTL can't begin or end, because most clocks are wrong (P30, agreed time). | all of it |
+//! | The old authority is being retired, so all connections must be opened again. | 1 s |
 //! | This machine did not run the harness, or did not complete an fsync. | all of it |
 
 use super::facts::{Facts, Placement};
@@ -25,6 +26,8 @@ const SICKNESS_NOTICED_WITHIN: Duration = Duration::from_secs(6);
 const SLOW_WRITES_MAX: u32 = 10;
 /// A request counts as overtaken for this long before another client's success, and for at most [`LONG_WAIT`] in all.
 const OVERTAKEN_FOR: Duration = Duration::from_millis(250);
+/// All servers and clients may take this long to connect again, if they all do it at once.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(1);
 /// A client may begin to wait this long after the event that makes it wait.
 const LEAD_TIME: Duration = Duration::from_secs(1);
 
@@ -78,7 +81,7 @@ fn obstacle(facts: &Facts, wait: &LongWait, time: Instant) -> Option<Obstacle> {
         return Some(Obstacle::lasting(stall.what.to_owned()));
     }
     let moment = Moment { facts, now: facts.conditions.at(time)?, time, wait_began: wait.began };
-    match &wait.subject {
+    let of_subject = match &wait.subject {
         Subject::Partition(partition, _) => moment.of_partition(partition.0 as usize),
         Subject::Viewleaders => moment.of_viewleaders(),
         Subject::Workload { name, through, overtaken } => {
@@ -95,7 +98,9 @@ fn obstacle(facts: &Facts, wait: &LongWait, time: Instant) -> Option<Obstacle> {
             });
             partitions.chain([own, by_others]).flatten().max_by_key(|obstacle| obstacle.explains_max)
         }
-    }
+    };
+    let what = || "the old authority was retired, so all connections had to be opened again".to_owned();
+    of_subject.or(moment.now.retires_authority.then(|| Obstacle { what: what(), explains_max: RECONNECTED_WITHIN }))
 }
 
 /// One moment of a wait.
@@ -313,6 +318,13 @@ mod tests {
         });
         assert!(what.starts_with("a primary needed 100 ms for a write: s2 needed 100 ms"), "{what}");
         assert_eq!(without_ms, 4_000);
+    }
+
+    /// Guards against a replacement of the authority that excuses every wait while it lasts.
+    #[test]
+    fn retiring_an_authority_explains_a_second() {
+        let (what, without_ms) = of_partition(|now| now.retires_authority = true);
+        assert_eq!((what.starts_with("the old authority was retired"), without_ms), (true, 4_000));
     }
 
     /// Guards against excusing all Redis clients because one node is paused.
