@@ -52,6 +52,8 @@ pub(super) struct Troubles {
     kinds: Vec<Kind>,
     next_at: Micros,
     last_crashed: Option<usize>,
+    /// The next machine that gets the largest partition has a narrow link. Chance alone hardly ever meets a move.
+    narrows_next_move: bool,
 }
 
 fn some_of<T: Copy>(random: &mut Random, all: &[T]) -> Vec<T> {
@@ -62,11 +64,23 @@ impl Troubles {
     pub(super) fn draw(random: &mut Random) -> Troubles {
         let mut troubles = some_of(random, &TROUBLES);
         troubles.extend(random.chance(400).then_some(Trouble::NewLeader));
-        Troubles { troubles, kinds: some_of(random, &Kind::ALL), next_at: 0, last_crashed: None }
+        Troubles {
+            troubles,
+            kinds: some_of(random, &Kind::ALL),
+            next_at: 0,
+            last_crashed: None,
+            narrows_next_move: false,
+        }
     }
 
     /// Causes the next trouble, if it is due.
     pub(super) fn cause(&mut self, world: &mut World, outages: &mut Outages, fronts: &mut Fronts, writers: &Writers) {
+        let learner = world.viewleaders.view().and_then(|view| view.configuration(LARGEST)?.learner);
+        if let Some(machine) = learner.and_then(|node| world.ctx.machine_of.get(&node).copied())
+            && std::mem::take(&mut self.narrows_next_move)
+        {
+            outages.begin(world, machine, Kind::NarrowLink, world.ctx.plan.busy);
+        }
         let ctx = &mut world.ctx;
         if ctx.now < self.next_at {
             return;
@@ -81,6 +95,7 @@ impl Troubles {
         let holders = largest.iter().flat_map(|configuration| members(configuration));
         let holders: Vec<usize> = holders.filter_map(|node| ctx.machine_of.get(&node).copied()).collect();
         let holder = ctx.random.pick(&holders).unwrap_or(any);
+        self.narrows_next_move |= kind == Kind::NarrowLink && matches!(trouble, Trouble::Add | Trouble::Drain);
         match trouble {
             Trouble::Outage => outages.begin(world, any, kind, lasts),
             Trouble::OutageNearData => outages.begin(world, holder, kind, lasts),
