@@ -136,7 +136,8 @@ fn zone_safety(state: &ClusterState, heartbeats: &Heartbeats, nodes: &[Node]) ->
     let working = BTreeSet::from_iter(nodes.iter().filter(works).map(|node| node.id));
     let confirms = |partition, configuration: &Configuration, node| {
         let report = partition_health::report(heartbeats, partition, configuration);
-        let is_behind = report.is_some_and(|report| report.behind.contains(&node)) && !heartbeats.was_level(partition);
+        // Until a new primary serves, any replica may lack changes.
+        let is_behind = report.is_none_or(|report| report.behind.contains(&node)) && !heartbeats.was_level(partition);
         working.contains(&node) && state.is_usable(partition, node) && !is_behind
     };
     let (suffice, may_fail) = (zones.suffice_for(state), zones.may_fail(state, confirms));

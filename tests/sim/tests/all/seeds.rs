@@ -21,7 +21,8 @@ fn two_hundred_seeds_violate_nothing() {
 #[test]
 fn twenty_seeds_keep_the_promises_of_availability() {
     let mut all = Counts::default();
-    for seed in 0..20 {
+    // In the last one, primaries take turns while a replica needs a snapshot.
+    for seed in (0..20).chain([654]) {
         let report = sim::run(seed, Some(Scenario::Availability), TraceDetail::Nothing);
         if let Some(violation) = report.violation {
             panic!(
