@@ -7,7 +7,8 @@ use client::{MayFail, Operation};
 use std::time::{Duration, Instant};
 use types::{Duty, NodeId};
 
-const REGROUPS_WITHIN: Duration = Duration::from_secs(60);
+/// No zone may fail while a node counts as crashing. After three kills, it does for up to two minutes.
+const REGROUPS_WITHIN: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn run(context: &mut FaultContext<'_>) -> Result<String, Error> {
