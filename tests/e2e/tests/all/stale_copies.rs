@@ -5,6 +5,7 @@ use client::{Client, Options};
 use e2e::dhtctl_commands::exit_code::{DENIED, USAGE};
 use e2e::dhtctl_commands::{json, run, run_refused};
 use e2e::playground::{await_condition, signal};
+use e2e::status::await_status;
 use e2e::{Playground, Process, Role, Server, await_health, free_address, insist};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -96,7 +97,7 @@ async fn a_reverted_node_is_refused_until_an_operator_accepts_the_loss() -> Resu
     // The node with the lost writes must not keep them, or the replicas would differ for good.
     write(&client, "newest").await?;
     let _ahead = start(&nodes[1], &nodes[1].data_dir, &leaders)?;
-    await_condition("all replicas are up to date", || Ok(json(&leaders, "status")?["whole"] == true))?;
+    await_status(&leaders, "all replicas are up to date", |status| status["whole"] == true)?;
     drop(reverted);
     ensure_values(&client, "newest").await
 }
