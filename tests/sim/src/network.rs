@@ -69,12 +69,8 @@ impl Network {
         self.busy_until.get(&link).map_or(0, |until| until.saturating_sub(now))
     }
 
-    /// Divides the bandwidth of all links to this receiver from now on. 1 ends that: what is still on its way arrives late, but
-    /// holds up no new message.
+    /// Divides the bandwidth of all links to this receiver from now on. 1 ends that.
     pub(crate) fn narrow(&mut self, receiver: Endpoint, divisor: u64) {
-        if divisor == 1 {
-            self.busy_until.retain(|(_, to), _| *to != receiver);
-        }
         self.narrowed.insert(receiver, divisor);
     }
 

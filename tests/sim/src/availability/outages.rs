@@ -39,8 +39,9 @@ impl Kind {
 struct Machine {
     /// With the time of its end.
     outage: Option<(Kind, Micros)>,
-    /// When its last outage began, and when one last began or ended.
+    /// When its last outage began. After a narrow link, this is when its queue is empty.
     failed_at: Micros,
+    /// When an outage last began or ended.
     changed_at: Micros,
 }
 
@@ -105,7 +106,12 @@ impl Outages {
             Kind::PowerLoss => cause(world, [mend, Fault::Restart(machine)]),
             Kind::Pause => cause(world, [Fault::Resume(machine)]),
             Kind::Isolation | Kind::Firewall => cause(world, [mend]),
-            Kind::NarrowLink => world.ctx.network.narrow(Endpoint::Node(machine), 1),
+            Kind::NarrowLink => {
+                world.ctx.network.narrow(Endpoint::Node(machine), 1);
+                // What is in the queue still moves at the old speed, and holds up everything behind it.
+                let backlog = |from| world.ctx.network.backlog(now, (Endpoint::Node(from), Endpoint::Node(machine)));
+                self.machines[machine].failed_at = now + (0..self.machines.len()).map(backlog).max().unwrap_or(0);
+            }
         }
     }
 
