@@ -101,7 +101,7 @@ impl Door {
                     return Answered { node, result: Err(failure), memory };
                 }
                 Ok(mut answer) => {
-                    if let (Answer::Page(page), ClientOperation::Scan(_, query)) = (&mut answer, &operation) {
+                    if let (Answer::Page(page), ClientOperation::Scan(_, query, _)) = (&mut answer, &operation) {
                         page.hide_namespaces(&query.prefix);
                     }
                     return Answered { node, result: Ok(answer), memory };

@@ -6,7 +6,7 @@ use types::{
     Excerpt, Mutation, OnFailure, PageQuery, PartitionId, RecordKind, RequestId, Stamp, Transaction,
     TransactionOperation, namespaces,
 };
-use wire::requests::ClientOperation;
+use wire::requests::{ClientOperation, ExpiredKeys};
 
 /// A [`ClientOperation`] before the door has checked its limits and given it an ID.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Operation {
                 let (kind, records_max) = (RecordKind::User, keys_max.min(types::limits::PAGE_RECORDS_MAX));
                 let (names_only, with_lifetimes) = (true, false);
                 let query = PageQuery { kind, prefix, after, records_max, bytes_max, names_only, with_lifetimes };
-                ClientOperation::Scan(partition, query)
+                ClientOperation::Scan(partition, query, ExpiredKeys::Delete)
             }
         }
     }
@@ -71,7 +71,7 @@ pub fn answer_bytes_max(operation: &ClientOperation) -> usize {
     match operation {
         ClientOperation::Get(_) => VALUE_BYTES_MAX,
         ClientOperation::Collect(keys) => TRANSACTION_READ_BYTES_MAX.min(keys.len() * VALUE_BYTES_MAX),
-        ClientOperation::Scan(_, query) => query.bytes_max,
+        ClientOperation::Scan(_, query, _) => query.bytes_max,
         ClientOperation::Mutate(..) => 0,
         ClientOperation::Transact(transaction, ..) => {
             result_bytes_max(&transaction.then).max(result_bytes_max(&transaction.otherwise))

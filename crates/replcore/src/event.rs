@@ -103,6 +103,8 @@ pub enum Event {
         /// Which records.
         query: PageQuery,
     },
+    /// As [`Event::ReadPage`], but the page leaves out the keys whose TTL is over, and doesn't wait until they are deleted.
+    ReadPageToCount { token: Token, query: PageQuery },
     /// The answer to [`Effect::ScanState`](crate::Effect::ScanState).
     Scanned {
         /// The token of that effect.
@@ -213,7 +215,8 @@ impl Event {
             | Event::Read { token, .. }
             | Event::VouchedRead { token, .. }
             | Event::ReadKeys { token, .. }
-            | Event::ReadPage { token, .. } => Some(*token),
+            | Event::ReadPage { token, .. }
+            | Event::ReadPageToCount { token, .. } => Some(*token),
             _ => None,
         }
     }

@@ -135,7 +135,16 @@ pub enum ClientOperation {
     /// Reads several keys of one partition at the same instant. There is at least one key.
     Collect(Vec<Bytes>),
     /// Reads a page of a partition's keys.
-    Scan(PartitionId, PageQuery),
+    Scan(PartitionId, PageQuery, ExpiredKeys),
+}
+
+/// P31 (expired keys): what a scan does with keys whose TTL is over. It never shows them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExpiredKeys {
+    /// It waits until they are deleted.
+    Delete,
+    /// It leaves them out. Only for counts.
+    Skip,
 }
 
 impl ClientOperation {
@@ -150,7 +159,7 @@ impl ClientOperation {
             ClientOperation::Collect(keys) => {
                 count.partition_of(keys.first().expect("checked when the request arrived"))
             }
-            ClientOperation::Scan(partition, _) => *partition,
+            ClientOperation::Scan(partition, ..) => *partition,
         }
     }
 
@@ -161,7 +170,7 @@ impl ClientOperation {
             ClientOperation::Mutate(mutation, ..) => Action::Mutate(mutation),
             ClientOperation::Transact(transaction, ..) => Action::Transact(transaction),
             ClientOperation::Collect(keys) => Action::Collect(keys),
-            ClientOperation::Scan(_, query) => Action::Scan(query),
+            ClientOperation::Scan(_, query, _) => Action::Scan(query),
         }
     }
 
@@ -230,7 +239,7 @@ impl ClientOperation {
                 }
                 keys.iter().try_for_each(|key| check_key(key))
             }
-            ClientOperation::Scan(_, query) if query.prefix.len().max(query.after.len()) > KEY_BYTES_MAX => {
+            ClientOperation::Scan(_, query, _) if query.prefix.len().max(query.after.len()) > KEY_BYTES_MAX => {
                 Err(malformed(format!("the prefix or the cursor is longer than {KEY_BYTES_MAX} bytes")))
             }
             ClientOperation::Scan(..) => Ok(()),
@@ -244,7 +253,7 @@ impl ClientOperation {
     pub fn to_wire(&self) -> v1::request::Operation {
         match self.clone() {
             ClientOperation::Get(key) => v1::request::Operation::Get(v1::Get { key }),
-            ClientOperation::Scan(partition, query) => v1::request::Operation::Scan(v1::Scan {
+            ClientOperation::Scan(partition, query, expired) => v1::request::Operation::Scan(v1::Scan {
                 partition: partition.0,
                 prefix: query.prefix,
                 after: query.after,
@@ -252,6 +261,7 @@ impl ClientOperation {
                 bytes_max: query.bytes_max as u32,
                 keys_only: query.names_only,
                 with_lifetimes: query.with_lifetimes,
+                for_count: expired == ExpiredKeys::Skip,
             }),
             ClientOperation::Mutate(Mutation { key, kind, condition, fence }, id, stamp) => {
                 let fence = fence.as_ref().map(fence_to_wire);
@@ -310,7 +320,8 @@ impl ClientOperation {
                     names_only: scan.keys_only,
                     with_lifetimes: scan.with_lifetimes,
                 };
-                ClientOperation::Scan(PartitionId(scan.partition), query)
+                let expired = if scan.for_count { ExpiredKeys::Skip } else { ExpiredKeys::Delete };
+                ClientOperation::Scan(PartitionId(scan.partition), query, expired)
             }
             Wire::Put(put) => {
                 let condition = condition_from_wire(put.condition)?;

@@ -260,6 +260,7 @@ pub(crate) enum RequestBody {
     /// A follower vouches for this term: it has forwarded the read, or the client waits for its receipt.
     VouchedGet(Bytes, Term),
     Page(PageQuery),
+    PageToCount(PageQuery),
     Mutate {
         id: RequestId,
         stamp: Stamp,

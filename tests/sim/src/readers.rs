@@ -46,6 +46,7 @@ enum ReaderKind {
 struct PendingScan {
     partition: PartitionId,
     query: PageQuery,
+    is_for_count: bool,
     /// The highest version that was acknowledged before the scan began.
     floor: Seq,
     called_at: Micros,
@@ -133,8 +134,11 @@ impl Reader {
             with_lifetimes: true,
         };
         let floor = ctx.invariants.acknowledged(partition);
-        self.ask(ctx, partition, RequestBody::Page(query.clone()));
-        self.kind = ReaderKind::Scanner(Some(PendingScan { partition, query, floor, called_at: ctx.now }));
+        let is_for_count = query.names_only && self.counter.is_multiple_of(2);
+        let body = if is_for_count { RequestBody::PageToCount } else { RequestBody::Page };
+        self.ask(ctx, partition, body(query.clone()));
+        self.kind =
+            ReaderKind::Scanner(Some(PendingScan { partition, query, is_for_count, floor, called_at: ctx.now }));
     }
 
     fn put(&mut self, ctx: &mut Context) {
@@ -202,9 +206,12 @@ impl Reader {
         let Answer::Page(page) = answer else { return };
         match &mut self.kind {
             ReaderKind::Scanner(scanning) if number == self.counter => {
-                if let Some(PendingScan { partition, query, floor, called_at }) = scanning.take() {
+                if let Some(PendingScan { partition, query, is_for_count, floor, called_at }) = scanning.take() {
                     ctx.counts.pages += 1;
-                    ctx.invariants.scanned(partition, &query, &page, floor);
+                    ctx.invariants.scanned(partition, &query, &page, floor, is_for_count.then_some(ctx.now));
+                    if is_for_count {
+                        return;
+                    }
                     let client = self.client(ctx) as u64;
                     self.history.extend(as_transaction(ctx, client, partition, &query, &page, called_at));
                 }

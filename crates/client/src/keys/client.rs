@@ -17,7 +17,7 @@ use types::{
     Condition, ErrorCode, Fence, FencingToken, LeaseId, Lifetime, Mutation, MutationKind, Page, PageQuery, PartitionId,
     RequestId, Stamp, View,
 };
-use wire::requests::{ClientOperation, check_key, check_value};
+use wire::requests::{ClientOperation, ExpiredKeys, check_key, check_value};
 
 /// How a client behaves.
 #[derive(Clone, Debug)]
@@ -315,7 +315,16 @@ impl Client {
 
     /// Reads one page of a partition's keys.
     pub(crate) async fn page(&self, partition: PartitionId, query: PageQuery) -> Result<Page, Error> {
-        match self.request(ClientOperation::Scan(partition, query)).await? {
+        self.page_with(partition, query, ExpiredKeys::Delete).await
+    }
+
+    pub(crate) async fn page_with(
+        &self,
+        partition: PartitionId,
+        query: PageQuery,
+        expired: ExpiredKeys,
+    ) -> Result<Page, Error> {
+        match self.request(ClientOperation::Scan(partition, query, expired)).await? {
             Answer::Page(page) => Ok(page),
             other => Err(other.mismatch()),
         }

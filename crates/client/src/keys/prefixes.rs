@@ -1,7 +1,6 @@
 //! Counts and deletes all keys with a prefix. Neither happens at one instant.
 //!
-//! They need no order, so unlike a scan they read many partitions independently, in full pages. A partition that has to delete
-//! expired keys first holds up no other.
+//! They need no order, so unlike a scan they read many partitions independently, in full pages.
 
 use crate::error::Error;
 use crate::keys::client::Client;
@@ -12,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::task::JoinSet;
 use types::limits::PAGE_RECORDS_MAX;
 use types::{Condition, ErrorCode, PageQuery, PartitionId, RecordKind};
+use wire::requests::ExpiredKeys;
 
 /// Deletes that are under way at once.
 const DELETES_MAX: usize = 128;
@@ -25,7 +25,9 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn count(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
-        self.pages_of_keys(prefix.into()).try_fold(0, |count, keys| async move { Ok(count + keys.len() as u64) }).await
+        self.pages_of_keys(prefix.into(), ExpiredKeys::Skip)
+            .try_fold(0, |count, keys| async move { Ok(count + keys.len() as u64) })
+            .await
     }
 
     /// Deletes the keys that begin with `prefix`, one by one, and returns their number. Keys that are written meanwhile may stay.
@@ -34,7 +36,10 @@ impl Client {
     /// As [`Client::delete`]; [`Error::Unknown`] if some keys may be gone. It is safe to repeat the call.
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<u64, Error> {
         let has_begun = AtomicBool::new(false);
-        let keys = self.pages_of_keys(prefix.into()).map_ok(|keys| stream::iter(keys).map(Ok)).try_flatten();
+        let keys = self
+            .pages_of_keys(prefix.into(), ExpiredKeys::Delete)
+            .map_ok(|keys| stream::iter(keys).map(Ok))
+            .try_flatten();
         let deletes = keys.map_ok(|key| {
             has_begun.store(true, Ordering::Relaxed);
             self.delete_for_certain(key)
@@ -66,17 +71,17 @@ impl Client {
     }
 
     /// Each key once, in no particular order.
-    fn pages_of_keys(&self, prefix: Bytes) -> impl Stream<Item = Result<Vec<Bytes>, Error>> {
+    fn pages_of_keys(&self, prefix: Bytes, expired: ExpiredKeys) -> impl Stream<Item = Result<Vec<Bytes>, Error>> {
         let partitions = self.view().partition_count.partitions_of_prefix(&prefix);
         let to_read: Vec<(PartitionId, Bytes)> = partitions.map(|partition| (partition, Bytes::new())).collect();
         // Tasks, so that their answers are taken in time while the caller is busy.
         let reading = (self.clone(), prefix, to_read, JoinSet::new());
-        stream::try_unfold(reading, |(client, prefix, mut to_read, mut requests)| async move {
+        stream::try_unfold(reading, move |(client, prefix, mut to_read, mut requests)| async move {
             while requests.len() < PAGES_MAX
                 && let Some((partition, after)) = to_read.pop()
             {
                 let (client, query) = (client.clone(), keys_after(prefix.clone(), after));
-                requests.spawn(async move { (partition, client.page(partition, query).await) });
+                requests.spawn(async move { (partition, client.page_with(partition, query, expired).await) });
             }
             let Some(answer) = requests.join_next().await else { return Ok(None) };
             let ended =

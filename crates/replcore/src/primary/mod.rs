@@ -157,7 +157,12 @@ impl Primary {
             Event::Read { token, key } => self.on_read(local, token, ReadKind::Key(key)),
             Event::VouchedRead { token, key, term } => self.on_vouched_read(local, state, token, key, term)?,
             Event::ReadKeys { token, keys } => self.on_read(local, token, ReadKind::Keys(keys)),
-            Event::ReadPage { token, query } => self.on_read(local, token, ReadKind::Page(query)),
+            Event::ReadPage { token, query } => {
+                self.on_read(local, token, ReadKind::Page(scans::Scan { query, is_for_count: false }));
+            }
+            Event::ReadPageToCount { token, query } => {
+                self.on_read(local, token, ReadKind::Page(scans::Scan { query, is_for_count: true }));
+            }
             Event::Scanned { token, applied, records, ended } => {
                 self.on_scanned(local, state, token, (applied, records, ended))?;
             }

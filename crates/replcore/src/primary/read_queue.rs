@@ -6,13 +6,14 @@
 //! P12 (conditions see appended entries): an answer that changes nothing, such as "the condition does not hold", is a
 //! read, too. It also waits until everything that it is based on is committed.
 
+use super::scans::Scan;
 use crate::effect::{Answer, Token};
 use crate::outbox::Outbox;
 use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
-use types::{AttemptId, ErrorCode, PageQuery, Seq};
+use types::{AttemptId, ErrorCode, Seq};
 
 #[derive(Clone, Hash, Debug)]
 pub(super) struct WaitingRead {
@@ -29,7 +30,7 @@ pub(super) enum ReadKind {
     /// The values of several keys, all as of one instant.
     Keys(Vec<Bytes>),
     /// A page of records.
-    Page(PageQuery),
+    Page(Scan),
     /// This answer, once everything up to `seen` is committed.
     Answer { answer: Answer, seen: Seq },
     /// This message to the home of a transaction, once everything up to `seen` is committed.

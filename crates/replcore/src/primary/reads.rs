@@ -3,7 +3,7 @@
 use super::expired_keys::Ttl;
 use super::follower_progress::FollowerProgress;
 use super::read_queue::{ReadKind, WaitingRead};
-use super::scans::ReadState;
+use super::scans::{ReadState, Scan};
 use super::{Primary, key_expiry};
 use crate::effect::{Answer, KeyVersion, Token};
 use crate::local_replica::LocalReplica;
@@ -11,7 +11,7 @@ use crate::message::Body;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
 use types::limits::TRANSACTION_READ_BYTES_MAX;
-use types::{ErrorCode, NodeId, Page, PageQuery, RecordKey, RecordKind, Term};
+use types::{ErrorCode, NodeId, Page, RecordKey, RecordKind, Term};
 
 /// What became of a read whose round is confirmed.
 enum ReadStatus {
@@ -151,9 +151,9 @@ impl Primary {
             }
             ReadKind::Key(key) => read_key(local, state, key)?,
             ReadKind::Keys(keys) => self.read_keys(local, state, keys)?,
-            ReadKind::Page(query) => {
+            ReadKind::Page(scan) => {
                 if let Some(token) = read.token {
-                    self.scans.begin(local, token, query.clone());
+                    self.scans.begin(local, token, scan.clone());
                 }
                 return Ok(ReadStatus::Answered);
             }
@@ -199,12 +199,15 @@ impl Primary {
         read: ReadState,
     ) -> Result<(), StateDamaged> {
         let page = self.scans.on_scanned(local, (&self.transactions.locks, state), token, read)?;
-        let Some((query, page)) = page else { return Ok(()) };
+        let Some((scan, page)) = page else { return Ok(()) };
         if token == Token::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
         }
+        if scan.is_for_count {
+            return self.answer_page_to_count(local, state, token, page);
+        }
         if token != Token::own(self.term, RecordKind::Expiry) {
-            return self.answer_page(local, state, token, query, page);
+            return self.answer_page(local, state, token, scan, page);
         }
         let resume = page.resume.clone();
         key_expiry::start_timers(page, &mut local.outbox)?;
@@ -221,22 +224,44 @@ impl Primary {
         local: &mut LocalReplica,
         state: &dyn State,
         token: Token,
-        query: PageQuery,
+        scan: Scan,
         mut page: Page,
     ) -> Result<(), StateDamaged> {
-        let keys = page.items.iter().map(|item| &item.name).filter(|_| query.kind == RecordKind::User);
+        let keys = page.items.iter().map(|item| &item.name).filter(|_| scan.query.kind == RecordKind::User);
         let expired = self.expire_for_reader(local, state, keys);
         // The request is in no queue any more, so the end of the term would not answer it.
         match expired.inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))? {
             None => local.outbox.reply(token, Answer::Page(page)),
             Some((0, Ttl::InDoubt)) => local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable)),
-            Some((0, _)) => self.scans.await_commit(token, query, page.at),
+            Some((0, _)) => self.scans.await_commit(token, scan, page.at),
             Some((first, _)) => {
                 page.items.truncate(first);
                 page.resume = page.items.last().map(|item| item.name.clone());
                 local.outbox.reply(token, Answer::Page(page));
             }
         }
+        Ok(())
+    }
+
+    /// P31 (expired keys): a count leaves out the keys whose TTL is over. Deleting them all could take minutes.
+    fn answer_page_to_count(
+        &self,
+        local: &mut LocalReplica,
+        state: &dyn State,
+        token: Token,
+        mut page: Page,
+    ) -> Result<(), StateDamaged> {
+        let ttls = page.items.iter().map(|item| self.committed_ttl(local, state, &item.name));
+        let ttls: Result<Vec<Ttl>, StateDamaged> = ttls.collect();
+        let ttls = ttls.inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
+        let answer = if ttls.contains(&Ttl::InDoubt) {
+            Answer::Error(ErrorCode::Unavailable)
+        } else {
+            let mut ttls = ttls.into_iter();
+            page.items.retain(|_| ttls.next() == Some(Ttl::Running));
+            Answer::Page(page)
+        };
+        local.outbox.reply(token, answer);
         Ok(())
     }
 

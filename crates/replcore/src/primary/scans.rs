@@ -33,13 +33,21 @@ pub const ITEM_BYTES: usize = 16;
 const OWN_PAGE_RECORDS: usize = 512;
 const OWN_PAGE_BYTES: usize = 256 << 10;
 
+/// A page that somebody has asked for.
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Scan {
+    pub(super) query: PageQuery,
+    /// P31 (expired keys): the page leaves them out, and doesn't wait until they are deleted.
+    pub(super) is_for_count: bool,
+}
+
 /// Pages whose round is confirmed.
 #[derive(Clone, Hash, Debug, Default)]
 pub(super) struct Scans {
     /// The driver is reading the state for them.
-    reading: BTreeMap<Token, PageQuery>,
+    reading: BTreeMap<Token, Scan>,
     /// Their first key can't be shown yet.
-    locked: BTreeMap<Token, (PageQuery, Awaited)>,
+    locked: BTreeMap<Token, (Scan, Awaited)>,
 }
 
 /// What a page waits for.
@@ -58,12 +66,13 @@ impl Scans {
     }
 
     /// Begins to read a page.
-    pub(super) fn begin(&mut self, local: &mut LocalReplica, token: Token, query: PageQuery) {
+    pub(super) fn begin(&mut self, local: &mut LocalReplica, token: Token, scan: Scan) {
+        let query = scan.query.clone();
         if query.records_max == 0 {
             let page = Page { items: Vec::new(), at: local.data.committed, resume: Some(query.after) };
             return local.outbox.reply(token, Answer::Page(page));
         }
-        self.reading.insert(token, query.clone());
+        self.reading.insert(token, scan);
         local.outbox.push(Effect::ScanState { token, generation: local.data.generation, query });
     }
 
@@ -78,7 +87,7 @@ impl Scans {
             names_only: false,
             with_lifetimes: false,
         };
-        self.begin(local, Token::own(term, kind), query);
+        self.begin(local, Token::own(term, kind), Scan { query, is_for_count: false });
     }
 
     /// The driver has read the state as of `applied`. Returns the page with its query if it is complete.
@@ -88,18 +97,19 @@ impl Scans {
         (locks, state): (&LockTable, &dyn State),
         token: Token,
         (applied, records, ended): ReadState,
-    ) -> Result<Option<(PageQuery, Page)>, StateDamaged> {
+    ) -> Result<Option<(Scan, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
-        let Some(query) = self.reading.remove(&token) else { return Ok(None) };
+        let Some(scan) = self.reading.remove(&token) else { return Ok(None) };
         if applied < local.data.applied.seq {
-            self.begin(local, token, query);
+            self.begin(local, token, scan);
             return Ok(None);
         }
-        let mut page = complete(&local.data, &query, applied, &records, ended);
-        if let Some(key) = first_locked(locks, &query, &page) {
+        let query = &scan.query;
+        let mut page = complete(&local.data, query, applied, &records, ended);
+        if let Some(key) = first_locked(locks, query, &page) {
             page.items.retain(|item| item.name < key);
             let Some(last) = page.items.last() else {
-                self.locked.insert(token, (query, Awaited::Unlock(key, (applied, records, ended))));
+                self.locked.insert(token, (scan, Awaited::Unlock(key, (applied, records, ended))));
                 return Ok(None);
             };
             page.resume = Some(last.name.clone());
@@ -111,12 +121,12 @@ impl Scans {
                     .inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
             }
         }
-        Ok(Some((query, page)))
+        Ok(Some((scan, page)))
     }
 
     /// Reads the page again once an entry after `at` is committed.
-    pub(super) fn await_commit(&mut self, token: Token, query: PageQuery, at: Seq) {
-        self.locked.insert(token, (query, Awaited::CommitAfter(at)));
+    pub(super) fn await_commit(&mut self, token: Token, scan: Scan, at: Seq) {
+        self.locked.insert(token, (scan, Awaited::CommitAfter(at)));
     }
 
     /// Continues the pages whose wait is over. Returns those that are ready for [`Scans::on_scanned`].
@@ -129,13 +139,13 @@ impl Scans {
             Awaited::Unlock(key, _) => !locks.hides(key),
             Awaited::CommitAfter(seq) => local.data.committed > *seq,
         });
-        for (token, (query, awaited)) in over.collect::<Vec<_>>() {
+        for (token, (scan, awaited)) in over.collect::<Vec<_>>() {
             match awaited {
                 Awaited::Unlock(_, read) => {
-                    self.reading.insert(token, query);
+                    self.reading.insert(token, scan);
                     ready.push((token, read));
                 }
-                Awaited::CommitAfter(_) => self.begin(local, token, query),
+                Awaited::CommitAfter(_) => self.begin(local, token, scan),
             }
         }
         ready

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use types::limits::{PAGE_BYTES_DEFAULT, PAGE_RECORDS_MAX};
 use types::{NodeId, Page, PageQuery, PartitionId, RecordKind, namespaces};
-use wire::requests::ClientOperation;
+use wire::requests::{ClientOperation, ExpiredKeys};
 use wire::timing::SIZES_WAIT_MAX;
 use wire::v1::kv_client::KvClient;
 use wire::{connection, v1};
@@ -27,7 +27,8 @@ use wire::{connection, v1};
 /// How long an exact count may take.
 const COUNT_MAX: Duration = Duration::from_secs(4);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-const PARTITIONS_AT_ONCE: usize = 32;
+/// On a busy node, each partition mostly waits for its followers.
+const PARTITIONS_AT_ONCE: usize = 128;
 /// A node is busy if it answers so many writes within this time.
 const BUSY_WRITES: u64 = 25;
 const BUSY_TIME: Duration = Duration::from_millis(25);
@@ -95,7 +96,8 @@ async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let authority = ClientOperation::Get(namespaces::AUTHORITY.into());
     let is_its_home = authority.partition(node.view.borrow().partition_count) == partition;
     let has_authority = is_its_home && !matches!(request(node, partition, authority).await?, Answer::NotFound);
-    if !has_authority && has_none(Database::RESERVED_PREFIX).await? && has_none(namespaces::ROOT).await? {
+    let (no_database, no_namespace) = tokio::join!(has_none(Database::RESERVED_PREFIX), has_none(namespaces::ROOT));
+    if !has_authority && no_database? && no_namespace? {
         return Some(Vec::new());
     }
     let (mut counts, mut resume) = (vec![0; Database::COUNT], Some(Bytes::new()));
@@ -118,7 +120,9 @@ async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str,
         names_only: true,
         with_lifetimes: false,
     };
-    if let Answer::Page(page) = request(node, partition, ClientOperation::Scan(partition, query)).await? {
+    if let Answer::Page(page) =
+        request(node, partition, ClientOperation::Scan(partition, query, ExpiredKeys::Skip)).await?
+    {
         Some(page)
     } else {
         None

@@ -4,6 +4,7 @@
 //! But they must not fall behind for good under a steady load. Each lifetime that begins pays for two deletions.
 //!
 //! An exact count of the keys waits until the engine has all deletions. So it gets those that nothing has paid for in small portions.
+//! They also wait while a count reads pages: with thousands of partitions, it would queue behind them thousands of times.
 
 use crate::basics::clock::Moment;
 
@@ -11,6 +12,8 @@ use crate::basics::clock::Moment;
 const LOOK_EVERY_MS: u64 = 5;
 /// A busy shard still deletes one batch after this time.
 const WAIT_MAX_MS: u64 = 250;
+/// A count is taken to go on for this long after it has asked for a page.
+const COUNT_PAUSE_MAX_MS: u64 = 200;
 const CREDIT_MAX: usize = 4096;
 const PORTION_KEYS: usize = 2048;
 
@@ -22,11 +25,16 @@ pub(super) struct ExpiryPace {
     unpaid: usize,
     last_batch: Moment,
     waits_until: Moment,
+    counts_until: Moment,
 }
 
 impl ExpiryPace {
     pub(super) fn lifetime_begins(&mut self) {
         self.credit = CREDIT_MAX.min(self.credit + 2);
+    }
+
+    pub(super) fn count_reads_page(&mut self, now: Moment) {
+        self.counts_until = now.after_ms(COUNT_PAUSE_MAX_MS);
     }
 
     /// When the shard should look at timers that are `due`.
@@ -36,8 +44,8 @@ impl ExpiryPace {
 
     /// Whether a batch may begin now.
     pub(super) fn allows(&mut self, now: Moment, is_busy: bool) -> bool {
-        let allows =
-            !(is_busy || self.has_portion()) || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
+        let must_wait = is_busy || self.has_portion() || now < self.counts_until;
+        let allows = !must_wait || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
         self.waits_until = if allows { now } else { now.after_ms(LOOK_EVERY_MS) };
         allows
     }
@@ -79,6 +87,16 @@ mod tests {
     fn a_busy_shard_deletes_little_but_keeps_up_with_new_lifetimes() {
         assert_eq!((deleted(0, false), deleted(0, true)), (100_000, 400));
         assert!(deleted(40, true) >= 40_000);
+    }
+
+    #[test]
+    fn deletions_give_way_to_a_count_for_a_while() {
+        let mut pace = ExpiryPace::default();
+        pace.deleted(Moment(1_000), 256);
+        pace.count_reads_page(Moment(1_000));
+        assert!(!pace.allows(Moment(1_100), false) && pace.allows(Moment(1_200), false));
+        pace.count_reads_page(Moment(1_200));
+        assert!(pace.allows(Moment(1_250), false), "counts that never end must not stop them");
     }
 
     /// Guards against a count that waits for all the keys that have expired together, and against a steady load whose rewrites no

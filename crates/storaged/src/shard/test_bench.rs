@@ -280,7 +280,7 @@ fn first_page(partition: u32) -> ClientRequest {
         with_lifetimes: false,
     };
     let partition = PartitionId(partition);
-    ClientRequest::new(partition, ClientOperation::Scan(partition, query), FAR)
+    ClientRequest::new(partition, ClientOperation::Scan(partition, query, wire::requests::ExpiredKeys::Delete), FAR)
 }
 
 pub(super) fn get(partition: u32, key: &str) -> ClientRequest {

@@ -54,7 +54,7 @@ fn seeds() -> Vec<Vec<u8>> {
         mutate(MutationKind::Delete, Condition::None),
         ClientOperation::Transact(Box::new(transaction), types::OnFailure::Cancel, id, stamp),
         ClientOperation::Collect(vec![key.clone(), "other".into()]),
-        ClientOperation::Scan(PartitionId(2), query),
+        ClientOperation::Scan(PartitionId(2), query, wire::requests::ExpiredKeys::Skip),
     ];
     let request =
         |operation: &ClientOperation| v1::Request { operation: Some(operation.to_wire()), ..Default::default() };

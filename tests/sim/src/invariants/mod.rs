@@ -213,9 +213,16 @@ impl Invariants {
         self.expiring_keys.any()
     }
 
-    /// A client received a page of a scan.
-    pub(crate) fn scanned(&mut self, partition: PartitionId, query: &PageQuery, page: &Page, floor: Seq) {
-        if let Err(what) = scans_and_watches::scanned(&self.committed_logs, partition, query, page, floor) {
+    /// A client received a page of a scan, or at `counted_at` one for a count.
+    pub(crate) fn scanned(
+        &mut self,
+        partition: PartitionId,
+        query: &PageQuery,
+        page: &Page,
+        floor: Seq,
+        counted_at: Option<Micros>,
+    ) {
+        if let Err(what) = scans_and_watches::scanned(&self.committed_logs, partition, query, page, floor, counted_at) {
             self.violated("scans", format!("{partition}: {what}"));
         }
     }

@@ -26,13 +26,15 @@ fn users(entry: &Entry) -> Vec<ChangedKey> {
     users.map(user).collect()
 }
 
-/// A page must equal the state at its version, and that version must not be too old.
+/// A page must equal the state at its version, and that version must not be too old. A page for a count may lack the keys whose
+/// TTL was over at `counted_at`.
 pub(super) fn scanned(
     committed_logs: &CommittedLogs,
     partition: PartitionId,
     query: &PageQuery,
     page: &Page,
     floor: Seq,
+    counted_at: Option<Micros>,
 ) -> Verdict {
     if page.at < floor {
         return Err(format!("a page shows version {}, but {floor} was acknowledged before the scan began", page.at));
@@ -48,6 +50,10 @@ pub(super) fn scanned(
                 None => drop(state.remove(&key)),
             }
         }
+    }
+    if let Some(now) = counted_at {
+        let is_over = |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms <= CALENDAR_MS + now / MS);
+        state.retain(|key, (_, _, lifetime)| !is_over(*lifetime) || page.items.iter().any(|item| item.name == key));
     }
     let covered = |key: &Bytes| query.covers(key) && page.resume.as_ref().is_none_or(|resume| key <= resume);
     let expected = state.into_iter().filter(|(key, _)| covered(key)).map(|(name, (seq, value, lifetime))| {

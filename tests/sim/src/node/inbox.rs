@@ -227,6 +227,7 @@ impl Node {
             RequestBody::Get(key) => Event::read(token, key.clone(), None),
             RequestBody::VouchedGet(key, term) => Event::read(token, key.clone(), Some(*term)),
             RequestBody::Page(query) => Event::ReadPage { token, query: query.clone() },
+            RequestBody::PageToCount(query) => Event::ReadPageToCount { token, query: query.clone() },
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
                 let digest = RequestDigest::of_mutation(&mutation);

@@ -18,7 +18,7 @@ use metrics::counter;
 use replcore::{Answer, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, RecordKey, Stamp};
-use wire::requests::ClientOperation;
+use wire::requests::{ClientOperation, ExpiredKeys};
 
 const UNCONFIRMED: &str = "the viewleaders have not confirmed that they issued this fencing token; nothing was done, check the token and try again";
 const DIRECTORY_LOST: &str =
@@ -223,7 +223,11 @@ impl Shard {
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
             ClientOperation::Get(key) => Event::read(token, key, vouched_term),
-            ClientOperation::Scan(_, query) => Event::ReadPage { token, query },
+            ClientOperation::Scan(_, query, ExpiredKeys::Delete) => Event::ReadPage { token, query },
+            ClientOperation::Scan(_, query, ExpiredKeys::Skip) => {
+                self.expiry.pace.count_reads_page(self.now);
+                Event::ReadPageToCount { token, query }
+            }
             ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
             ClientOperation::Transact(mut transaction, on_failure, id, stamp) => {
                 offset.take_transaction(&mut transaction);
