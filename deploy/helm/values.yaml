@@ -95,6 +95,8 @@ backup:
   # The name of your PersistentVolumeClaim.
   claim: ""
   keep: 7d
+  # How often the newest point is read back, to find and heal damage: a time, or `never`. Empty: once a day.
+  readBackEvery: ""
   # A second one takes over when the first one fails.
   replicas: 1
   # The name of your secret with the variables AWS_…, and with DHT_TOKEN unless identity.user is given.

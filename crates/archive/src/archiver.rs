@@ -2,14 +2,14 @@
 
 use crate::error::Error;
 use crate::moment::time_text;
-use crate::pack::{self, Label, Origin};
+use crate::pack::Origin;
 use crate::progress::{Activity, Progress};
 use crate::reader::Reader;
-use crate::retention::Retention;
-use crate::session::{Context, Session, Stop, check_origin};
+use crate::session::{Context, ReadBack, Session, Stop};
 use crate::target::Target;
 use futures::future::LocalBoxFuture;
-use std::cell::Cell;
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 use store::Store;
@@ -25,8 +25,6 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// Kubernetes kills a process 30 seconds after it has asked it to stop.
 const LAST_POINT_WAIT_MAX: Duration = Duration::from_secs(20);
-/// This many packs may be in flight when a volume is unmounted. They land on the disk below it.
-const STRAY_PACKS_MAX: usize = 3;
 
 /// Reads what a point stores besides the keys.
 pub type Setup = fn(Store) -> LocalBoxFuture<'static, Result<String, Error>>;
@@ -41,7 +39,31 @@ pub struct Archiver {
     pub keep_by_default: Duration,
     /// The time between two points.
     pub every: Duration,
+    /// How often all that the newest point needs is read back. That is also done at the start, unless this is `None`.
+    pub read_back_every: Option<Duration>,
     pub progress: watch::Sender<Progress>,
+}
+
+/// What an archiver knows from its start to its end.
+pub(crate) struct Run {
+    pub(crate) reader: Reader,
+    /// The name of its task, once the cluster may hear of it. An unusable target must not appear in `dhtctl status`.
+    pub(crate) name: RefCell<Option<String>>,
+    /// The IDs that the archive has had.
+    pub(crate) archives: RefCell<BTreeSet<u64>>,
+    read_back: RefCell<ReadBack>,
+}
+
+impl Run {
+    async fn open(target: &Target) -> Result<Run, Error> {
+        let reader = Reader::open(target.clone()).await?;
+        Ok(Run { reader, name: RefCell::default(), archives: RefCell::default(), read_back: RefCell::default() })
+    }
+
+    pub(crate) fn note_archives(&self) {
+        let catalog = self.reader.catalog();
+        self.archives.borrow_mut().extend(catalog.packs.values().map(|pack| pack.label.origin.archive));
+    }
 }
 
 impl Archiver {
@@ -51,18 +73,19 @@ impl Archiver {
     /// If the target can't be used at the start, if an error is [final](Error::is_final), or if the last point can't be written.
     pub async fn follow(&self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let stopping = Stop::default();
-        let is_announced = Cell::new(false);
+        let opened = OnceCell::new();
         let work = async {
-            let reader = Reader::open(self.target.clone()).await?;
-            // Check the target before the first report: an unusable target must not appear in `dhtctl status`.
-            match self.claim_unless_vanished(&reader).await {
-                Ok(_) | Err(Error::Cluster(_) | Error::Vanished(_)) => is_announced.set(true),
+            let run = Run::open(&self.target).await?;
+            let run = opened.get_or_init(|| run);
+            match self.claim_unless_vanished(run).await {
+                Ok(_) | Err(Error::Cluster(_) | Error::Vanished(_) | Error::Interrupted(_)) => {}
                 Err(error) => return Err(error),
             }
             tokio::select! {
                 biased;
-                error = self.run_sessions(&reader, &stopping) => Err(error),
-                never = self.keep_reporting() => match never {},
+                error = self.run_sessions(run, &stopping) => Err(error),
+                never = self.keep_reporting(run) => match never {},
+                never = self.keep_name(run) => match never {},
             }
         };
         let last_point = async {
@@ -75,9 +98,9 @@ impl Archiver {
             outcome = last_point => outcome,
             outcome = Box::pin(work) => outcome,
         };
-        if is_announced.get() {
+        if let Some(task) = opened.get().and_then(|run| self.task(run)) {
             // If this fails, the viewleaders notice that the reports have stopped.
-            let _ = timeout(REPORT_EVERY, self.store.leave(self.task())).await;
+            let _ = timeout(REPORT_EVERY, self.store.leave(task)).await;
         }
         outcome
     }
@@ -110,16 +133,16 @@ impl Archiver {
     /// # Errors
     /// If the target is not empty, or the cluster or the target fails.
     pub async fn once(&self) -> Result<u64, Error> {
-        let reader = Reader::open(self.target.clone()).await?;
-        if reader.cluster().is_some() {
+        let run = Run::open(&self.target).await?;
+        if run.reader.cluster().is_some() {
             return Err(Error::Usage("it is not empty; choose another target".to_owned()));
         }
-        let origin = self.claim(&reader).await?;
+        let origin = self.claim(&run).await?;
         let stop = Stop::default();
         tokio::select! {
             biased;
             written = self.until_first_point() => written,
-            error = self.run_session(&reader, origin, &stop, false) => Err(error),
+            error = self.run_session(&run, origin, &stop, false) => Err(error),
         }
     }
 
@@ -140,13 +163,15 @@ impl Archiver {
         }
     }
 
-    fn task(&self) -> Task {
-        self.progress.borrow().task(self.target.name())
+    fn task(&self, run: &Run) -> Option<Task> {
+        Some(self.progress.borrow().task(run.name.borrow().as_ref()?))
     }
 
-    async fn keep_reporting(&self) -> Infallible {
+    async fn keep_reporting(&self, run: &Run) -> Infallible {
         loop {
-            if let Err(error) = self.store.report(self.task()).await {
+            if let Some(task) = self.task(run)
+                && let Err(error) = self.store.report(task).await
+            {
                 tracing::debug!(%error, "no viewleader has taken a report");
             }
             sleep(REPORT_EVERY).await;
@@ -154,9 +179,9 @@ impl Archiver {
     }
 
     /// Runs one session after the other, until one ends with a final error.
-    async fn run_sessions(&self, reader: &Reader, stop: &Stop) -> Error {
+    async fn run_sessions(&self, run: &Run, stop: &Stop) -> Error {
         loop {
-            let Err(error) = self.lock_and_run_session(reader, stop).await;
+            let Err(error) = self.lock_and_run_session(run, stop).await;
             if error.is_final() {
                 return error;
             }
@@ -169,9 +194,9 @@ impl Archiver {
     }
 
     /// The lock only saves work: two sessions at a time do no harm. So an archiver that was told to stop doesn't wait for the lock.
-    async fn lock_and_run_session(&self, reader: &Reader, stop: &Stop) -> Result<Infallible, Error> {
-        reader.refresh().await?;
-        let origin = self.claim_unless_vanished(reader).await?;
+    async fn lock_and_run_session(&self, run: &Run, stop: &Stop) -> Result<Infallible, Error> {
+        run.reader.refresh().await?;
+        let origin = self.claim_unless_vanished(run).await?;
         let lock_name = format!("_backup/{:016x}", origin.archive);
         self.progress.send_modify(|progress| progress.note_success(Activity::Beginning));
         let lock = tokio::select! {
@@ -181,10 +206,17 @@ impl Archiver {
         };
         let has_lock = lock.is_some();
         let session = async {
-            // The wait for the lock may have taken days.
-            reader.refresh().await?;
-            let origin = self.claim_unless_vanished(reader).await?;
-            Err(self.run_session(reader, origin, stop, has_lock).await)
+            loop {
+                // The wait for the lock may have taken days.
+                run.reader.refresh().await?;
+                let origin = self.claim_unless_vanished(run).await?;
+                match self.run_session(run, origin, stop, has_lock).await {
+                    // P67 (damage is healed): it keeps the lock, because a standby doesn't know of the damage.
+                    flaw @ Error::Flawed(_) => self.progress.send_modify(|progress| progress.note_flaw(&flaw)),
+                    error => return Err(error),
+                }
+                sleep(RETRY_PAUSE).await;
+            }
         };
         let lock_lost = async {
             match lock {
@@ -201,10 +233,10 @@ impl Archiver {
     }
 
     /// Only the holder of the lock decides what is deleted.
-    async fn run_session(&self, reader: &Reader, origin: Origin, stop: &Stop, has_lock: bool) -> Error {
+    async fn run_session(&self, run: &Run, origin: Origin, stop: &Stop, has_lock: bool) -> Error {
         let context = Context {
             store: &self.store,
-            reader,
+            reader: &run.reader,
             setup: self.setup,
             progress: &self.progress,
             stop,
@@ -212,6 +244,8 @@ impl Archiver {
             keep: if has_lock { self.keep } else { None },
             keep_by_default: self.keep_by_default,
             every: self.every,
+            read_back_every: self.read_back_every,
+            read_back: &run.read_back,
             does_upkeep: has_lock,
         };
         match Session::begin(context).await {
@@ -219,62 +253,4 @@ impl Archiver {
             Err(error) => error,
         }
     }
-
-    /// P46 (trouble is seen): the cluster remembers that this backup has had points. If they are gone, the path may lead to
-    /// another disk, and only the operator can know.
-    async fn claim_unless_vanished(&self, reader: &Reader) -> Result<Origin, Error> {
-        if lacks_history(reader).await? {
-            let name = self.target.name();
-            let has_had_points = |task: &Task| task.kind == Task::BACKUP && task.name == name && task.age_ms.is_some();
-            if self.store.tasks().await?.iter().any(has_had_points) {
-                return Err(Error::Vanished(name.to_owned()));
-            }
-        }
-        self.claim(reader).await
-    }
-
-    /// Checks that the target is this cluster's archive, or makes it one if it is empty.
-    async fn claim(&self, reader: &Reader) -> Result<Origin, Error> {
-        let catalog = reader.catalog();
-        let unreadable_object = catalog.foreign_object.as_ref().or(catalog.damaged.first());
-        if catalog.origin().is_none()
-            && let Some(name) = unreadable_object
-        {
-            return Err(Error::Usage(format!("it is not empty, but has {name}; choose another target")));
-        }
-        let lineage = self.store.lineage().await?;
-        if let Some(origin) = catalog.origin() {
-            let last_point = reader.last_point().await?;
-            check_origin(origin, last_point.as_ref(), &lineage)?;
-            return Ok(origin);
-        }
-        let origin =
-            Origin { archive: self.store.random(), cluster: lineage.cluster, partitions: self.store.partitions() };
-        let retention = Retention::new(self.keep.unwrap_or(self.keep_by_default), 0);
-        let label = Label::new(origin, lineage.time_ms, 0, retention);
-        let pack = self.target.encode(&label, Vec::new());
-        self.target.prepare()?;
-        let name = pack::new_name(lineage.time_ms, self.store.random());
-        reader.write(&name, &pack).await?;
-        reader.refresh().await?;
-        // Another archiver may have claimed the target at the same time.
-        Ok(reader.catalog().origin().unwrap_or(origin))
-    }
-}
-
-/// Whether the target is empty, or has only a few packs that are no complete archive.
-async fn lacks_history(reader: &Reader) -> Result<bool, Error> {
-    let catalog = reader.catalog();
-    if catalog.packs.len() > STRAY_PACKS_MAX {
-        return Ok(false);
-    }
-    // One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
-    let missing = reader.findings().missing;
-    if let Some(oldest) = catalog.in_order().first()
-        && oldest.label.follows.iter().any(|(_, name)| missing.contains(name))
-    {
-        return Ok(true);
-    }
-    let points = reader.restorable().await?;
-    Ok(!points.iter().any(|(_, is_whole)| *is_whole))
 }

@@ -20,11 +20,20 @@ pub(crate) type Listing = BTreeMap<String, u64>;
 pub(crate) struct Catalog {
     /// By name.
     pub(crate) packs: BTreeMap<String, Arc<Pack>>,
-    /// The names of the packs that are left out, because they can't be read.
+    /// The names of the packs that are left out, because their index is damaged.
     pub(crate) damaged: BTreeSet<String>,
+    /// The packs that are left out, because the target doesn't give them. That may pass.
+    pub(crate) unreadable: BTreeMap<String, Unreadable>,
     /// The name of an object that doesn't belong to an archive, if the target has one.
     pub(crate) foreign_object: Option<String>,
     pub(crate) has_reserve: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Unreadable {
+    pub(crate) bytes: u64,
+    /// It names the object.
+    pub(crate) why: String,
 }
 
 /// The writes and deletes of this process that no listing has shown yet.
@@ -46,24 +55,34 @@ impl Catalog {
         let is_listed = |name: &String| listed.contains_key(name) && !own.deleted.contains(name);
         self.packs.retain(|name, pack| is_listed(name) && listed[name] == pack.bytes);
         self.damaged.retain(is_listed);
+        self.unreadable.retain(|name, _| is_listed(name));
         self.foreign_object = listed.keys().find(|name| !name.ends_with(SUFFIX) && !name.starts_with('.')).cloned();
         self.has_reserve = listed.contains_key(RESERVE);
 
-        let is_known = |name: &String| self.packs.contains_key(name) || self.damaged.contains(name);
+        let is_known = |name: &String| {
+            self.packs.contains_key(name) || self.damaged.contains(name) || self.unreadable.contains_key(name)
+        };
         let mut new = own.written.clone();
         new.extend(listed.clone());
         new.retain(|name, _| name.ends_with(SUFFIX) && !is_known(name) && !own.deleted.contains(name));
-        let open = |(name, bytes): (String, u64)| async move { target.open(&name, bytes).await };
+        let open = |(name, bytes): (String, u64)| async move {
+            let packs = listed.keys().filter(is_pack);
+            let opened = target.insist(&name, packs, || target.open(&name, bytes)).await;
+            (opened, name, bytes)
+        };
         let mut opened = stream::iter(new).map(open).buffer_unordered(READS_AT_ONCE);
         let mut absent = Vec::new();
-        while let Some(pack) = opened.next().await {
+        while let Some((pack, name, bytes)) = opened.next().await {
             match pack {
                 Ok(pack) => {
-                    self.packs.insert(pack.name().to_owned(), Arc::new(pack));
+                    self.packs.insert(name, Arc::new(pack));
                 }
-                Err(Error::Missing(name)) => absent.push(name),
-                Err(Error::Damaged(name)) => {
+                Err(Error::Missing(_)) => absent.push(name),
+                Err(Error::Damaged(_)) => {
                     self.damaged.insert(name);
+                }
+                Err(Error::Unreadable(why)) => {
+                    self.unreadable.insert(name, Unreadable { bytes, why });
                 }
                 Err(error) => return Err(error),
             }
@@ -100,14 +119,24 @@ impl Catalog {
         self.packs.values().map(|pack| pack.bytes).sum()
     }
 
+    /// The names of the damaged and the unreadable packs.
+    pub(crate) fn left_out(&self) -> impl Iterator<Item = &String> {
+        self.damaged.iter().chain(self.unreadable.keys())
+    }
+
+    /// Whether a pack that is left out was written before `horizon`. The pack after it tells that, or else the order of the names.
+    pub(crate) fn is_before(&self, name: &str, horizon: u64) -> bool {
+        let mut follows = self.packs.values().flat_map(|pack| &pack.label.follows);
+        match follows.find(|(_, before)| pack::stem_of(before) == pack::stem_of(name)) {
+            Some((stamp, _)) => *stamp < horizon,
+            None => horizon > 0 && self.packs.values().all(|pack| pack.label.span.1 < horizon || name < pack.name()),
+        }
+    }
+
     /// The packs that a label names, but that are gone without having been merged. Packs with a stamp before `from` are ignored.
     pub(crate) fn missing(&self, from: u64) -> BTreeSet<String> {
         let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
-        let is_damaged = |name: &str| {
-            // A merged pack's name begins with the same stem.
-            let stem = name.trim_end_matches(SUFFIX);
-            self.damaged.iter().any(|damaged| damaged.starts_with(stem))
-        };
+        let is_damaged = |name: &str| self.left_out().any(|left_out| pack::stem_of(left_out) == pack::stem_of(name));
         let mut missing = BTreeSet::new();
         for (stamp, name) in self.packs.values().flat_map(|pack| &pack.label.follows) {
             if *stamp >= from && !self.packs.contains_key(name) && !is_merged(*stamp) && !is_damaged(name) {
@@ -116,6 +145,10 @@ impl Catalog {
         }
         missing
     }
+}
+
+fn is_pack(name: &&String) -> bool {
+    name.ends_with(SUFFIX)
 }
 
 /// Whether a merge has run between the beginning of one listing and the end of the next.

@@ -9,6 +9,11 @@ pub enum Error {
     Usage(String),
     #[error("{0}; check the target, its credentials and its free space")]
     Target(String),
+    #[error("{0}; check the target, and the network to it")]
+    Silent(String),
+    /// The target works, but not for this object.
+    #[error("{0}")]
+    Unreadable(String),
     #[error("it is encrypted; name its key with --key-file")]
     KeyNeeded,
     #[error("it is encrypted with another key; check --key-file")]
@@ -19,6 +24,10 @@ pub enum Error {
     NewerFormat,
     #[error("it is the backup of {0}; choose another target")]
     Foreign(String),
+    #[error(
+        "it is the backup of the cluster at {addresses}; if this one is a copy of that, choose another target; if that has moved here, run `dhtctl backup --forget {name}`, and start again"
+    )]
+    Moved { addresses: String, name: String },
     #[error("the object {0} is damaged")]
     Damaged(String),
     #[error("the object {0} is missing")]
@@ -34,13 +43,16 @@ pub enum Error {
     /// The session has ended. The archiver begins a new one, from what the archive has.
     #[error("{0}")]
     Interrupted(String),
+    /// As [`Error::Interrupted`], because the newest point lacks something.
+    #[error("{0}, so those keys are copied again")]
+    Flawed(String),
 }
 
 impl Error {
     /// Whether a retry would fail in the same way.
     pub fn is_final(&self) -> bool {
         use Error::*;
-        matches!(self, Usage(_) | KeyNeeded | WrongKey | NotEncrypted | NewerFormat | Foreign(_))
+        matches!(self, Usage(_) | KeyNeeded | WrongKey | NotEncrypted | NewerFormat | Foreign(_) | Moved { .. })
             || matches!(self, Cluster(client::Error::NotDone { code: types::ErrorCode::Refused, .. }))
     }
 }

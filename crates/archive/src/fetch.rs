@@ -30,9 +30,9 @@ pub struct Fetched {
 }
 
 /// Blocks of one pack that are read together, in the order of their offsets.
-type Request = Vec<Location>;
+pub(crate) type Request = Vec<Location>;
 
-fn range_of(request: &[Location]) -> Range<u64> {
+pub(crate) fn range_of(request: &[Location]) -> Range<u64> {
     let first = request[0].entry().place.range();
     let last = request[request.len() - 1].entry().place.range();
     first.start..last.end
@@ -44,7 +44,10 @@ fn bytes_of(request: &[Location]) -> u64 {
 }
 
 /// Groups blocks of one pack into requests. A request reads across the smallest gaps, as long as that at most doubles the bytes.
-fn requests_of_pack(mut blocks: Vec<Location>) -> Vec<Request> {
+pub(crate) fn requests_of_pack(mut blocks: Vec<Location>) -> Vec<Request> {
+    if blocks.is_empty() {
+        return Vec::new();
+    }
     blocks.sort_by_key(|block| block.entry().place.range().start);
 
     // The size of each gap, and the index of the block after it.
@@ -78,9 +81,7 @@ fn requests_of_pack(mut blocks: Vec<Location>) -> Vec<Request> {
 
 /// The block's records whose keys have the prefix, or `None` if the block is damaged. `read` is the pack from the offset `start` on.
 fn records_with(prefix: &[u8], block: &Location, read: &[u8], start: u64) -> Option<Vec<u8>> {
-    let place = block.entry().place;
-    let stored = place.within(read, start)?;
-    let bytes = block.pack.seal.open(place, stored.to_vec()).ok()?;
+    let bytes = block.open_within(read, start)?;
     let records = block::decode_all::<Record>(&bytes)?;
     if prefix.is_empty() {
         return Some(bytes);

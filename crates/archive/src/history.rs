@@ -28,6 +28,12 @@ impl Location {
     pub(crate) fn entry(&self) -> &Entry {
         &self.pack.entries[self.index]
     }
+
+    /// The block's content, or `None` if it is damaged. `read` is the pack from the offset `start` on.
+    pub(crate) fn open_within(&self, read: &[u8], start: u64) -> Option<Vec<u8>> {
+        let place = self.entry().place;
+        self.pack.seal.open(place, place.within(read, start)?.to_vec()).ok()
+    }
 }
 
 /// The blocks that make up one partition at one point.
@@ -52,6 +58,8 @@ pub(crate) struct PartitionHistory {
     values: BTreeMap<(u64, u32), Location>,
     /// The bases that have all their parts, each with its *reach*: the position up to which changes follow it without a gap.
     bases: BTreeMap<Base, u64>,
+    /// Even if it lacks a part.
+    pub(crate) newest_base: Option<Base>,
 }
 
 #[derive(Default)]
@@ -64,6 +72,7 @@ pub(crate) struct History {
 impl PartitionHistory {
     /// Drops the bases that lack a part, and finds the reach of the others.
     fn complete_bases(&mut self) {
+        self.newest_base = self.bases.keys().next_back().copied();
         let values = &self.values;
         self.bases.retain(|base, _| (0..base.parts).all(|part| values.contains_key(&(base.id, part))));
 
@@ -93,6 +102,11 @@ impl PartitionHistory {
         let mut ending_later = self.changes.range((position, 0)..);
         let ((_, after), location) = ending_later.find(|((_, after), _)| *after < position)?;
         Some((*after, location))
+    }
+
+    /// Whether the base lacks none of its parts.
+    pub(crate) fn has_base(&self, base: &Base) -> bool {
+        self.bases.contains_key(base)
     }
 
     /// The size of the changes that follow a base.
@@ -152,6 +166,18 @@ impl History {
         let mut moments: Vec<Moment> = self.points.values().map(|(moment, _)| *moment).collect();
         moments.sort();
         moments
+    }
+
+    /// The chains in the order of their first points, each with its moments.
+    pub(crate) fn chains(&self) -> Vec<(Chain, Vec<Moment>)> {
+        let mut by_chain: BTreeMap<Chain, Vec<Moment>> = BTreeMap::new();
+        for (moment, location) in self.points.values() {
+            by_chain.entry(location.entry().chain).or_default().push(*moment);
+        }
+        let mut chains = Vec::from_iter(by_chain);
+        chains.iter_mut().for_each(|(_, moments)| moments.sort());
+        chains.sort_by_key(|(_, moments)| moments[0]);
+        chains
     }
 
     /// The moment of each chain's oldest point. Points with a stamp before `from` are ignored.

@@ -2,8 +2,8 @@
 //! or a bucket. A *reader* gets the keys back as they were at any *point*.
 //!
 //! ```text
-//! cluster ──► archiver ──► recording ──► packs in the target ──► catalog ──► history ──► reader ──► fetch
-//!                 └───────── upkeep: merges packs, and deletes what no point needs ◄──┘
+//! cluster ──► archiver ──► recording ──► packs in the target ──► catalog ──► history ──► reader ──► choice, fetch
+//!                 └── reading back, and upkeep: merges packs, and deletes the rest ◄──┘
 //! ```
 //!
 //! An archive is a set of *packs*, which never change. They consist of blocks, and each block states a fact:
@@ -18,17 +18,23 @@
 //! there twice does no harm. So packs can be merged at any time, and two archivers can't damage each other's work. Facts fit together
 //! only within one *chain*. A new chain begins whenever the cluster may have used a position twice.
 //!
-//! P41 (continuous backup) and the rules after it have the promises, and `tests/service-sim` checks them.
+//! P41 to P47 and P67 to P69 have the promises, and `tests/service-sim` checks them.
 
 mod archiver;
 mod block;
 mod calendar;
 mod catalog;
+mod choice;
+mod claim;
 mod continuity;
 mod error;
 mod fetch;
+mod findings;
 mod history;
 mod moment;
+mod naming;
+mod order;
+mod overlap;
 mod pack;
 mod progress;
 mod reader;
@@ -41,10 +47,13 @@ mod upkeep;
 
 pub use archiver::{Archiver, Setup};
 pub use block::{Expiry, Point, Record};
+pub use choice::Chosen;
 pub use error::Error;
 pub use fetch::Fetched;
+pub use findings::Findings;
 pub use moment::{Choice, GAP_MS, Moment, choose, time_text};
+pub use naming::forgetting;
 pub use pack::Key;
 pub use progress::Progress;
-pub use reader::{Findings, Reader};
-pub use target::{Objects, Target};
+pub use reader::Reader;
+pub use target::{Objects, Target, is_clutter};

@@ -45,7 +45,7 @@ impl Moment {
         !was_set_back || self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
     }
 
-    fn shares_calendar_with(self, other: Moment) -> bool {
+    pub(crate) fn shares_calendar_with(self, other: Moment) -> bool {
         (self.offset_ms() - other.offset_ms()).abs() <= CALENDARS_AGREE_MS
     }
 }
@@ -56,6 +56,11 @@ pub struct Choice {
     pub time_ms: u64,
     /// Other points that are dated near the wanted time, but by a calendar that seems to have been wrong.
     pub rivals_ms: Vec<u64>,
+}
+
+/// The warning about one of [`Choice::rivals_ms`].
+pub(crate) fn misdated(time_ms: u64) -> String {
+    format!("the point {} is not taken, because it seems to be dated by a wrong clock", time_text(time_ms))
 }
 
 /// The last point up to a time. `moments` must be sorted, and not empty.

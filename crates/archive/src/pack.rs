@@ -140,7 +140,7 @@ pub(crate) fn nonce(offset: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// The date in a name is only for people.
+/// The date in a name is for people, and a last hint at the age of a pack that can't be opened.
 pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(TIME_MS_MAX));
     let time = humantime::format_rfc3339_millis(time).to_string().replace([':', '-'], "");
@@ -149,8 +149,18 @@ pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
 
 /// The name of a merged pack. It begins with the name of the last pack that it replaces.
 pub(crate) fn name_after(last: &str, random: u64) -> String {
-    let stem = last.trim_end_matches(SUFFIX).split('+').next().unwrap_or_default();
-    format!("{stem}+{:08x}{SUFFIX}", random as u32)
+    format!("{}+{:08x}{SUFFIX}", stem_of(last), random as u32)
+}
+
+/// What a pack's name has in common with the name of a merge that ends with it.
+pub(crate) fn stem_of(name: &str) -> &str {
+    name.trim_end_matches(SUFFIX).split('+').next().unwrap_or_default()
+}
+
+/// Whether [`new_name`] or [`name_after`] may have made this name.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    let is_date = |date: &str| date.len() == 8 && date.bytes().all(|byte| byte.is_ascii_digit());
+    name.split_once('T').is_some_and(|(date, rest)| is_date(date) && rest.contains("Z-"))
 }
 
 pub(crate) fn is_merged(name: &str) -> bool {

@@ -15,6 +15,8 @@ pub(crate) enum Activity {
     Beginning,
     Writing,
     Upkeep,
+    Inspecting,
+    ReadingBack,
     Reading,
 }
 
@@ -26,8 +28,12 @@ pub struct Progress {
     pub point: Option<(u64, Instant)>,
     /// For each failing activity: its latest error, and when it began to fail.
     troubles: BTreeMap<Activity, (String, Instant)>,
-    /// Objects that are missing or damaged.
-    pub(crate) findings: Option<String>,
+    /// What the newest point lacks, until the next one is written.
+    flaw: Option<String>,
+    /// Another cluster writes to the archive.
+    rival: Option<&'static str>,
+    /// What has cost older points.
+    notice: Option<String>,
 }
 
 impl Progress {
@@ -58,24 +64,43 @@ impl Progress {
         }
     }
 
+    pub(crate) fn note_point(&mut self, time_ms: u64, at: Instant) {
+        self.point = Some((time_ms, at));
+        self.current_at = self.current_at.max(Some(at));
+        self.flaw = None;
+    }
+
+    /// The session has ended with [`Error::Flawed`], and the next one begins at once.
+    pub(crate) fn note_flaw(&mut self, error: &Error) {
+        tracing::warn!(%error, "the newest point can't be relied on");
+        self.end_session();
+        self.flaw = Some(error.to_string());
+    }
+
+    pub(crate) fn note_inspection(&mut self, rival: Option<&'static str>, notice: Option<String>) {
+        if let Some(rival) = rival.filter(|_| self.rival.is_none()) {
+            tracing::warn!("the archive is in trouble: {rival}");
+        }
+        (self.rival, self.notice) = (rival, notice);
+    }
+
     /// Another archiver may do the work from now on. The cluster remembers how far this one has got.
     pub(crate) fn end_session(&mut self) {
         self.current_at = None;
-        self.findings = None;
+        (self.flaw, self.rival, self.notice) = (None, None, None);
         self.troubles.retain(|activity, _| *activity == Activity::Beginning);
     }
 
     /// P38 (tasks), P46 (trouble is seen). `dhtctl status` shows a warning only if the backup is behind, and a failure in any case.
-    pub(crate) fn task(&self, target: &str) -> Task {
+    pub(crate) fn task(&self, name: &str) -> Task {
         let lasting = self.troubles.values().find(|(_, since)| since.elapsed() >= LASTING);
-        let trouble = match (lasting, self.trouble()) {
-            (Some((what, _)), _) => Some(Severity::Failure.because(what)),
+        let failure = lasting.map(|(what, _)| what.as_str()).or(self.flaw.as_deref()).or(self.rival);
+        let trouble = match (failure, self.trouble()) {
+            (Some(what), _) => Some(Severity::Failure.because(what)),
             (None, Some(what)) => Some(Severity::Warning.because(what)),
-            (None, None) => self.findings.as_ref().map(|findings| {
-                Severity::Notice.because(format!("{findings}; dhtctl restore --list shows the points that are left"))
-            }),
+            (None, None) => self.notice.as_ref().map(|notice| Severity::Notice.because(notice)),
         };
         let age_ms = self.current_at.map(|at| at.elapsed().as_millis() as u64);
-        Task { age_ms, trouble, ..Task::new(Task::BACKUP, target) }
+        Task { age_ms, trouble, ..Task::new(Task::BACKUP, name) }
     }
 }

@@ -1,8 +1,9 @@
 //! Knows what an archive has, and reads its points, also while an archiver merges its packs.
 
 use crate::block::{self, Block, Fact, Point, Record};
-use crate::catalog::{self, Catalog, OwnChanges};
+use crate::catalog::{self, Catalog, OwnChanges, Unreadable};
 use crate::error::Error;
+use crate::findings::Findings;
 use crate::history::{BlockId, History, Location};
 use crate::moment::Moment;
 use crate::pack::Pack;
@@ -17,8 +18,6 @@ use tokio::time::{Instant, sleep};
 use types::ClusterId;
 
 const CHECKS_AT_ONCE: usize = 4;
-/// A message names at most this many objects, and counts the rest.
-const NAMES_MAX: usize = 5;
 /// For how long a listing may name packs that are gone.
 const LISTING_LAG_MAX: Duration = Duration::from_secs(90);
 /// The pauses before the next listing.
@@ -39,31 +38,6 @@ struct Known {
     /// Packs that a read has not found. A late listing may still name them.
     absent: BTreeSet<String>,
     own: OwnChanges,
-}
-
-/// The objects that an archive lacks.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Findings {
-    pub damaged: BTreeSet<String>,
-    pub missing: BTreeSet<String>,
-}
-
-impl Findings {
-    /// `None` if no object is damaged or missing.
-    pub fn text(&self) -> Option<String> {
-        if self.damaged.is_empty() && self.missing.is_empty() {
-            return None;
-        }
-        let damaged = self.damaged.iter().cloned().map(Error::Damaged);
-        let missing = self.missing.iter().cloned().map(Error::Missing);
-        let mut texts: Vec<String> = damaged.chain(missing).map(|finding| finding.to_string()).collect();
-        if texts.len() > NAMES_MAX {
-            let rest = texts.len() - NAMES_MAX;
-            texts.truncate(NAMES_MAX);
-            texts.push(format!("so are {rest} more"));
-        }
-        Some(texts.join(", and "))
-    }
 }
 
 impl Reader {
@@ -151,6 +125,7 @@ impl Reader {
         Findings {
             damaged: catalog.damaged.iter().chain(with_damage).cloned().collect(),
             missing: catalog.missing(catalog.horizon()),
+            unreadable: catalog.unreadable.iter().map(|(name, it)| (name.clone(), it.why.clone())).collect(),
         }
     }
 
@@ -173,14 +148,66 @@ impl Reader {
         known.history = Arc::new(History::of(&known.catalog, &known.damaged));
     }
 
-    /// `None` if the pack is gone, probably because it was merged. The caller then needs a refresh.
+    /// `None` if the pack is gone, probably because it was merged, or if it is unreadable. The caller then needs a refresh.
     pub(crate) async fn read(&self, pack: &Pack, range: std::ops::Range<u64>) -> Result<Option<Vec<u8>>, Error> {
-        match self.target.read(pack.name(), range).await {
-            Err(Error::Missing(name)) => {
+        let catalog = self.catalog();
+        let read = || self.target.read(pack.name(), range.clone());
+        let outcome = self.target.insist(pack.name(), catalog.packs.keys(), read).await;
+        self.note_read(pack, outcome).await
+    }
+
+    /// Reads a pack's index again, as a new reader would. Returns whether it could.
+    pub(crate) async fn reopen(&self, pack: &Pack) -> Result<bool, Error> {
+        let catalog = self.catalog();
+        let open = || self.target.open(pack.name(), pack.bytes);
+        let outcome = self.target.insist(pack.name(), catalog.packs.keys(), open).await;
+        Ok(self.note_read(pack, outcome).await?.is_some())
+    }
+
+    /// Remembers an error that concerns only this pack, and returns `None` for it.
+    async fn note_read<T>(&self, pack: &Pack, outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+        let name = pack.name().to_owned();
+        match outcome {
+            Err(Error::Missing(_)) => {
                 self.known().absent.insert(name);
-                Ok(None)
             }
-            bytes => bytes.map(Some),
+            Err(Error::Damaged(_)) => {
+                self.change_catalog(|catalog| {
+                    catalog.packs.remove(&name);
+                    catalog.damaged.insert(name);
+                })
+                .await;
+            }
+            Err(Error::Unreadable(why)) => {
+                self.change_catalog(|catalog| {
+                    catalog.packs.remove(&name);
+                    catalog.unreadable.insert(name, Unreadable { bytes: pack.bytes, why });
+                })
+                .await;
+            }
+            outcome => return outcome.map(Some),
+        }
+        Ok(None)
+    }
+
+    async fn change_catalog(&self, change: impl FnOnce(&mut Catalog)) {
+        let _alone = self.refreshing.lock().await;
+        let known = &mut *self.known();
+        change(Arc::make_mut(&mut known.catalog));
+        known.history = Arc::new(History::of(&known.catalog, &known.damaged));
+    }
+
+    /// Tries the unreadable packs again, and takes back those that the target gives now.
+    pub(crate) async fn retry_unreadable(&self) {
+        for (name, Unreadable { bytes, .. }) in &self.catalog().unreadable {
+            let Ok(pack) = self.target.open(name, *bytes).await else { continue };
+            if self.target.read(name, 0..*bytes).await.is_ok() {
+                self.change_catalog(|catalog| {
+                    catalog.unreadable.remove(name);
+                    catalog.packs.insert(name.clone(), Arc::new(pack));
+                })
+                .await;
+            }
         }
     }
 
@@ -205,30 +232,34 @@ impl Reader {
     }
 
     /// P46 (trouble is seen): whether an old pack has gone that this process has not deleted, as when a volume is unmounted.
-    pub(crate) async fn has_lost_oldest_pack(&self) -> bool {
+    pub(crate) async fn has_lost_oldest_pack(&self) -> Result<bool, Error> {
         let is_being_deleted = |pack: &Pack| {
             let known = self.known();
             known.absent.contains(pack.name()) || known.own.deleted.contains(pack.name())
         };
         let catalog = self.catalog();
         for pack in catalog.in_order().into_iter().filter(|pack| !is_being_deleted(pack)) {
-            match self.target.read(pack.name(), 0..1).await {
+            match self.target.insist(pack.name(), catalog.packs.keys(), || self.target.read(pack.name(), 0..1)).await {
                 Err(Error::Missing(_)) if is_being_deleted(&pack) => {}
                 Err(Error::Missing(name)) => {
                     let is_newly_absent = self.known().absent.insert(name);
-                    return is_newly_absent;
+                    return Ok(is_newly_absent);
                 }
-                Ok(_) => return false,
+                Ok(_) => return Ok(false),
+                Err(silence @ Error::Silent(_)) => return Err(silence),
+                unreadable @ Err(Error::Unreadable(_)) => {
+                    return self.note_read(&pack, unreadable).await.map(|_| false);
+                }
                 // A target that can be neither read nor listed may still take writes.
                 Err(_) => {
-                    let Ok(listed) = self.target.list().await else { return false };
-                    return !listed.contains_key(pack.name()) && !is_being_deleted(&pack);
+                    let Ok(listed) = self.target.list().await else { return Ok(false) };
+                    return Ok(!listed.contains_key(pack.name()) && !is_being_deleted(&pack));
                 }
             }
         }
         // No pack of the catalog is left. That is no loss if this process has merged them: the catalog may lack the merged pack.
         let known = self.known();
-        !catalog.packs.keys().any(|name| known.own.deleted.contains(name))
+        Ok(!catalog.packs.keys().any(|name| known.own.deleted.contains(name)))
     }
 
     /// All points of the block that has the point of `moment`. If that block is gone or damaged, it looks for a copy in another block.
@@ -260,6 +291,22 @@ impl Reader {
         let moment = self.history().points.get(&time_ms).map(|(moment, _)| *moment).ok_or_else(unknown)?;
         let points = self.points_with(moment).await?;
         points.into_iter().find(|point| point.time_ms == time_ms).ok_or_else(unknown)
+    }
+
+    /// The points of these moments, except those whose own block can't be read.
+    pub(crate) async fn points_at(&self, moments: &[Moment]) -> Result<Vec<Point>, Error> {
+        let mut read: BTreeMap<u64, Point> = BTreeMap::new();
+        let mut points = Vec::new();
+        for moment in moments {
+            if !read.contains_key(&moment.time_ms) {
+                match self.points_with(*moment).await {
+                    Err(Error::Incomplete(_)) => continue,
+                    block => read.extend(block?.into_iter().map(|point| (point.time_ms, point))),
+                }
+            }
+            points.extend(read.remove(&moment.time_ms));
+        }
+        Ok(points)
     }
 
     /// The newest point whose own block can be read.
@@ -298,7 +345,7 @@ impl Reader {
         Ok(kept.map(|moment| (moment, is_whole.get(&moment.time_ms) == Some(&true))).collect())
     }
 
-    /// The blocks of a pack, or `None` if it is damaged or gone.
+    /// The undamaged blocks of a pack, or `None` if it is gone or unreadable.
     pub(crate) async fn blocks_of(&self, pack: &Arc<Pack>) -> Result<Option<Vec<Block>>, Error> {
         let Some(bytes) = self.read(pack, 0..pack.bytes).await? else { return Ok(None) };
         let is_readable = |block: &Block| match block.fact {
@@ -315,7 +362,6 @@ impl Reader {
         }
         if !damaged.is_empty() {
             self.note_damage(damaged);
-            return Ok(None);
         }
         Ok(Some(blocks))
     }

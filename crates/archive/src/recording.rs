@@ -73,17 +73,23 @@ impl Recording {
             let partition = PartitionId(index as u32);
             let Some(base) = history.base_for(point, partition) else { continue };
             let Some(blocks) = history.partition(point.chain, partition) else { continue };
+            // P67 (damage is healed): an archiver that doesn't know of the damage would delete the base that is used instead.
+            let is_substitute = blocks.newest_base.is_some_and(|newest| !blocks.has_base(&newest));
             recording.tracks[index] = Track {
                 received: Some(position.reached),
                 began: base.after,
                 written: position.needed,
                 unwritten: Vec::new(),
                 usable_from: Some(base.through),
-                newest_base: Some(base),
+                newest_base: Some(base).filter(|_| !is_substitute),
                 bytes_since_base: blocks.bytes_after(&base),
             };
         }
         recording
+    }
+
+    pub(crate) fn chain(&self) -> Chain {
+        self.chain
     }
 
     /// Where the watch continues.

@@ -44,6 +44,8 @@ pub(crate) struct Upkeep<'a> {
     /// The oldest kept point of each chain that has any.
     oldest: BTreeMap<Chain, Point>,
     damaged: BTreeSet<String>,
+    /// Whether each of the `oldest` points can be restored. No kept point then needs what is expired and damaged.
+    is_whole: bool,
 }
 
 fn bytes_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> u64 {
@@ -66,7 +68,18 @@ impl<'a> Upkeep<'a> {
             oldest.insert(chain, point);
         }
         let damaged = reader.findings().damaged;
-        Ok(Upkeep { reader, store, horizon, catalog, history, oldest, damaged })
+        let is_whole = !oldest.is_empty() && oldest.values().all(|point| history.can_restore(point));
+        let mut upkeep = Upkeep { reader, store, horizon, catalog, history, oldest, damaged, is_whole };
+        // P68 (a local trouble stays local): an unreadable pack may return, and nobody knows which blocks its points need.
+        if upkeep.catalog.unreadable.keys().any(|name| !upkeep.is_obsolete(name)) {
+            upkeep.horizon = 0;
+        }
+        Ok(upkeep)
+    }
+
+    /// Whether no kept point needs a pack that the catalog leaves out.
+    fn is_obsolete(&self, name: &str) -> bool {
+        self.is_whole && self.catalog.is_before(name, self.horizon)
     }
 
     fn is_expired(&self, pack: &Pack) -> bool {
@@ -99,12 +112,21 @@ impl<'a> Upkeep<'a> {
         for pack in waste {
             self.reader.delete(pack.name()).await?;
         }
+        for name in self.catalog.left_out().filter(|name| pack::is_own_name(name) && self.is_obsolete(name)) {
+            self.reader.delete(name).await?;
+        }
         Ok(others)
     }
 
     pub(crate) async fn tidy(&self, keep_ms: u64) -> Result<(), Error> {
         let pack_bytes = self.reader.target().pack_bytes();
         let packs = self.delete_waste().await?;
+        // P67 (damage is healed): its other blocks may be needed for ever.
+        for pack in
+            packs.iter().filter(|pack| self.is_whole && self.is_expired(pack) && self.damaged.contains(pack.name()))
+        {
+            self.replace(std::slice::from_ref(pack)).await?;
+        }
         for Group { packs, needed_bytes } in self.groups(packs, keep_ms) {
             // Adding little to a large pack again and again would cost more than it saves.
             let is_large = |pack: &Arc<Pack>| pack.bytes > needed_bytes / 8 * 7 && pack.bytes > pack_bytes / 8;
@@ -181,12 +203,16 @@ impl<'a> Upkeep<'a> {
         groups
     }
 
-    /// Writes the needed blocks of `packs` as one pack, and deletes `packs`. Does nothing if one of them is damaged or gone.
+    /// Writes the needed blocks of `packs` as one pack, and deletes `packs`. Does nothing if such a block can't be read.
     async fn replace(&self, packs: &[Arc<Pack>]) -> Result<(), Error> {
         let mut blocks = Vec::new();
         for pack in packs {
-            let Some(read) = self.reader.blocks_of(pack).await? else { return Ok(()) };
-            blocks.extend(read.into_iter().filter(|block| self.needs(pack, block.chain, &block.fact)));
+            let Some(mut read) = self.reader.blocks_of(pack).await? else { return Ok(()) };
+            read.retain(|block| self.needs(pack, block.chain, &block.fact));
+            if read.len() < pack.entries.iter().filter(|entry| self.needs(pack, entry.chain, &entry.fact)).count() {
+                return Ok(());
+            }
+            blocks.extend(read);
         }
         let target = self.reader.target();
         let name = pack::name_after(packs[packs.len() - 1].name(), self.store.random());

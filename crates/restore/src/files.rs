@@ -1,26 +1,107 @@
 //! Checks and reads the files of a backup.
 
+use crate::error::Error;
 use crate::key_lines::KeyLine;
-use crate::manifest::{Manifest, Partition};
+use crate::manifest::{self, Manifest, Partition, file_of};
 use crate::operator::{Meter, Operator, Stage};
+use archive::Target;
 use bytes::Bytes;
 use daemon::Failure;
 use futures::stream::{StreamExt, TryStreamExt};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 use tokio::sync::mpsc;
-use types::Seq;
+use types::{PartitionId, Seq};
 
 /// Partitions that are checked or restored at the same time.
 pub(crate) const PARTITIONS_AT_ONCE: usize = 8;
 const BUFFER_BYTES: usize = 256 << 10;
+/// A file of a bucket is read in requests of this size.
+const REQUEST_BYTES: u64 = 4 << 20;
 
-/// # Errors
-/// If a file is damaged or missing.
-pub async fn check_files(directory: &Path, manifest: &Manifest, operator: &dyn Operator) -> Result<(), Failure> {
+/// A backup in files.
+pub struct Files {
+    pub manifest: Manifest,
+    /// Where the files are, at least after [`Files::check`].
+    pub(crate) directory: PathBuf,
+    remote: Option<Remote>,
+}
+
+/// The files are in a bucket, and are copied into a temporary directory.
+struct Remote {
+    target: Target,
+    sizes: BTreeMap<String, u64>,
+    copy: TempDir,
+}
+
+impl Remote {
+    async fn download(&self, name: &str, progress: impl Fn(u64)) -> Result<(), Error> {
+        let failed = Error::of_archive(self.target.name());
+        let no_room = |error| failed(archive::Error::Spool(format!("{}: {error}", std::env::temp_dir().display())));
+        let bytes = *self.sizes.get(name).ok_or_else(|| failed(archive::Error::Missing(name.to_owned())))?;
+        let mut file = File::create(self.copy.path().join(name)).map_err(no_room)?;
+        for start in (0..bytes).step_by(REQUEST_BYTES as usize) {
+            let part = self.target.read(name, start..bytes.min(start + REQUEST_BYTES)).await.map_err(&failed)?;
+            file.write_all(&part).map_err(no_room)?;
+            progress(part.len() as u64);
+        }
+        Ok(())
+    }
+
+    /// Makes an error name the bucket instead of the copy.
+    fn reword(&self, Failure { exit, message }: Failure) -> Failure {
+        Failure::new(exit, message.replace(&self.copy.path().display().to_string(), self.target.name()))
+    }
+}
+
+impl Files {
+    pub(crate) fn of_directory(directory: &Path) -> Result<Files, Error> {
+        Ok(Files { manifest: Manifest::read(directory)?, directory: directory.to_owned(), remote: None })
+    }
+
+    /// `None` if the bucket has no backup in files.
+    pub(crate) async fn of_bucket(target: Target) -> Result<Option<Files>, Error> {
+        let name = target.name().to_owned();
+        let failed = Error::of_archive(&name);
+        let sizes = target.list().await.map_err(&failed)?;
+        if !sizes.contains_key(manifest::FILE) {
+            return Ok(None);
+        }
+        if target.is_encrypted() {
+            return Err(failed(archive::Error::NotEncrypted));
+        }
+        let only_for_its_owner = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let copy = tempfile::Builder::new().prefix("ringleader-restore-").permissions(only_for_its_owner).tempdir();
+        let remote =
+            Remote { target, sizes, copy: copy.map_err(|error| failed(archive::Error::Spool(error.to_string())))? };
+        remote.download(manifest::FILE, drop).await?;
+        let directory = remote.copy.path().to_owned();
+        let manifest = Manifest::read(&directory).map_err(|failure| remote.reword(failure))?;
+        Ok(Some(Files { manifest, directory, remote: Some(remote) }))
+    }
+
+    /// Reads all files.
+    ///
+    /// # Errors
+    /// If one is damaged or missing.
+    pub async fn check(&self, operator: &dyn Operator) -> Result<(), Error> {
+        let Some(remote) = &self.remote else {
+            return Ok(check_files(&self.directory, &self.manifest, operator).await?);
+        };
+        let progress = operator.begin(Stage::Reading { bytes: self.manifest.bytes() });
+        let names: Vec<String> = self.manifest.partitions.iter().map(|it| file_of(PartitionId(it.partition))).collect();
+        let downloads = futures::stream::iter(&names).map(|name| remote.download(name, &*progress));
+        downloads.buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await?;
+        drop(progress);
+        Ok(check_files(&self.directory, &self.manifest, operator).await.map_err(|failure| remote.reword(failure))?)
+    }
+}
+
+async fn check_files(directory: &Path, manifest: &Manifest, operator: &dyn Operator) -> Result<(), Failure> {
     let progress = operator.begin(Stage::Reading { bytes: manifest.bytes() });
     let checks = manifest.partitions.iter().map(|partition| {
         let partition = partition.clone();

@@ -32,7 +32,7 @@ impl<'a> Journal<'a> {
             None => 0,
             Some((id, count)) if id == source.id() => count.parse().unwrap_or(0),
             Some((id, _)) => {
-                if let Some(point_ms) = source.point_with_id(id).await {
+                if let Some(point_ms) = source.point_with_id(id) {
                     return Err(Error::OtherPointUnfinished { point_ms });
                 }
                 let why = "the restore of another backup or point is unfinished; finish that one, or restore into a new cluster";

@@ -25,7 +25,7 @@ mod whole;
 
 pub use changes::{Changes, Group};
 pub use error::Error;
-pub use files::check_files;
+pub use files::Files;
 pub use key_writer::{Existing, KeyWriter};
 pub use namespace::RestoredNamespace;
 pub use operator::{Meter, Operator, Plan, Stage};

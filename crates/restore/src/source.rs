@@ -1,16 +1,16 @@
 //! What is restored: a backup in files, or one point of an archive.
 
 use crate::error::Error;
-use crate::files::{PARTITIONS_AT_ONCE, check_files, read_final_lines};
+use crate::files::{Files, PARTITIONS_AT_ONCE, read_final_lines};
 use crate::key_lines::KeyLine;
 use crate::manifest::{self, Manifest};
 use crate::operator::{Operator, Stage};
 use crate::setup::Setup;
-use archive::{Expiry, Fetched, Moment, Point, Reader, Record, Target, time_text};
+use archive::{Chosen, Expiry, Fetched, Moment, Point, Reader, Record, Target, time_text};
 use bytes::Bytes;
 use daemon::Failure;
 use futures::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use store::Store;
 use tokio::sync::mpsc;
 use types::{LeaseId, Lifetime, PartitionId, Seq};
@@ -19,7 +19,7 @@ use types::{LeaseId, Lifetime, PartitionId, Seq};
 const LINES_WAITING_MAX: usize = 16;
 
 pub enum Backup {
-    Files(PathBuf, Box<Manifest>),
+    Files(Box<Files>),
     Archive(Box<Reader>),
 }
 
@@ -37,40 +37,43 @@ impl Backup {
             }
             return Backup::of_files(directory);
         }
-        let reader = Reader::open(target).await.map_err(Error::of_archive(&name))?;
+        let reader = Reader::open(target.clone()).await.map_err(Error::of_archive(&name))?;
         if reader.cluster().is_some() {
             return Ok(Backup::Archive(reader.into()));
         }
         match (reader.findings().text(), directory) {
             (Some(findings), _) => Err(Failure::unavailable(format!("{name}: {findings}; use another backup")).into()),
-            (None, None) => Err(Failure::usage(format!("there is no backup at {name}; check the prefix")).into()),
+            (None, None) => match Files::of_bucket(target).await? {
+                Some(files) => Ok(Backup::Files(Box::new(files))),
+                None => Err(Failure::usage(format!("there is no backup at {name}; check the prefix")).into()),
+            },
             // This fails, with an error that says what the directory lacks.
             (None, Some(directory)) => Backup::of_files(&directory),
         }
     }
 
     fn of_files(directory: &Path) -> Result<Backup, Error> {
-        let manifest = Manifest::read(directory)?;
-        Ok(Backup::Files(directory.to_owned(), Box::new(manifest)))
+        Ok(Backup::Files(Box::new(Files::of_directory(directory)?)))
     }
 
-    /// The last point up to a time, or the last of all.
+    /// The last point up to a time, or the newest of all.
     ///
     /// # Errors
     /// If there is no such point, or it can't be read.
     pub async fn at(self, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
         match self {
-            Backup::Files(directory, manifest) => {
+            Backup::Files(files) => {
+                let manifest = &files.manifest;
                 let time_ms = manifest.time_ms();
                 if let Some(wanted_ms) = wanted_ms {
                     let Some(time_ms) = time_ms else {
                         return Err(Failure::usage("this backup doesn't tell its time; leave out --at").into());
                     };
                     // There is only one point. This checks that it fits the wanted time.
-                    choose(&[Moment::of_time(time_ms)], wanted_ms, operator)?;
+                    archive::choose(&[Moment::of_time(time_ms)], wanted_ms).map_err(Failure::usage)?;
                 }
-                let cluster = manifest.cluster.clone();
-                Ok(Source { cluster, setup: manifest.setup.clone(), time_ms, kind: Kind::Files(directory, manifest) })
+                let (cluster, setup) = (manifest.cluster.clone(), manifest.setup.clone());
+                Ok(Source { cluster, setup, time_ms, kind: Kind::Files(files) })
             }
             Backup::Archive(reader) => point_of(reader, wanted_ms, operator).await,
         }
@@ -79,33 +82,18 @@ impl Backup {
 
 async fn point_of(reader: Box<Reader>, wanted_ms: Option<u64>, operator: &dyn Operator) -> Result<Source, Error> {
     let name = reader.name().to_owned();
-    let moments = reader.moments();
-    let findings = reader.findings().text();
-    let Some(last) = moments.last() else {
-        let why = findings.as_deref().unwrap_or("its first copy is unfinished");
+    if reader.moments().is_empty() {
+        let why = reader.findings().text().unwrap_or_else(|| "its first copy is unfinished".to_owned());
         return Err(Failure::unavailable(format!("{name} has no point to restore: {why}")).into());
-    };
-    let time_ms = match wanted_ms {
-        None => last.time_ms,
-        Some(wanted_ms) => choose(&moments, wanted_ms, operator)?,
-    };
-    let point = reader.point(time_ms).await.map_err(Error::of_archive(&name))?;
-    if let Some(findings) = findings {
-        operator.note(&format!("warning: {findings}, so points are lost"));
+    }
+    let Chosen { point, warnings } = reader.choose(wanted_ms).await.map_err(Error::of_archive(&name))?;
+    for warning in warnings {
+        operator.note(&format!("warning: {warning}"));
     }
     let setup = Setup::parse(&point.setup)
         .map_err(|why| Failure::unavailable(format!("{name}: the users of this point can't be read: {why}")))?;
     let cluster = reader.cluster().unwrap_or_default().to_string();
-    Ok(Source { cluster, setup: Some(setup), time_ms: Some(time_ms), kind: Kind::Archive(reader, point) })
-}
-
-fn choose(moments: &[Moment], wanted_ms: u64, operator: &dyn Operator) -> Result<u64, Failure> {
-    let choice = archive::choose(moments, wanted_ms).map_err(Failure::usage)?;
-    for rival in choice.rivals_ms.into_iter().map(time_text) {
-        let warning = format!("warning: the point {rival} is not taken, because it seems to be dated by a wrong clock");
-        operator.note(&warning);
-    }
-    Ok(choice.time_ms)
+    Ok(Source { cluster, setup: Some(setup), time_ms: Some(point.time_ms), kind: Kind::Archive(reader, point) })
 }
 
 pub struct Source {
@@ -117,7 +105,7 @@ pub struct Source {
 }
 
 enum Kind {
-    Files(PathBuf, Box<Manifest>),
+    Files(Box<Files>),
     Archive(Box<Reader>, Point),
 }
 
@@ -138,23 +126,23 @@ impl Source {
     /// Identifies the backup and the point. It has no spaces, because the journal stores it in front of one.
     pub(crate) fn id(&self) -> String {
         match &self.kind {
-            Kind::Files(_, manifest) => manifest.id(),
+            Kind::Files(files) => files.manifest.id(),
             Kind::Archive(_, point) => format!("{}-{}", self.cluster, point.time_ms),
         }
     }
 
-    /// The time of the point with this ID, if the same archive has it.
-    pub(crate) async fn point_with_id(&self, id: &str) -> Option<u64> {
+    /// The time of the point with this ID, if the same archive has it, or may have it in an object that can't be read now.
+    pub(crate) fn point_with_id(&self, id: &str) -> Option<u64> {
         let Kind::Archive(reader, _) = &self.kind else { return None };
         let digits = id.strip_prefix(&self.cluster)?.strip_prefix('-')?;
         let time_ms = digits.parse().ok()?;
-        let point = reader.point(time_ms).await.ok()?;
-        Some(point.time_ms)
+        let is_listed = reader.moments().iter().any(|moment| moment.time_ms == time_ms);
+        (is_listed || !reader.findings().unreadable.is_empty()).then_some(time_ms)
     }
 
     pub(crate) fn partitions(&self) -> usize {
         match &self.kind {
-            Kind::Files(_, manifest) => manifest.partitions.len(),
+            Kind::Files(files) => files.manifest.partitions.len(),
             Kind::Archive(_, point) => point.partitions(),
         }
     }
@@ -162,7 +150,7 @@ impl Source {
     /// The newest fencing token.
     pub(crate) fn tokens_issued(&self) -> u64 {
         match &self.kind {
-            Kind::Files(_, manifest) => manifest.tokens_issued,
+            Kind::Files(files) => files.manifest.tokens_issued,
             Kind::Archive(_, point) => point.tokens_issued,
         }
     }
@@ -170,7 +158,7 @@ impl Source {
     /// No key has a later version.
     pub(crate) fn version_max(&self) -> u64 {
         match &self.kind {
-            Kind::Files(_, manifest) => manifest.partitions.iter().map(|file| file.through).max().unwrap_or_default(),
+            Kind::Files(files) => files.manifest.partitions.iter().map(|file| file.through).max().unwrap_or_default(),
             Kind::Archive(_, point) => point.version_max(),
         }
     }
@@ -178,9 +166,9 @@ impl Source {
     /// Reads and verifies all that the keys with a prefix need.
     pub(crate) async fn fetch(&self, prefix: Bytes, operator: &dyn Operator) -> Result<Keys<'_>, Error> {
         let stored = match &self.kind {
-            Kind::Files(directory, manifest) => {
-                check_files(directory, manifest, operator).await?;
-                Stored::Files(directory, manifest)
+            Kind::Files(files) => {
+                files.check(operator).await?;
+                Stored::Files(&files.directory, &files.manifest)
             }
             Kind::Archive(reader, point) => {
                 let begin = |bytes| {

@@ -20,7 +20,7 @@ use crate::source::{Keys, Restore};
 use bytes::Bytes;
 use client::ScanOptions;
 use daemon::{Exit, Failure};
-use etcd_front::{Name, Namespaces, Part};
+use etcd_front::{Name, Namespaces, Part, Summary};
 use futures::stream::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +37,10 @@ const VERSIONS_WAIT_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default)]
 pub struct RestoredCluster {
+    /// Without the keys in which namespaces are stored.
     pub keys: u64,
+    /// In the order of their names.
+    pub namespaces: Vec<Summary>,
     /// The number of keys that depended on leases, and are left out.
     pub of_leases: u64,
     /// The number of users that were added.
@@ -95,13 +98,17 @@ impl Restore<'_> {
         for index in 0..self.source.partitions() {
             let mut lines = keys.lines(index);
             while let Some(line) = lines.try_next().await? {
-                if line.lease().is_some() {
-                    counted.of_leases += 1;
-                } else if !matches!(Name::of_key(&line.key), Some((_, Part::Hint))) {
-                    counted.keys += 1;
+                match Name::of_key(&line.key) {
+                    _ if line.lease().is_some() => counted.of_leases += 1,
+                    None => counted.keys += 1,
+                    Some((name, Part::Head)) => {
+                        counted.namespaces.extend(line.value.and_then(|head| Summary::of_stored(&name, head)));
+                    }
+                    Some((_, Part::Body | Part::Hint)) => {}
                 }
             }
         }
+        counted.namespaces.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(counted)
     }
 
@@ -197,7 +204,9 @@ impl Restore<'_> {
         }
         // Heads come last, because a front that finds a head expects all other keys of its namespace.
         let namespaces = Namespaces::new(self.store.clone());
+        heads.sort();
         for (name, head) in heads {
+            restored.namespaces.extend(Summary::of_stored(&name, head.clone()));
             match namespaces.restore(&name, head.clone()).await {
                 // An earlier run has restored this namespace.
                 Err(etcd_front::Error::Exists(_)) if namespaces.stems_from(&name, head).await? => {}
@@ -225,7 +234,7 @@ impl Restore<'_> {
         let mut restored = RestoredPartition::default();
         // Whether each namespace has a head in the cluster.
         let mut has_head: BTreeMap<Name, bool> = BTreeMap::new();
-        let mut lines = keys.lines(index);
+        let (mut lines, mut number) = (keys.lines(index), 0);
         while let Some(line) = lines.try_next().await? {
             meter(1);
             if line.lease().is_some() {
@@ -248,11 +257,14 @@ impl Restore<'_> {
                     }
                     !has_head[&name]
                 }
-                None => !is_done,
+                None => {
+                    restored.keys += 1;
+                    !is_done
+                }
             };
-            restored.keys += 1;
+            number += 1;
             if is_wanted {
-                writer.write(restored.keys, line).await?;
+                writer.write(number, line).await?;
             }
         }
         writer.finish().await?;

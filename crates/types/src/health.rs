@@ -51,7 +51,7 @@ pub fn disabling(troubles: &[Trouble]) -> Option<&str> {
 /// is done, so they notice when all its programs are gone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Task {
-    /// [`Task::NAMESPACE`], [`Task::RESTORE`] or [`Task::BACKUP`].
+    /// [`Task::NAMESPACE`], [`Task::RESTORE`], [`Task::BACKUP`] or [`Task::ARCHIVE`].
     pub kind: String,
     /// Tells tasks of one kind apart.
     pub name: String,
@@ -128,8 +128,16 @@ impl Task {
     pub const NAMESPACE: &str = "namespace";
     /// Restoring a backup. It has no name, because a cluster has only one.
     pub const RESTORE: &str = "restore";
-    /// A continuous backup to the target with the task's name.
+    /// A continuous backup. Its name is that of its target; see [`Task::target_of`].
     pub const BACKUP: &str = "backup";
+    /// No work, but a record: its note says which archive the backup with the same name writes to.
+    pub const ARCHIVE: &str = "archive";
+
+    /// The target of the backup with this name. If two targets have the same name, the second backup adds `#` and eight hex digits.
+    pub fn target_of(name: &str) -> &str {
+        let is_id = |id: &str| id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        name.rsplit_once('#').filter(|(_, id)| is_id(id)).map_or(name, |(target, _)| target)
+    }
 
     /// A task that is under way, without trouble.
     pub fn new(kind: &str, name: impl Into<String>) -> Task {

@@ -377,7 +377,8 @@ fn backup_trouble(name: &str, age_ms: Option<u64>, reports: Option<&Vec<Report<'
     };
     let why = match (reports, reported) {
         (None, _) => {
-            format!("start `dhtctl backup --follow {name}`, or give it up with `dhtctl backup --forget {name}`")
+            let target = Task::target_of(name);
+            format!("start `dhtctl backup --follow {target}`, or give it up with `dhtctl backup --forget {name}`")
         }
         (_, Some(trouble)) => trouble.what.clone(),
         (_, None) => "it is catching up".to_owned(),

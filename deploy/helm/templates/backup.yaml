@@ -34,6 +34,9 @@ spec:
             - --follow
             - {{ ternary .target (printf "/volume/%s" .target | clean) (empty .claim) | quote }}
             - --keep={{ .keep }}
+            {{- with .readBackEvery }}
+            - --read-back-every={{ . }}
+            {{- end }}
             {{- if $userSecret }}
             - --identity-dir=/user
             {{- end }}

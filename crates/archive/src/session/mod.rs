@@ -5,17 +5,21 @@
 //! | [`copying`] | reads changes and bases from the cluster |
 //! | [`points`] | takes instants, and makes points of them |
 //! | [`writing`] | confirms the cluster's history and calendar, and writes packs |
-//! | [`tidying`] | expires points, and runs the [upkeep](crate::upkeep) |
+//! | [`tidying`] | expires points, and runs the [upkeep](crate::upkeep). Before that, [`inspecting`] looks for lost objects and other writers |
+//! | [`reading_back`] | verifies all that the newest point needs |
 //!
 //! While the target is slow, the recording fills up, and the archiver stops reading. The cluster never waits for it. If the nodes
 //! forget changes meanwhile, their partitions get new bases, and the points in between are missing.
 
 mod copying;
+mod inspecting;
 mod points;
+mod reading_back;
 mod state;
 mod tidying;
 mod writing;
 
+pub(crate) use reading_back::ReadBack;
 pub(crate) use state::{Context, Session, Stop, check_origin};
 
 use crate::error::Error;
@@ -30,7 +34,8 @@ impl Session<'_> {
             self.copy_bases(),
             self.make_points(),
             self.write_packs(),
-            self.keep_tidying()
+            self.keep_tidying(),
+            self.keep_reading_back()
         );
         let Err(error) = all;
         error

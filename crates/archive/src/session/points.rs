@@ -15,10 +15,10 @@ use types::FencingToken;
 const IDLE_POINT_EVERY: Duration = Duration::from_secs(60);
 
 impl State {
-    /// Whether a new point would show the same as the last one.
+    /// Whether a new point would show the same as the last one, and would not help to expose a clone either.
     fn is_idle(&self, setup: &str) -> bool {
         let is_recent = |point: &NewPoint| point.setup == setup && point.at.elapsed() < IDLE_POINT_EVERY;
-        !self.recording.has_news && self.newest_point.as_ref().is_some_and(is_recent)
+        !self.recording.has_news && !self.is_shared && self.newest_point.as_ref().is_some_and(is_recent)
     }
 }
 

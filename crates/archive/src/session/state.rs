@@ -1,5 +1,6 @@
 //! What the parts of a session share, and how a session begins.
 
+use super::reading_back::ReadBack;
 use crate::block::{Chain, Point};
 use crate::calendar::Calendar;
 use crate::continuity::Witnesses;
@@ -60,14 +61,16 @@ pub(crate) struct Context<'a> {
     pub(crate) keep: Option<Duration>,
     pub(crate) keep_by_default: Duration,
     pub(crate) every: Duration,
+    pub(crate) read_back_every: Option<Duration>,
+    pub(crate) read_back: &'a RefCell<ReadBack>,
     pub(crate) does_upkeep: bool,
 }
 
 pub(crate) struct Session<'a> {
     pub(super) context: Context<'a>,
-    began_at: Instant,
+    pub(super) began_at: Instant,
     /// `began_at` as a moment of the archive.
-    first_moment: Moment,
+    pub(super) first_moment: Moment,
     /// [`Lineage::recovered_at`] when the session began.
     pub(super) recovered_at: u64,
     state: RefCell<State>,
@@ -89,6 +92,8 @@ pub(super) struct State {
     /// The horizon and the retention that the next pack will state.
     pub(super) horizon: u64,
     pub(super) retention: Retention,
+    /// Another chain has got points lately. It may be a clone's.
+    pub(super) is_shared: bool,
 }
 
 /// A point of this session.
@@ -110,17 +115,10 @@ pub(super) async fn read_positions(store: &Store) -> Result<Vec<u64>, Error> {
     Ok(positions.map_ok(|position| position.0).try_collect().await?)
 }
 
-/// Neither another cluster nor a copy of this one may write into the archive.
-pub(crate) fn check_origin(origin: Origin, last: Option<&Point>, lineage: &Lineage) -> Result<(), Error> {
+/// No other cluster may write into the archive.
+pub(crate) fn check_origin(origin: Origin, lineage: &Lineage) -> Result<(), Error> {
     if origin.cluster != lineage.cluster {
         return Err(Error::Foreign(format!("another cluster, {}", origin.cluster)));
-    }
-    // A copy has the same ID, but usually other addresses.
-    if let Some(last) = last
-        && !last.viewleaders.iter().any(|address| lineage.viewleaders.contains(address))
-    {
-        let addresses = last.viewleaders.join(",");
-        return Err(Error::Foreign(format!("the cluster at {addresses}, of which this one may be a copy")));
     }
     Ok(())
 }
@@ -148,7 +146,11 @@ impl<'a> Session<'a> {
         let last = reader.last_point().await?;
         let running = Witnesses::ask(store, &Witnesses::default()).await?;
         let (lineage, calendar) = read_lineage(store).await?;
-        check_origin(context.origin, last.as_ref(), &lineage)?;
+        check_origin(context.origin, &lineage)?;
+        // Another archiver may have found damage, and have ended before it could heal it.
+        if last.as_ref().map(|last| last.time_ms) != context.progress.borrow().point.map(|(time_ms, _)| time_ms) {
+            context.read_back.take();
+        }
         let positions = read_positions(store).await?;
         let now = Instant::now();
         let first = first_moment(reader, calendar.time_ms(now));
@@ -180,6 +182,7 @@ impl<'a> Session<'a> {
             written_point: None,
             horizon: catalog.horizon(),
             retention,
+            is_shared: false,
             lineage: lineage.clone(),
         };
         let session = Session {
@@ -222,9 +225,17 @@ impl<'a> Session<'a> {
     }
 
     pub(super) async fn until(&self, holds: impl Fn(&Recording) -> bool) {
+        self.until_state(|state| holds(&state.recording)).await;
+    }
+
+    pub(super) async fn until_a_point_is_written(&self) {
+        self.until_state(|state| state.written_point.is_some()).await;
+    }
+
+    async fn until_state(&self, holds: impl Fn(&State) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if holds(&self.state().recording) {
+            if holds(&self.state()) {
                 return;
             }
             changed.await;
@@ -248,7 +259,7 @@ impl<'a> Session<'a> {
                 }
                 Ok(true)
             }
-            Err(error) if error.is_final() || matches!(error, Error::Interrupted(_)) => Err(error),
+            Err(error) if error.is_final() || matches!(error, Error::Interrupted(_) | Error::Flawed(_)) => Err(error),
             Err(error) => {
                 self.context.progress.send_modify(|progress| progress.note_failure(activity, &error));
                 Ok(false)

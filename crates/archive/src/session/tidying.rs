@@ -13,9 +13,12 @@ use crate::upkeep::Upkeep;
 use humantime::format_duration;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const UPKEEP_EVERY: Duration = Duration::from_secs(60);
+/// While a session is young, or the archive is shared, it inspects the archive this often.
+const INSPECT_EVERY: Duration = Duration::from_secs(10);
+const YOUNG_MAX: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 impl Session<'_> {
@@ -26,12 +29,20 @@ impl Session<'_> {
         if let Some(keep) = self.context.keep {
             self.choose_retention(keep);
         }
-        let mut pause = self.period();
+        let mut due = Instant::now() + self.period();
         loop {
-            sleep(pause).await;
+            // P69 (names are not identity): a clone's session is young when it first meets the original's points.
+            let is_watchful = self.began_at.elapsed() < YOUNG_MAX || self.state().is_shared;
+            if is_watchful && Instant::now() + INSPECT_EVERY < due {
+                sleep(INSPECT_EVERY).await;
+                let outcome = self.inspect().await;
+                self.note_outcome(Activity::Inspecting, outcome)?;
+                continue;
+            }
+            sleep_until(due).await;
             let outcome = self.tidy().await;
             let has_succeeded = self.note_outcome(Activity::Upkeep, outcome)?;
-            pause = if has_succeeded { self.period() } else { self.period().min(RETRY_PAUSE) };
+            due = Instant::now() + if has_succeeded { self.period() } else { self.period().min(RETRY_PAUSE) };
         }
     }
 
@@ -64,10 +75,9 @@ impl Session<'_> {
 
     async fn tidy(&self) -> Result<(), Error> {
         let reader = self.context.reader;
-        let written = self.state().written_point;
-        reader.refresh().await?;
-        self.check_written_point(written.map(|moment| moment.time_ms)).await?;
-        self.context.progress.send_modify(|progress| progress.findings = reader.findings().text());
+        reader.retry_unreadable().await;
+        self.inspect().await?;
+        self.note_outcome(Activity::Inspecting, Ok(()))?;
 
         let mut retention = self.state().retention;
         // When the session began, a late listing may have hidden the `--keep` of the previous archiver.
@@ -79,7 +89,10 @@ impl Session<'_> {
         let horizon = retention.horizon(&reader.moments()).max(reader.catalog().horizon());
         self.change(|state| {
             state.retention = retention;
-            state.horizon = state.horizon.max(horizon);
+            // A clone with a shorter `--keep` must not end the original's points.
+            if !state.is_shared {
+                state.horizon = state.horizon.max(horizon);
+            }
         });
 
         reader.target().delete_unfinished();
@@ -89,31 +102,6 @@ impl Session<'_> {
         Upkeep::plan(reader, self.context.store).await?.tidy(retention.keep_ms).await?;
         if !reader.catalog().has_reserve {
             self.write_reserve().await;
-        }
-        Ok(())
-    }
-
-    /// The next points build on the last point that this session has written. So the session ends if that point has lost a block, or
-    /// if another archiver has gone beyond it.
-    async fn check_written_point(&self, written_ms: Option<u64>) -> Result<(), Error> {
-        let reader = self.context.reader;
-        let is_whole = match written_ms {
-            None => reader.cluster().is_some(),
-            Some(time_ms) => match reader.point(time_ms).await {
-                Ok(point) => reader.history().can_restore(&point),
-                Err(Error::Incomplete(_)) => false,
-                Err(error) => return Err(error),
-            },
-        };
-        if !is_whole {
-            return Err(Error::Interrupted(
-                "the archive lacks objects, so the keys in them are copied again".to_owned(),
-            ));
-        }
-        let now = self.moment_at(Instant::now());
-        let stamp_max = now.stamp + self.context.every.as_millis() as u64;
-        if reader.moments().last().is_some_and(|last| last.stamp > stamp_max) {
-            return Err(Error::Interrupted("another archiver has written later points".to_owned()));
         }
         Ok(())
     }

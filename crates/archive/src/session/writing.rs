@@ -36,7 +36,7 @@ impl Session<'_> {
     pub(super) async fn confirm_history(&self) -> Result<(), Error> {
         let store = self.context.store;
         let (lineage, calendar) = read_lineage(store).await?;
-        check_origin(self.context.origin, None, &lineage)?;
+        check_origin(self.context.origin, &lineage)?;
         if lineage.recovered_at.0 != self.recovered_at {
             return interrupted("the cluster was recovered, so its history begins anew");
         }
@@ -96,10 +96,7 @@ impl Session<'_> {
                 if is_first_point {
                     tracing::info!("the backup is current");
                 }
-                self.context.progress.send_modify(|progress| {
-                    progress.point = Some((moment.time_ms, at));
-                    progress.current_at = progress.current_at.max(Some(at));
-                });
+                self.context.progress.send_modify(|progress| progress.note_point(moment.time_ms, at));
             }
         }
     }
@@ -115,7 +112,7 @@ impl Session<'_> {
 
     async fn write_pack(&self, name: &str, pack: &Bytes) -> Result<(), Error> {
         let _alone = self.writing.lock().await;
-        if self.context.reader.has_lost_oldest_pack().await {
+        if self.context.reader.has_lost_oldest_pack().await? {
             return interrupted("an object that was there is gone");
         }
         self.context.reader.write(name, pack).await

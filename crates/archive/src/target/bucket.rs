@@ -22,6 +22,8 @@ const MESSAGE_CHARS_MAX: usize = 300;
 pub(super) struct Bucket {
     store: AmazonS3,
     prefix: Path,
+    /// Empty for Amazon's.
+    pub(super) endpoint: String,
 }
 
 type Variables = BTreeMap<String, String>;
@@ -49,7 +51,9 @@ impl Bucket {
             options = options.with_root_certificate(root);
         }
         let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
-        let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+        // Not every server has the call that deletes many objects, or takes its checksum.
+        let mut builder =
+            AmazonS3Builder::new().with_client_options(options).with_retry(retry).with_disable_bulk_delete(true);
         // A bucket with Object Lock refuses an upload without a checksum.
         let calculation = variables.get("AWS_REQUEST_CHECKSUM_CALCULATION");
         if !calculation.is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
@@ -64,7 +68,7 @@ impl Bucket {
         let unusable = |error| format!("the AWS_… variables can't be used: {}", cause(&error));
         let store = builder.with_bucket_name(bucket).build().map_err(unusable)?;
         let prefix = Path::parse(prefix).map_err(|_| "its prefix has an empty part, `.` or `..`; remove that")?;
-        Ok(Bucket { store, prefix })
+        Ok(Bucket { store, prefix, endpoint: endpoint.cloned().unwrap_or_default() })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -148,7 +152,8 @@ impl Objects for Bucket {
     async fn list(&self) -> Result<BTreeMap<String, u64>, String> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await.map_err(|error| cause(&error))?;
         let mut sizes = BTreeMap::new();
-        for object in &listed.objects {
+        // Some tools mark a folder by an empty object `PREFIX/`. The library drops the slash.
+        for object in listed.objects.iter().filter(|object| object.location != self.prefix) {
             if let Some(name) = object.location.filename() {
                 sizes.insert(name.to_owned(), object.size);
             }
@@ -219,6 +224,40 @@ mod tests {
         let (request, error) = refused_upload(listener, &bucket.unwrap()).await;
         assert!(request.contains("x-amz-checksum-sha256:") && request.contains("/north-1/"), "{request}");
         assert_eq!(error, "the bucket answers AccessDenied: No such policy");
+    }
+
+    /// Answers one request without a body. Returns its first line.
+    async fn answer(listener: TcpListener, body: &str) -> String {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut request = Vec::new();
+        while !request.windows(4).any(|end| end == b"\r\n\r\n") {
+            assert!(stream.read_buf(&mut request).await.unwrap() > 0);
+        }
+        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(answer.as_bytes()).await.unwrap();
+        String::from_utf8(request).unwrap().lines().next().unwrap().to_owned()
+    }
+
+    #[tokio::test]
+    async fn a_delete_is_a_plain_request() {
+        let (listener, url) = server().await;
+        let bucket = bucket(&url, &[]).unwrap();
+        let (request, deleted) = tokio::join!(answer(listener, ""), bucket.delete("a.pack"));
+        assert_eq!((request.as_str(), deleted), ("DELETE /b/p/a.pack HTTP/1.1", Ok(())));
+    }
+
+    #[tokio::test]
+    async fn the_marker_of_a_folder_is_no_object() {
+        let (listener, url) = server().await;
+        let bucket = bucket(&url, &[]).unwrap();
+        let row = |key| {
+            format!(
+                "<Contents><Key>{key}</Key><Size>0</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            )
+        };
+        let body = format!("<ListBucketResult>{}{}</ListBucketResult>", row("p/"), row("p/a.pack"));
+        let (_, listed) = tokio::join!(answer(listener, &body), bucket.list());
+        assert_eq!(listed.unwrap(), [("a.pack".to_owned(), 0)].into());
     }
 
     /// Guards against options of ours that replace those of the environment.

@@ -82,6 +82,9 @@ fn list(directory: &Path) -> io::Result<BTreeMap<String, u64>> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
+        if super::is_clutter(&name) {
+            continue;
+        }
         let Some(metadata) = unless_missing(fs::metadata(entry.path()))? else { continue };
         if metadata.is_file() && !is_unfinished(&name) {
             sizes.insert(name, metadata.len());

@@ -1,8 +1,12 @@
 //! Where an archive is: a [`directory`], or a prefix in a [`bucket`] of S3 or a compatible service.
 
 mod bucket;
+mod clutter;
 mod directory;
+mod patience;
 mod spelling;
+
+pub use clutter::is_clutter;
 
 use crate::block::Block;
 use crate::error::Error;
@@ -11,24 +15,19 @@ use async_trait::async_trait;
 use bucket::Bucket;
 use bytes::Bytes;
 use directory::Directory;
+use patience::Load;
 use spelling::Place;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
 
 const BLOCK_BYTES: usize = 1 << 20;
 /// Packs are small, because an archiver holds a few of them in memory.
 const BLOCKS_PER_PACK: u64 = 16;
 /// The end of a pack that is read first. It has the whole index, unless the cluster has many partitions.
 const TAIL_BYTES: u64 = 8 << 10;
-/// A request may take this long, plus the time for its bytes on the slowest line.
-const ANSWER_MAX: Duration = Duration::from_secs(45);
-/// What one request gets if several share a line of 2 Mbit/s.
-const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
-/// A listing gets more time than other requests, because it may have many pages.
-const LISTING_MAX: Duration = Duration::from_secs(300);
 
 /// A flat set of named objects. Each error is the cause in one line.
 #[async_trait]
@@ -49,7 +48,9 @@ pub trait Objects: Send + Sync {
 #[derive(Clone)]
 pub struct Target {
     name: String,
+    place: String,
     objects: Arc<dyn Objects>,
+    is_line_slow: Arc<AtomicBool>,
     directory: Option<Directory>,
     key: Option<Key>,
     block_bytes: usize,
@@ -65,19 +66,31 @@ impl Target {
         match spelling::parse(text).map_err(Error::Usage)? {
             Place::Bucket { bucket, prefix } => {
                 let bucket = Bucket::from_environment(bucket, prefix).map_err(Error::Usage)?;
-                Ok(Target::of_objects(name, Arc::new(bucket), key, BLOCK_BYTES))
+                let endpoint = bucket.endpoint.clone();
+                Ok(Target::of_objects(name, Arc::new(bucket), key, BLOCK_BYTES).at(endpoint))
             }
             Place::Directory => {
                 let directory = Directory(PathBuf::from(&name));
                 let target = Target::of_objects(name, Arc::new(directory.clone()), key, BLOCK_BYTES);
-                Ok(Target { directory: Some(directory), ..target })
+                let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+                Ok(Target { directory: Some(directory), ..target.at(host) })
             }
         }
     }
 
     /// All sizes in the archive are multiples of `block_bytes`, which is 1 MiB in [`Target::new`].
     pub fn of_objects(name: String, objects: Arc<dyn Objects>, key: Option<Key>, block_bytes: usize) -> Target {
-        Target { name, objects, directory: None, key, block_bytes }
+        Target { name, place: String::new(), objects, is_line_slow: Arc::default(), directory: None, key, block_bytes }
+    }
+
+    #[must_use]
+    pub fn at(self, place: String) -> Target {
+        Target { place, ..self }
+    }
+
+    /// Where its name has this meaning: the machine of a directory, or the endpoint of a bucket.
+    pub(crate) fn place(&self) -> &str {
+        &self.place
     }
 
     /// The canonical name of a target. It is the same for all spellings, and doesn't change when the directory is created.
@@ -126,16 +139,24 @@ impl Target {
         directory.create().map_err(|error| Error::Target(format!("can't create the directory: {error}")))
     }
 
-    pub(crate) async fn list(&self) -> Result<BTreeMap<String, u64>, Error> {
-        within(LISTING_MAX, "list", "its objects", self.objects.list()).await
+    /// The names and sizes of its objects, without the [clutter](is_clutter).
+    ///
+    /// # Errors
+    /// [`Error::Target`], [`Error::Silent`].
+    pub async fn list(&self) -> Result<BTreeMap<String, u64>, Error> {
+        let mut listed = self.ask("list its objects", Load::Listing, || self.objects.list()).await?;
+        listed.retain(|name, _| !is_clutter(name));
+        Ok(listed)
     }
 
-    pub(crate) async fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+    /// # Errors
+    /// [`Error::Missing`], [`Error::Target`], [`Error::Silent`].
+    pub async fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let limit = time_for(range.end - range.start);
-        let bytes = within(limit, "read", name, self.objects.read(name, range)).await?;
+        let load = Load::Bytes(range.end - range.start);
+        let bytes = self.ask(&format!("read {name}"), load, || self.objects.read(name, range.clone())).await?;
         bytes.ok_or_else(|| Error::Missing(name.to_owned()))
     }
 
@@ -157,12 +178,12 @@ impl Target {
     }
 
     pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
-        let limit = time_for(bytes.len() as u64);
-        within(limit, "write", name, self.objects.write(name, bytes.clone())).await
+        let load = Load::Bytes(bytes.len() as u64);
+        self.ask(&format!("write {name}"), load, || self.objects.write(name, bytes.clone())).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        within(ANSWER_MAX, "delete", name, self.objects.delete(name)).await
+        self.ask(&format!("delete {name}"), Load::Bytes(0), || self.objects.delete(name)).await
     }
 
     /// Deletes what a crash has left of a write.
@@ -171,21 +192,4 @@ impl Target {
             directory.delete_unfinished();
         }
     }
-}
-
-fn time_for(bytes: u64) -> Duration {
-    ANSWER_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
-}
-
-async fn within<T>(
-    limit: Duration,
-    verb: &str,
-    name: &str,
-    request: impl Future<Output = Result<T, String>>,
-) -> Result<T, Error> {
-    let outcome = match tokio::time::timeout(limit, request).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(format!("no answer within {} s", limit.as_secs())),
-    };
-    outcome.map_err(|why| Error::Target(format!("can't {verb} {name}: {why}")))
 }

@@ -31,6 +31,11 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The namespace that a backup's head describes. `None` if it was removed, or if the head is damaged.
+    pub fn of_stored(name: &Name, head: Bytes) -> Option<Summary> {
+        decode(name, head).ok().filter(|head| !head.is_removed).map(|head| Summary::of(name, &head))
+    }
+
     pub(super) fn of(name: &Name, head: &Head) -> Summary {
         let Head { revision, used_bytes, settings, credentials, .. } = head.clone();
         Summary { name: name.clone(), revision, used_bytes, settings, credentials: credentials.unwrap_or_default() }

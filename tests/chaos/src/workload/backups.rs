@@ -221,6 +221,7 @@ impl BackupWorkload {
             keep: None,
             keep_by_default: KEEP,
             every: EVERY,
+            read_back_every: Some(Duration::from_secs(20)),
             progress: Default::default(),
         };
         let mut progress = archiver.progress.subscribe();

@@ -351,3 +351,33 @@ fn an_archivers_memory_does_not_grow_with_the_data() -> Result<()> {
     ensure!(peak_mib < 250, "{peak_mib} MiB");
     Ok(())
 }
+
+/// P67 (damage is healed), in the root of a volume.
+#[test]
+fn an_archiver_that_starts_heals_a_flipped_bit() -> Result<()> {
+    let (_playground, leaders, target) = cluster()?;
+    std::fs::create_dir_all(format!("{target}/lost+found"))?;
+    run(&leaders, "setr cold/key never-changes", 0)?;
+    let archiver = Archiver::start(&leaders, &target)?;
+    point(&leaders, &target)?;
+    drop(archiver);
+    for file in std::fs::read_dir(&target)? {
+        let path = file?.path();
+        let Ok(mut bytes) = std::fs::read(&path) else { continue };
+        if let Some(at) = bytes.windows(13).position(|value| value == b"never-changes") {
+            bytes[at] ^= 1;
+            std::fs::write(path, bytes)?;
+        }
+    }
+    run_refused(&[], &format!("restore {target} --check"), UNAVAILABLE, &["start or restart"])?;
+
+    std::fs::write(format!("{target}/._a.pack"), "of a desktop")?;
+    let _archiver = Archiver::start(&leaders, &target)?;
+    let rehearsal = format!("restore {target} --prefix cold/ --dry-run");
+    await_condition("the newest point can be restored", || {
+        Ok(command(&leaders, &rehearsal).output()?.status.success())
+    })?;
+    let warning = String::from_utf8(command(&[], &format!("restore {target} --check")).output()?.stderr)?;
+    ensure!(warning.contains("new points are not affected") && !warning.contains("._a"), "{warning}");
+    Ok(())
+}

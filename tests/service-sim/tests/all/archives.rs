@@ -82,6 +82,7 @@ async fn follow(target: Target, partitions: u32, rounds: usize, keys: usize, byt
         keep: None,
         keep_by_default: Duration::from_secs(86_400),
         every: Duration::from_secs(5),
+        read_back_every: None,
         progress: Default::default(),
     };
     let mut progress = archiver.progress.subscribe();

@@ -38,8 +38,12 @@ pub(super) fn failure(target: &str, error: Error) -> Failure {
         | Error::WrongKey
         | Error::NotEncrypted
         | Error::NewerFormat
+        | Error::Moved { .. }
         | Error::Foreign(_) => Exit::Usage,
         Error::Target(_)
+        | Error::Silent(_)
+        | Error::Unreadable(_)
+        | Error::Flawed(_)
         | Error::Vanished(_)
         | Error::Spool(_)
         | Error::Damaged(_)

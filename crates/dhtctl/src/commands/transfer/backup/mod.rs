@@ -25,6 +25,7 @@ use types::health::Task;
 
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 const EVERY: Duration = Duration::from_secs(5);
+const READ_BACK_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// `dhtctl status` complains about a backup that is a minute behind.
 const EVERY_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -52,15 +53,32 @@ pub(crate) struct BackupFlags {
     /// The time between two points. [default: 5s]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = every)]
     every: Option<Duration>,
+    /// How often all that the newest point needs is read back, to find and heal damage. That is also done at each start, unless you
+    /// give `never`. [default: 1d]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = read_back_every)]
+    read_back_every: Option<ReadBackEvery>,
     /// Encrypt it with the key in this file. Without the key, nothing can be restored.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Only tell the cluster that no archiver (--follow) writes to this target any more, so that dhtctl status doesn't complain.
-    /// After that, an archiver may begin anew in a target that has lost its points.
+    /// After that, an archiver may begin anew in a target that has lost its points, or continue an archive after all addresses of the
+    /// cluster have changed.
     #[arg(long, conflicts_with_all = ["follow", "key_file"])]
     forget: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
+}
+
+/// `None`: never.
+#[derive(Clone, Copy, Debug)]
+struct ReadBackEvery(Option<Duration>);
+
+fn read_back_every(text: &str) -> Result<ReadBackEvery, String> {
+    if text == "never" {
+        Ok(ReadBackEvery(None))
+    } else {
+        keep(text).map(Some).map(ReadBackEvery).map_err(|why| format!("{why}, or write never"))
+    }
 }
 
 fn keep(text: &str) -> Result<Duration, String> {
@@ -86,6 +104,7 @@ async fn connect_archiver(leaders: Leaders, timeout: Duration, target: Target) -
         keep: None,
         keep_by_default: KEEP,
         every: EVERY,
+        read_back_every: Some(READ_BACK_EVERY),
         progress: Default::default(),
     })
 }
@@ -129,6 +148,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: BackupFlags) -> Result<Exi
     }
     archiver.keep = flags.keep;
     archiver.every = flags.every.unwrap_or(EVERY);
+    if let Some(ReadBackEvery(every)) = flags.read_back_every {
+        archiver.read_back_every = every;
+    }
     follow_until_signal(&archiver).await
 }
 
@@ -190,7 +212,7 @@ async fn forget(globals: &GlobalFlags, flags: &BackupFlags) -> Result<Exit, Fail
         return Err(Failure::new(Exit::NotFound, why));
     };
     let reporter = Reporter::new(globals.leaders(&flags.cluster)?, Task::BACKUP, "");
-    reporter.leave(vec![Task::new(Task::BACKUP, &task.name).done()]).await.map_err(to_failure)?;
+    reporter.leave(archive::forgetting(&details.tasks, &task.name)).await.map_err(to_failure)?;
     let text =
         format!("the cluster has forgotten {}; its objects stay, and a running archiver announces it again", task.name);
     output::print(globals.output, || text, || json!({ "forgotten": task.name }), Vec::new)

@@ -35,8 +35,12 @@ impl PartitionFiles {
     pub(super) fn create(directory: &Path, count: PartitionCount) -> Result<PartitionFiles, Failure> {
         let cannot = |error| cannot_write(directory, &error);
         std::fs::create_dir_all(directory).map_err(cannot)?;
-        if std::fs::read_dir(directory).map_err(cannot)?.next().is_some() {
-            return Err(Failure::usage(format!("{} is not empty; choose another directory", directory.display())));
+        for entry in std::fs::read_dir(directory).map_err(cannot)? {
+            let name = entry.map_err(cannot)?.file_name().to_string_lossy().into_owned();
+            if !archive::is_clutter(&name) {
+                let why = format!("{} is not empty, but has {}", directory.display(), name.escape_debug());
+                return Err(Failure::usage(format!("{why}; choose another directory")));
+            }
         }
         for path in count.ids().map(|partition| directory.join(file_of(partition))) {
             // Fails if another backup has begun here in the same moment.

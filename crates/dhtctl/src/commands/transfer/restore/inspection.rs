@@ -5,7 +5,7 @@ use crate::commands::transfer::terminal_operator::TerminalOperator;
 use crate::terminal::output::{self, Format, counted};
 use archive::{GAP_MS, Moment, Reader, time_text};
 use daemon::{Exit, Failure};
-use restore::{Backup, check_files};
+use restore::Backup;
 use serde_json::{Value, json};
 
 /// Points that follow each other without a gap, and can all be restored.
@@ -44,9 +44,16 @@ fn range_json(range: &PointRange) -> Value {
     json!({ "from": time_text(range.first_ms), "to": time_text(range.last_ms), "points": range.count })
 }
 
+async fn warn_of_clones(reader: &Reader) -> Result<(), Failure> {
+    for time in reader.times_of_two_clusters().await.map_err(|error| targets::failure(reader.name(), error))? {
+        output::note(&format!("warning: {time}"));
+    }
+    Ok(())
+}
+
 pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failure> {
     let points: Vec<(Moment, bool)> = match backup {
-        Backup::Files(_, manifest) => match manifest.time_ms() {
+        Backup::Files(files) => match files.manifest.time_ms() {
             Some(time_ms) => vec![(Moment::of_time(time_ms), true)],
             None => Vec::new(),
         },
@@ -56,6 +63,7 @@ pub(super) async fn list(format: Format, backup: &Backup) -> Result<Exit, Failur
             if let Some(findings) = reader.findings().text() {
                 output::note(&format!("warning: {findings}"));
             }
+            warn_of_clones(reader).await?;
             points
         }
     };
@@ -85,6 +93,7 @@ async fn check_archive(reader: &Reader) -> Result<Summary, Failure> {
     let failed = |error| targets::failure(name, error);
     let findings = reader.check().await.map_err(failed)?;
     let points = reader.restorable().await.map_err(failed)?;
+    warn_of_clones(reader).await?;
     let whole_count = points.iter().filter(|(_, is_whole)| *is_whole).count();
     let whole_points = counted(whole_count, "point");
     let problem = match findings.text() {
@@ -98,6 +107,14 @@ async fn check_archive(reader: &Reader) -> Result<Summary, Failure> {
         if let Some(range) = ranges(&points).last() {
             message += &format!(", the last at {}", time_text(range.last_ms));
         }
+        message += match points.last() {
+            Some((_, true)) => {
+                "; new points are not affected, and an archiver deletes such objects once their points have expired"
+            }
+            _ => {
+                "; start or restart `dhtctl backup --follow`, which then copies those keys again, or make a new backup"
+            }
+        };
         return Err(Failure::unavailable(message));
     }
     let (objects, bytes) = reader.size();
@@ -110,8 +127,9 @@ async fn check_archive(reader: &Reader) -> Result<Summary, Failure> {
 
 pub(super) async fn check(format: Format, backup: &Backup) -> Result<Exit, Failure> {
     let Summary { text, mut fields, bytes } = match backup {
-        Backup::Files(directory, manifest) => {
-            check_files(directory, manifest, &TerminalOperator::default()).await?;
+        Backup::Files(files) => {
+            files.check(&TerminalOperator::default()).await.map_err(targets::restore_failure)?;
+            let manifest = &files.manifest;
             let partitions = manifest.partitions.len();
             Summary {
                 text: format!("{partitions} partitions"),

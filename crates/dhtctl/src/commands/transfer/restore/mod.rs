@@ -12,11 +12,14 @@ use archive::time_text;
 use clap::{ArgGroup, Args};
 use client::Reporter;
 use daemon::{Exit, Failure};
-use etcd_front::{Name, Recipient};
+use etcd_front::{Name, Recipient, Summary};
 use restore::{Backup, Changes, Error, Restore, RestoredCluster, RestoredNamespace};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use types::health::Task;
+
+/// The JSON names all namespaces.
+const NAMED_MAX: usize = 20;
 
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("mode"))]
@@ -33,7 +36,7 @@ pub(crate) struct RestoreFlags {
     /// Where dhtctl backup has put it: a directory, or s3://BUCKET/PREFIX.
     #[arg(required_unless_present = "give_up")]
     backup: Option<PathBuf>,
-    /// Restore the last point up to this time: 2026-03-01T14:02:00Z, 14:02, '14:02 UTC', '10m ago', or Unix time. [default: the last]
+    /// Restore the last point up to this time: 2026-03-01T14:02:00Z, 14:02, '14:02 UTC', '10m ago', or Unix time. [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moments::parse, conflicts_with_all = ["list", "check"])]
     at: Option<u64>,
     /// Restore only the keys with this prefix.
@@ -129,11 +132,16 @@ async fn carry_out(
             print_namespace(format, target, &restored, point)
         }
         (None, None) if flags.dry_run => {
-            let RestoredCluster { keys, of_leases, .. } = Box::pin(restore.rehearse_whole()).await.map_err(failure)?;
-            let restored = counted(keys as usize, "key");
+            let RestoredCluster { keys, namespaces, of_leases, .. } =
+                Box::pin(restore.rehearse_whole()).await.map_err(failure)?;
+            let restored = contents(keys, &namespaces);
             let left_out = counted(of_leases as usize, "key");
             let plan = format!("this would restore {restored}, and leave out {left_out} that depended on leases");
-            print_dry_run(format, &plan, json!({ "restored": keys, "left_out": of_leases, "point": point }))
+            print_dry_run(
+                format,
+                &plan,
+                json!({ "restored": keys, "namespaces": names(&namespaces), "left_out": of_leases, "point": point }),
+            )
         }
         (None, None) => {
             let restored = Box::pin(restore.whole(flags.keys_only)).await.map_err(failure)?;
@@ -199,16 +207,34 @@ fn print_namespace(
     output::print(format, || text, || fields, || vec![keys.to_string()])
 }
 
+fn names(namespaces: &[Summary]) -> Vec<String> {
+    namespaces.iter().map(|namespace| namespace.name.to_string()).collect()
+}
+
+/// `3 keys and 2 etcd namespaces with 1.5 MiB (lab, shop)`.
+fn contents(keys: u64, namespaces: &[Summary]) -> String {
+    let keys = counted(keys as usize, "key");
+    if namespaces.is_empty() {
+        return keys;
+    }
+    let mut named = names(&namespaces[..namespaces.len().min(NAMED_MAX)]);
+    if namespaces.len() > NAMED_MAX {
+        named.push("…".to_owned());
+    }
+    let bytes = output::bytes(namespaces.iter().map(|namespace| namespace.used_bytes).sum());
+    format!("{keys} and {} with {bytes} ({})", counted(namespaces.len(), "etcd namespace"), named.join(", "))
+}
+
 fn print_cluster(format: Format, restored: &RestoredCluster, point: Option<&str>) -> Result<Exit, Failure> {
-    let RestoredCluster { keys, of_leases, users, about_tokens } = restored;
+    let RestoredCluster { keys, namespaces, of_leases, users, about_tokens } = restored;
     if *of_leases > 0 {
         output::note(&format!("left out {} that depended on leases", counted(*of_leases as usize, "key")));
     }
     let and_users = if *users == 0 { String::new() } else { format!(" and {}{about_tokens}", counted(*users, "user")) };
     output::print(
         format,
-        || format!("restored {}{and_users}", counted(*keys as usize, "key")),
-        || json!({ "restored": keys, "left_out": of_leases, "users": users, "point": point }),
+        || format!("restored {}{and_users}", contents(*keys, namespaces)),
+        || json!({ "restored": keys, "namespaces": names(namespaces), "left_out": of_leases, "users": users, "point": point }),
         || vec![keys.to_string()],
     )
 }

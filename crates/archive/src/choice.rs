@@ -1,0 +1,110 @@
+//! Chooses the point to restore. If it can't tell which one is meant, it names both: P43 (true times).
+
+use crate::block::{Chain, Point};
+use crate::error::Error;
+use crate::moment::{self, Choice, GAP_MS, Moment, time_text};
+use crate::order;
+use crate::overlap::describe;
+use crate::reader::Reader;
+
+/// Points whose uptimes differ by more are in their true order. It exceeds the lag of a listing plus the pause of an idle archiver.
+const RECENT_UPTIME_MS: u64 = 180_000;
+
+pub struct Chosen {
+    pub point: Point,
+    pub warnings: Vec<String>,
+}
+
+impl Reader {
+    /// The last point up to a time, or the newest of all.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if there is no such point, or if the operator must choose. [`Error::Incomplete`], or the target can't be read.
+    pub async fn choose(&self, wanted_ms: Option<u64>) -> Result<Chosen, Error> {
+        let Choice { time_ms, rivals_ms } = match wanted_ms {
+            Some(wanted_ms) => self.last_up_to(wanted_ms).await?,
+            None => Choice { time_ms: self.newest().await?, rivals_ms: Vec::new() },
+        };
+        let point = self.point(time_ms).await?;
+        let mut warnings: Vec<String> = rivals_ms.into_iter().map(moment::misdated).collect();
+        // P45 (a restore can be finished): the exact time of a point always means that point.
+        let is_exact = wanted_ms == Some(time_ms);
+        for overlap in self.overlaps().await? {
+            let rivals = overlap.rivals(point.chain, point.moment());
+            if let Some(rivals) = rivals.as_ref().filter(|_| !is_exact) {
+                return Err(Error::Usage(format!(
+                    "two clusters with the same ID have written to it, so it has two points for that time: {rivals}; give one of these to --at"
+                )));
+            }
+            if rivals.is_some() || (overlap.is_certain() && overlap.concerns(point.chain, point.moment())) {
+                warnings.push(format!("{}; make sure that this point is of the right one", overlap.text()));
+            }
+        }
+        if !is_exact {
+            self.check_unreadable(time_ms, wanted_ms)?;
+        }
+        warnings.extend(self.findings().text().map(|findings| format!("{findings}, so points are lost")));
+        Ok(Chosen { point, warnings })
+    }
+
+    async fn last_up_to(&self, wanted_ms: u64) -> Result<Choice, Error> {
+        let mut moments = self.moments();
+        let mut choice = moment::choose(&moments, wanted_ms);
+        let is_near = |moment: &&Moment| (wanted_ms.saturating_sub(GAP_MS)..=wanted_ms).contains(&moment.time_ms);
+        let mut relevant: Vec<Moment> = moments.iter().filter(is_near).copied().collect();
+        if choice.is_err() && !relevant.is_empty() {
+            // The dates may go back only because the stamps are out of order.
+            relevant.extend(moments.last());
+            moments
+                .retain(|it| relevant.iter().any(|other| it.uptime_ms.abs_diff(other.uptime_ms) <= RECENT_UPTIME_MS));
+            let points = order::histories(self.points_at(&moments).await?, &self.history()).concat();
+            if !points.is_sorted_by_key(|point| point.stamp) {
+                choice = moment::choose(&order::restamped(&points), wanted_ms);
+            }
+        }
+        choice.map_err(Error::Usage)
+    }
+
+    async fn newest(&self) -> Result<u64, Error> {
+        let history = self.history();
+        let mut recent = history.moments();
+        let Some(&last) = recent.last() else { return Err(Error::Incomplete("it has no points".to_owned())) };
+        recent.retain(|moment| moment.uptime_ms + RECENT_UPTIME_MS >= last.uptime_ms);
+        // Within a session, stamps and uptimes advance alike.
+        let session = |moment: &Moment| -> (Chain, u64) {
+            (history.points[&moment.time_ms].1.entry().chain, moment.stamp.wrapping_sub(moment.uptime_ms))
+        };
+        if recent.iter().all(|moment| session(moment) == session(&last)) {
+            return Ok(last.time_ms);
+        }
+        // An error about this point is better than an older one in its place.
+        self.point(last.time_ms).await?;
+        let histories = order::histories(self.points_at(&recent).await?, &history);
+        let mut ends = histories.iter().rev().filter_map(|points| points.last());
+        let Some(newest) = ends.next() else { return Ok(last.time_ms) };
+        let catalog = self.catalog();
+        let Some(rival) = ends.find(|end| !order::is_certainly_before(end, newest, &catalog, &history)) else {
+            return Ok(newest.time_ms);
+        };
+        let firsts = history.oldest_moments(0);
+        let [rival, newest] = [rival, newest].map(|point| describe(point.moment(), firsts[&point.chain]));
+        Err(Error::Usage(format!(
+            "it has two points that may be the newest, because of a clone or a clock that was set back: {rival}, and {newest}; give one of these to --at"
+        )))
+    }
+
+    /// P68 (a local trouble stays local): an unreadable pack may have a better point than the chosen one. Only its name can tell.
+    fn check_unreadable(&self, chosen_ms: u64, wanted_ms: Option<u64>) -> Result<(), Error> {
+        let (catalog, history) = (self.catalog(), self.history());
+        let Some((_, chosen)) = history.points.get(&chosen_ms) else { return Ok(()) };
+        let next = wanted_ms.and_then(|wanted_ms| history.points.range(wanted_ms.saturating_add(1)..).next());
+        let is_between =
+            |name: &str| name > chosen.pack.name() && next.is_none_or(|(_, (_, next))| name < next.pack.name());
+        let Some((_, unreadable)) = catalog.unreadable.iter().find(|(name, _)| is_between(name)) else { return Ok(()) };
+        Err(Error::Target(format!(
+            "{}, and that object may have a later point than {}; to do without it, give that time to --at",
+            unreadable.why,
+            time_text(chosen_ms)
+        )))
+    }
+}

@@ -1,0 +1,157 @@
+//! Whether an archiver may use its target, and under which name the cluster knows the archive.
+
+use crate::archiver::{Archiver, Run};
+use crate::block::Point;
+use crate::error::Error;
+use crate::moment::GAP_MS;
+use crate::naming::Names;
+use crate::pack::{self, Label, Origin};
+use crate::reader::Reader;
+use crate::retention::Retention;
+use crate::session::check_origin;
+use client::Lineage;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+use types::health::Task;
+
+/// This many packs may be in flight when a volume is unmounted. They land on the disk below it.
+const STRAY_PACKS_MAX: usize = 3;
+/// Another archive may take the same name at any time.
+const NAME_CHECK_EVERY: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl Archiver {
+    /// P46 (trouble is seen): the cluster remembers that this backup has had points. If they are gone, the path may lead to
+    /// another disk, and only the operator can know.
+    pub(crate) async fn claim_unless_vanished(&self, run: &Run) -> Result<Origin, Error> {
+        if lacks_history(&run.reader).await? {
+            let tasks = self.store.tasks().await?;
+            if let Some(name) = self.with_names(run, &tasks, |names| names.vanished().map(str::to_owned)) {
+                run.name.replace(Some(name.clone()));
+                return Err(Error::Vanished(name));
+            }
+        }
+        let origin = self.claim(run).await?;
+        run.note_archives();
+        if run.name.borrow().is_none() {
+            self.choose_name(run, &self.store.tasks().await?);
+        }
+        Ok(origin)
+    }
+
+    /// Checks that the target is this cluster's archive, or makes it one if it is empty.
+    pub(crate) async fn claim(&self, run: &Run) -> Result<Origin, Error> {
+        let reader = &run.reader;
+        let catalog = reader.catalog();
+        let unreadable_object = catalog.foreign_object.as_ref().or(catalog.damaged.first());
+        if catalog.origin().is_none()
+            && let Some(name) = unreadable_object
+        {
+            return Err(Error::Usage(format!("it is not empty, but has {name}; choose another target")));
+        }
+        let lineage = self.store.lineage().await?;
+        if let Some(origin) = catalog.origin() {
+            check_origin(origin, &lineage)?;
+            if let Some(last) = reader.last_point().await? {
+                self.check_addresses(run, &last, &lineage).await?;
+            }
+            return Ok(origin);
+        }
+        let origin =
+            Origin { archive: self.store.random(), cluster: lineage.cluster, partitions: self.store.partitions() };
+        let retention = Retention::new(self.keep.unwrap_or(self.keep_by_default), 0);
+        let label = Label::new(origin, lineage.time_ms, 0, retention);
+        let pack = self.target.encode(&label, Vec::new());
+        self.target.prepare()?;
+        let name = pack::new_name(lineage.time_ms, self.store.random());
+        reader.write(&name, &pack).await?;
+        reader.refresh().await?;
+        // Another archiver may have claimed the target at the same time.
+        Ok(reader.catalog().origin().unwrap_or(origin))
+    }
+
+    /// P69 (names are not identity): a cluster with other addresses than the last point may be a copy. Only the operator can know.
+    async fn check_addresses(&self, run: &Run, last: &Point, lineage: &Lineage) -> Result<(), Error> {
+        if last.viewleaders.iter().any(|address| lineage.viewleaders.contains(address)) {
+            return Ok(());
+        }
+        let tasks = self.store.tasks().await?;
+        run.note_archives();
+        let (name, addresses) = (self.choose_name(run, &tasks), last.viewleaders.join(","));
+        if !self.with_names(run, &tasks, |names| names.is_forgotten(&name)) {
+            return Err(Error::Moved { addresses, name });
+        }
+        // She may have meant to give the backup up, in a copy whose original still runs.
+        if lineage.time_ms.abs_diff(last.time_ms) < GAP_MS {
+            return Err(Error::Interrupted(format!(
+                "it waits until the cluster at {addresses} has written no point for two minutes; if this one is a copy, choose another target"
+            )));
+        }
+        Ok(())
+    }
+
+    fn with_names<T>(&self, run: &Run, tasks: &[Task], look: impl FnOnce(Names<'_>) -> T) -> T {
+        look(Names { tasks, target: &self.target, archives: &run.archives.borrow() })
+    }
+
+    fn choose_name(&self, run: &Run, tasks: &[Task]) -> String {
+        let archive = run.reader.catalog().origin().map_or(0, |origin| origin.archive);
+        let present = run.name.take();
+        let name = self.with_names(run, tasks, |names| names.choose(present.as_deref(), archive));
+        if present.as_ref() != Some(&name) && name != self.target.name() {
+            tracing::info!("another archive has the same name, so the cluster knows this one as {name}");
+        }
+        run.name.replace(Some(name.clone()));
+        name
+    }
+
+    /// Makes the cluster remember whose name it is, or takes another name. A standby follows the archiver that runs.
+    pub(crate) async fn keep_name(&self, run: &Run) -> Infallible {
+        loop {
+            let pause = match self.check_name(run).await {
+                Ok(()) => NAME_CHECK_EVERY,
+                Err(_) => RETRY_PAUSE,
+            };
+            let is_current = self.progress.borrow().current_at.is_some();
+            let mut progress = self.progress.subscribe();
+            tokio::select! {
+                biased;
+                _ = progress.wait_for(|progress| progress.current_at.is_some()), if !is_current => {}
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    async fn check_name(&self, run: &Run) -> Result<(), client::Error> {
+        let tasks = self.store.tasks().await?;
+        let Some(Origin { archive, .. }) = run.reader.catalog().origin() else { return Ok(()) };
+        if run.name.borrow().is_none() {
+            return Ok(());
+        }
+        run.note_archives();
+        let name = self.choose_name(run, &tasks);
+        let is_current = self.progress.borrow().current_at.is_some();
+        match self.with_names(run, &tasks, |names| names.claim(&name, archive)) {
+            Some(claim) if is_current => self.store.report(claim).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether the target is empty, or has only a few packs that are no complete archive.
+async fn lacks_history(reader: &Reader) -> Result<bool, Error> {
+    let catalog = reader.catalog();
+    if catalog.packs.len() > STRAY_PACKS_MAX || !catalog.unreadable.is_empty() {
+        return Ok(false);
+    }
+    // One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
+    let missing = reader.findings().missing;
+    if let Some(oldest) = catalog.in_order().first()
+        && oldest.label.follows.iter().any(|(_, name)| missing.contains(name))
+    {
+        return Ok(true);
+    }
+    let points = reader.restorable().await?;
+    Ok(!points.iter().any(|(_, is_whole)| *is_whole))
+}
