@@ -13,6 +13,7 @@ use std::time::Duration;
 pub(crate) const NAME: &str = "s3://bucket/prod";
 pub(crate) const REFUSED: &str = "the bucket answers AccessDenied";
 pub(crate) const FULL: &str = "the bucket answers QuotaExceeded";
+const UNREADABLE: &str = "the bucket answers InternalError";
 pub(crate) const LISTING_LAG_MAX: Duration = Duration::from_secs(40);
 /// How long after its beginning a `restore --check` may report what it has seen.
 pub(crate) const CHECK_MAX_MS: u64 = 300_000;
@@ -49,6 +50,10 @@ pub(crate) struct Bucket {
     /// Each of these counts the faults that are under way.
     pub(crate) delays: u32,
     pub(crate) late_failures: u32,
+    /// Requests that arrive meanwhile are never answered.
+    pub(crate) silences: u32,
+    /// An object is here once for each fault that makes its reads fail.
+    pub(crate) unreadable: Vec<String>,
     /// The size of all packs that came straight from the cluster. Merged ones only repeat those.
     pub(crate) fresh_bytes: u64,
     /// An object that was written is lost or damaged.
@@ -72,6 +77,10 @@ impl Bucket {
     /// Whether a reader is right if it misses an object.
     pub(crate) fn may_lack_objects(&self, now_ms: u64) -> bool {
         self.has_lost_something || self.other_disk.is_some() || now_ms < self.incomplete_until_ms
+    }
+
+    pub(crate) fn packs(&self) -> impl Iterator<Item = &String> {
+        self.objects.keys().filter(|name| name.ends_with(".pack"))
     }
 
     fn reached(&mut self) -> &mut Contents {
@@ -138,9 +147,17 @@ impl Access {
         let arrival = tokio::spawn(async move {
             this.travel().await;
             let bucket = &mut *this.bucket.lock();
-            if bucket.refused.contains(&verb) { Err(REFUSED.to_owned()) } else { effect(bucket, &this.world) }
+            let is_answered = bucket.silences == 0;
+            if !is_answered && this.world.chance(500) {
+                return None;
+            }
+            let answer =
+                if bucket.refused.contains(&verb) { Err(REFUSED.to_owned()) } else { effect(bucket, &this.world) };
+            is_answered.then_some(answer)
         });
-        let answer = arrival.await.map_err(|error| error.to_string())?;
+        let Some(answer) = arrival.await.map_err(|error| error.to_string())? else {
+            return std::future::pending().await;
+        };
         self.travel().await;
         let is_lost = self.bucket.lock().late_failures > 0 && self.world.chance(200);
         if is_lost { Err("the connection was reset".to_owned()) } else { answer }
@@ -157,6 +174,9 @@ impl Objects for Access {
         let (name, is_restore) = (name.to_owned(), !self.may_change);
         let read = move |bucket: &mut Bucket, world: &World| {
             let bytes = bucket.reached().get(&name).map(|bytes| part_of(bytes, range));
+            if bytes.is_some() && bucket.unreadable.contains(&name) {
+                return Err(UNREADABLE.to_owned());
+            }
             if bytes.is_none() && is_restore && !bucket.has_lost_something {
                 world.count(Moment::ReadOfMergedPack);
             }

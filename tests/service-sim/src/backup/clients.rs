@@ -1,7 +1,7 @@
 //! The cluster's clients. They write keys, and create and remove namespaces.
 
 use crate::backup::judge::Scene;
-use crate::store::connect;
+use crate::store::{Cluster, connect};
 use crate::world::Shared;
 use bytes::Bytes;
 use etcd_front::{Name, Namespaces, Settings};
@@ -39,11 +39,24 @@ fn step(scene: &Scene) -> TransactionOperation {
 
 /// Transactions of up to three keys, all at this moment.
 pub(crate) fn write(scene: &Scene, transactions: u64) {
+    write_to(scene, &mut scene.cluster.lock(), transactions);
+}
+
+pub(crate) fn write_to(scene: &Scene, cluster: &mut Cluster, transactions: u64) {
     for _ in 0..transactions {
-        let then = (0..scene.world.between(1, 3)).map(|_| step(scene)).collect();
-        let mut cluster = scene.cluster.lock();
+        let mut then: Vec<_> = (0..scene.world.between(1, 3)).map(|_| step(scene)).collect();
+        then.retain(|step| cluster.partition_of(step.key()).0 >= scene.plan.cold_partitions);
         cluster.expire();
         cluster.transact(Transaction { then, ..Transaction::default() });
+    }
+}
+
+/// Keys that never change.
+pub(crate) fn write_cold_keys(scene: &Scene) {
+    for number in 0..scene.plan.keys / 2 {
+        let (key, value) = (format!("a/cold{number}").into(), format!("{:-<60}", scene.world.number()).into());
+        let then = vec![TransactionOperation::Put { key, value }];
+        scene.cluster.lock().transact(Transaction { then, ..Transaction::default() });
     }
 }
 

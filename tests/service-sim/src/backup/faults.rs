@@ -82,6 +82,7 @@ impl Faults<'_> {
                 let error_ms = self.calendar_error_ms();
                 lasting(length, |step| machine.lock().calendar_error_ms += i64::from(step) * error_ms).await;
             }
+            Fault::RestartInThePast => self.restart_in_the_past(length).await,
             Fault::BucketSlow => lasting(length, |step| add(&mut bucket.lock().delays, step)).await,
             Fault::BucketFailsLate => lasting(length, |step| add(&mut bucket.lock().late_failures, step)).await,
             Fault::BucketDown => self.refuse(&Verb::ALL, length).await,
@@ -94,10 +95,28 @@ impl Faults<'_> {
                 let lag_ms = world.between(1, LISTING_LAG_MAX.as_millis() as u64);
                 lasting(2 * length, |step| bucket.lock().listing_lag_ms = if step > 0 { lag_ms } else { 0 }).await;
             }
+            Fault::BucketSilent => lasting(length, |step| add(&mut bucket.lock().silences, step)).await,
+            Fault::ObjectUnreadable => self.hide_an_object(2 * length).await,
             Fault::ObjectLost | Fault::ObjectDamaged => self.spoil_an_object(fault == Fault::ObjectLost),
             Fault::VolumeVanishes => self.unmount(sleep(length)).await,
         }
         world.trace(format_args!("{fault:?} ends"));
+    }
+
+    /// The calendar is set back while the archivers restart, and a late listing hides their last packs from them.
+    async fn restart_in_the_past(&self, length: Duration) {
+        let Scene { world, cluster, bucket, .. } = self.scene;
+        bucket.lock().listing_lag_ms = world.between(1, LISTING_LAG_MAX.as_millis() as u64);
+        sleep(LISTING_LAG_MAX).await;
+        self.archivers.kill(0);
+        self.archivers.kill(1);
+        if world.chance(300) {
+            cluster.lock().restart_everything();
+        }
+        let error_ms = self.calendar_error_ms().abs();
+        let set = |step: i32| cluster.lock().calendar_error_ms -= i64::from(step) * error_ms;
+        lasting(length.max(WRONG_CALENDAR_MIN), set).await;
+        bucket.lock().listing_lag_ms = 0;
     }
 
     /// Minutes or years, ahead or behind.
@@ -140,18 +159,34 @@ impl Faults<'_> {
         }
     }
 
+    async fn hide_an_object(&self, length: Duration) {
+        let Scene { world, bucket, .. } = self.scene;
+        let Some(name) = world.pick(bucket.lock().packs().cloned()) else { return };
+        world.trace(format_args!("{name} is unreadable"));
+        bucket.lock().unreadable.push(name.clone());
+        sleep(length).await;
+        let unreadable = &mut bucket.lock().unreadable;
+        if let Some(index) = unreadable.iter().position(|other| *other == name) {
+            unreadable.remove(index);
+        }
+    }
+
     fn spoil_an_object(&self, is_lost: bool) {
+        let name = self.scene.world.pick(self.scene.bucket.lock().objects.keys().cloned());
+        if let Some(name) = name.filter(|_| self.scene.bucket.lock().other_disk.is_none()) {
+            self.spoil(&name, is_lost);
+        }
+    }
+
+    pub(crate) fn spoil(&self, name: &str, is_lost: bool) {
         let Scene { world, bucket, .. } = self.scene;
         let bucket = &mut *bucket.lock();
-        let Some((name, bytes)) = world.pick(bucket.objects.clone()).filter(|_| bucket.other_disk.is_none()) else {
-            return;
-        };
-        let mut damaged = Vec::from(bytes);
+        let mut damaged = bucket.objects[name].to_vec();
         let at = world.between(0, damaged.len() as u64 - 1) as usize;
         damaged[at] ^= 0x10;
         world.trace(format_args!("{name} is spoilt"));
         bucket.has_lost_something = true;
-        bucket.set(&name, (!is_lost).then(|| damaged.into()), world.now_ms());
+        bucket.set(name, (!is_lost).then(|| damaged.into()), world.now_ms());
     }
 
     /// The target's path leads to another, empty disk `meanwhile`.

@@ -9,7 +9,9 @@
 mod bucket;
 mod clients;
 mod faults;
+mod identities;
 mod judge;
+mod local_troubles;
 mod operator;
 mod plan;
 mod story;

@@ -7,23 +7,24 @@ use crate::backup::clients;
 use crate::backup::faults::Faults;
 use crate::backup::judge::{self, Scene, audit};
 use crate::backup::operator::{self, Archivers, until_point};
-use crate::backup::plan::Plan;
+use crate::backup::plan::{LONG_KEEP, Plan};
 use crate::logs;
 use crate::store::Cluster;
 use crate::world::{Moment, World, seconds};
 use check::random::Random;
 use std::time::Duration;
 use tokio::time::sleep;
-use types::health::{Program, Severity, Task};
+use types::health::{Program, Severity};
 
 /// An idle cluster gets a point each minute.
-const POINT_WAIT_MAX: Duration = Duration::from_secs(150);
-const STATUS_WAIT_MAX: Duration = Duration::from_secs(240);
+pub(super) const POINT_WAIT_MAX: Duration = Duration::from_secs(150);
+pub(super) const STATUS_WAIT_MAX: Duration = Duration::from_secs(240);
 
 pub(crate) async fn run(mut random: Random) -> World {
     let plan = Plan::new(&mut random);
     let scene = &Scene::new(World::new(random), plan);
     scene.world.trace(format_args!("{:?}", scene.plan));
+    clients::write_cold_keys(scene);
     let archivers = &Archivers::new(scene);
     let story = Story { scene, archivers, faults: Faults { scene, archivers } };
     tokio::select! {
@@ -36,10 +37,10 @@ pub(crate) async fn run(mut random: Random) -> World {
     }
 }
 
-struct Story<'a> {
-    scene: &'a Scene,
-    archivers: &'a Archivers<'a>,
-    faults: Faults<'a>,
+pub(super) struct Story<'a> {
+    pub(super) scene: &'a Scene,
+    pub(super) archivers: &'a Archivers<'a>,
+    pub(super) faults: Faults<'a>,
 }
 
 impl Story<'_> {
@@ -54,16 +55,28 @@ impl Story<'_> {
             never = Box::pin(operator::keep_restoring(self.scene)) => match never {},
         }
         world.trace("the storm is over");
+        if self.scene.bucket.lock().has_lost_something {
+            // Damage may go unnoticed for this long.
+            sleep(self.scene.plan.read_back_every).await;
+        }
         if !self.recovers().await {
             return;
         }
-        match world.between(0, 5) {
+        // The others need points that expire.
+        let first = if self.archivers.keep() == LONG_KEEP { 6 } else { 0 };
+        match world.between(first, 12) {
             0 => self.refuse_deletes().await,
             1 => self.fill_the_target().await,
             2 => self.unmount_the_volume().await,
             3 => self.lose_the_archive().await,
             4 => self.stop_the_archiver().await,
-            _ => return self.replace_the_cluster().await,
+            5 => return self.replace_the_cluster().await,
+            6 | 7 => Box::pin(self.damage_what_is_needed()).await,
+            8 => Box::pin(self.make_an_object_unreadable()).await,
+            9 => self.silence_the_bucket().await,
+            10 => return Box::pin(self.clone_the_machine()).await,
+            11 => self.move_the_cluster().await,
+            _ => return self.add_a_namesake().await,
         }
         self.recovers().await;
     }
@@ -93,13 +106,13 @@ impl Story<'_> {
         true
     }
 
-    fn is_said(&self, words: &str) -> bool {
+    pub(super) fn is_said(&self, words: &str) -> bool {
         self.scene
             .trouble()
             .is_some_and(|trouble| trouble.severity >= Severity::Warning && trouble.what.contains(words))
     }
 
-    async fn expect_in_status(&self, words: &str) {
+    pub(super) async fn expect_in_status(&self, words: &str) {
         if until(|| self.is_said(words)).await {
             self.scene.world.count(Moment::TroubleNamed);
         } else {
@@ -108,9 +121,9 @@ impl Story<'_> {
         }
     }
 
-    fn forget_the_backup(&self) {
+    pub(super) fn forget_the_backup(&self) {
         self.scene.world.trace("operator: backup --forget");
-        let tasks = vec![Task::new(Task::BACKUP, bucket::NAME).done()];
+        let tasks = archive::forgetting(&self.scene.cluster.lock().tasks(), bucket::NAME);
         let program = Program { id: self.scene.world.number(), tasks, is_leaving: true, ..Program::default() };
         self.scene.cluster.lock().report(program);
     }
@@ -226,7 +239,7 @@ impl Story<'_> {
 }
 
 /// Returns whether it has come to hold in time.
-async fn until(holds: impl Fn() -> bool) -> bool {
+pub(super) async fn until(holds: impl Fn() -> bool) -> bool {
     for _ in 0..STATUS_WAIT_MAX.as_secs() {
         if holds() {
             return true;

@@ -32,6 +32,9 @@ pub(crate) struct Snapshot {
     pub(crate) calendar_ms: u64,
     /// How often the cluster had lost writes before.
     pub(crate) losses: u64,
+    pub(crate) is_of_clone: bool,
+    /// As [`Cluster::processes`].
+    pub(crate) processes: Vec<u64>,
     pub(crate) partitions: Vec<Arc<Keys>>,
 }
 
@@ -46,14 +49,17 @@ pub(crate) struct Cluster {
     world: World,
     pub(super) id: ClusterId,
     pub(super) count: PartitionCount,
+    /// Of its viewleaders.
+    pub(crate) address: &'static str,
+    is_clone: bool,
     pub(crate) disks: Disks,
     /// The random number of each viewleader's process.
     pub(super) processes: Vec<u64>,
     programs: Programs,
     /// What a deposed viewleader still believes.
     pub(crate) stale_users: Option<Users>,
-    /// Its holder, and when that has last renewed it.
-    pub(super) lock: Option<(u64, u64)>,
+    /// By name: the holder, and when that has last renewed it.
+    pub(super) locks: BTreeMap<String, (u64, u64)>,
     /// How far the agreed time is ahead.
     pub(crate) calendar_error_ms: i64,
     /// A cluster that is restored into keeps its keys, so that the judge can see them.
@@ -81,11 +87,13 @@ impl Cluster {
             world: world.clone(),
             id: ClusterId(world.number().into()),
             count: PartitionCount::try_from(partitions).expect("a plan has a power of two").with_hash_tags(),
+            address: "viewleader:39000",
+            is_clone: false,
             disks,
             processes: (0..viewleaders).map(|_| world.number()).collect(),
             programs: Programs::default(),
             stale_users: None,
-            lock: None,
+            locks: BTreeMap::new(),
             calendar_error_ms: 0,
             expires_keys: true,
             losses: 0,
@@ -105,6 +113,17 @@ impl Cluster {
             partition.begin_after(original.position());
         }
         copy
+    }
+
+    /// Another machine has started a copy of all disks, with the same addresses.
+    pub(crate) fn clone_machine(&self) -> Cluster {
+        let mut clone = Cluster { is_clone: true, locks: BTreeMap::new(), snapshots: Vec::new(), ..self.clone() };
+        clone.restart_everything();
+        clone
+    }
+
+    pub(crate) fn partition_of(&self, key: &[u8]) -> PartitionId {
+        self.count.partition_of(key)
     }
 
     pub(crate) fn calendar_ms(&self) -> u64 {
@@ -274,7 +293,14 @@ impl Cluster {
     pub(super) fn take_snapshot(&mut self) -> Cursor {
         let partitions = self.disks.partitions.iter().map(|partition| partition.keys.clone()).collect();
         let (true_ms, calendar_ms) = (self.world.now_ms(), self.calendar_ms());
-        self.snapshots.push(Snapshot { true_ms, calendar_ms, losses: self.losses, partitions });
+        self.snapshots.push(Snapshot {
+            true_ms,
+            calendar_ms,
+            losses: self.losses,
+            is_of_clone: self.is_clone,
+            processes: self.processes.clone(),
+            partitions,
+        });
         Cursor { positions: self.count.ids().map(|id| (id, Seq(self.partition(id).position()))).collect() }
     }
 
@@ -283,7 +309,7 @@ impl Cluster {
         lineage.cluster = self.id;
         lineage.epoch = Epoch(self.disks.epoch);
         lineage.recovered_at = Epoch(self.disks.recovered_at);
-        lineage.viewleaders = vec!["viewleader:39000".to_owned()];
+        lineage.viewleaders = vec![self.address.to_owned()];
         lineage.time_ms = self.calendar_ms();
         lineage
     }

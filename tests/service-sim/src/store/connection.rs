@@ -294,7 +294,7 @@ struct Holder(Connection, u64);
 impl Drop for Holder {
     fn drop(&mut self) {
         if self.0.is_reachable() {
-            self.0.cluster.lock().lock.take_if(|(holder, _)| *holder == self.1);
+            self.0.cluster.lock().locks.retain(|_, (holder, _)| *holder != self.1);
         }
     }
 }
@@ -317,12 +317,12 @@ impl Viewleaders for Connection {
         processes
     }
 
-    async fn lock(&self, _: &str, ttl: Duration) -> Result<Lock, Error> {
+    async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         let (id, ttl_ms) = (self.world.number(), ttl.as_millis() as u64);
         let take = |cluster: &mut Cluster| {
             let now_ms = self.world.now_ms();
-            cluster.lock.take_if(|(_, renewed_ms)| *renewed_ms + ttl_ms < now_ms);
-            cluster.lock.get_or_insert((id, now_ms)).0 == id
+            cluster.locks.retain(|_, (_, renewed_ms)| *renewed_ms + ttl_ms >= now_ms);
+            cluster.locks.entry(name.to_owned()).or_insert((id, now_ms)).0 == id
         };
         while !self.read(take).await? {
             sleep(ttl / 4).await;
@@ -338,7 +338,7 @@ impl Viewleaders for Connection {
                 }
                 let is_reachable = this.is_reachable();
                 if let Some((_, renewed_ms)) =
-                    this.cluster.lock().lock.as_mut().filter(|lock| lock.0 == id && is_reachable)
+                    this.cluster.lock().locks.values_mut().find(|lock| lock.0 == id && is_reachable)
                 {
                     *renewed_ms = this.world.now_ms();
                     renewed = Instant::now();

@@ -9,10 +9,11 @@ mod scene;
 mod states;
 
 pub(crate) use known::KnownPoint;
-pub(crate) use points::audit;
+pub(crate) use points::{audit, keys_at};
 pub(crate) use scene::Scene;
 pub(crate) use states::{CLOCK_TOLERANCE_MS, Restored, difference};
 
+use crate::backup::operator::ask_for_the_newest;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub(crate) async fn keep_judging(scene: &Scene) -> Infallible {
     loop {
         scene.world.wait_up_to(AUDIT_PAUSE_MAX).await;
         audit(scene).await;
+        ask_for_the_newest(scene).await;
         if let Some(trouble) = scene.trouble() {
             scene.hear(&trouble.what);
         }

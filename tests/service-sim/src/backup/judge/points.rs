@@ -13,7 +13,7 @@ use types::{LeaseId, Lifetime, PartitionId};
 /// Old points that each audit reads again, because merges rewrite their blocks.
 const REREAD_POINTS: usize = 2;
 
-async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, Error> {
+pub(crate) async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, Error> {
     let point = reader.point(time_ms).await?;
     let mut keys = Restored::new();
     let fetched = reader.fetch(&point, b"", |_| drop).await?;
@@ -33,9 +33,11 @@ async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, Error> {
 /// The instant that a new point shows.
 fn identify(scene: &Scene, time_ms: u64, keys: &Restored) -> Option<Snapshot> {
     let cluster = scene.cluster.lock();
+    let of_clone = scene.clone.lock().as_ref().map(|clone| clone.lock().snapshots.clone()).unwrap_or_default();
     let distance = |snapshot: &&Snapshot| snapshot.calendar_ms.abs_diff(time_ms);
     let is_shown = |snapshot: &&Snapshot| difference(keys, snapshot, |_, _| true).is_none();
-    let of_its_time = || cluster.snapshots.iter().filter(|snapshot| distance(snapshot) <= CLOCK_TOLERANCE_MS);
+    let of_its_time =
+        || cluster.snapshots.iter().chain(&of_clone).filter(|snapshot| distance(snapshot) <= CLOCK_TOLERANCE_MS);
     if let Some(snapshot) = of_its_time().filter(is_shown).min_by_key(distance) {
         return Some(snapshot.clone());
     }
@@ -86,7 +88,11 @@ async fn judge_new_point(scene: &Scene, reader: &Reader, time_ms: u64) {
 async fn judge_again(scene: &Scene, reader: &Reader, point: &KnownPoint) {
     match keys_at(reader, point.time_ms).await {
         Ok(keys) => {
-            if let Some(why) = difference(&keys, &point.snapshot, |_, _| true) {
+            let Some(why) = difference(&keys, &point.snapshot, |_, _| true) else { return };
+            // Two clusters may date a point by the same millisecond. The archive then shows either.
+            let is_of_the_other = |snapshot: Snapshot| snapshot.is_of_clone != point.snapshot.is_of_clone;
+            let has_clone = scene.clone.lock().is_some();
+            if !(has_clone && identify(scene, point.time_ms, &keys).is_some_and(is_of_the_other)) {
                 let what = format!("the point {} has changed: {why}", seconds(point.time_ms));
                 scene.world.violate("P42: a point is a state that the cluster had", what);
             }

@@ -13,6 +13,8 @@ pub(crate) struct Scene {
     pub(crate) world: World,
     pub(crate) plan: Plan,
     pub(crate) cluster: Shared<Cluster>,
+    /// It writes to the same bucket.
+    pub(crate) clone: Shared<Option<Shared<Cluster>>>,
     pub(crate) bucket: Shared<Bucket>,
     pub(crate) points: Shared<Points>,
 }
@@ -20,12 +22,19 @@ pub(crate) struct Scene {
 impl Scene {
     pub(crate) fn new(world: World, plan: Plan) -> Scene {
         let cluster = Shared::new(Cluster::new(&world, plan.partitions, plan.viewleaders));
-        Scene { points: Shared::new(Points::new(plan.keep)), world, plan, cluster, bucket: Shared::default() }
+        Scene {
+            points: Shared::new(Points::new(plan.keep)),
+            world,
+            plan,
+            cluster,
+            clone: Shared::default(),
+            bucket: Shared::default(),
+        }
     }
 
     /// The backup, as `dhtctl status` shows it.
     pub(crate) fn status(&self) -> Option<Task> {
-        self.cluster.lock().tasks().into_iter().find(|task| task.name == bucket::NAME)
+        self.cluster.lock().tasks().into_iter().find(|task| task.kind == Task::BACKUP && task.name == bucket::NAME)
     }
 
     pub(crate) fn trouble(&self) -> Option<Trouble> {
@@ -37,6 +46,9 @@ impl Scene {
         let is_alarm = message.contains("is missing") || message.contains("is damaged");
         if is_alarm && !self.bucket.lock().may_lack_objects(self.world.now_ms()) {
             self.world.violate("P46: no false alarm", message);
+        }
+        if message.contains("with the same ID") && self.clone.lock().is_none() {
+            self.world.violate("P69: one cluster is not taken for two", message);
         }
     }
 }

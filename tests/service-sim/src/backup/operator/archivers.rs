@@ -2,11 +2,11 @@
 
 use crate::backup::bucket;
 use crate::backup::judge::{Scene, audit};
-use crate::backup::plan::KEEP_BY_DEFAULT;
+use crate::backup::plan::{KEEP_BY_DEFAULT, Plan};
 use crate::process::{Machine, Process};
 use crate::store::connect;
 use crate::world::{Moment, Shared};
-use archive::{Archiver, Error};
+use archive::{Archiver, Error, Target};
 use futures::FutureExt;
 use restore::Setup;
 use std::cell::{Cell, RefCell};
@@ -44,6 +44,22 @@ pub(crate) struct Archivers<'a> {
     pub(crate) refusal: RefCell<Option<Error>>,
 }
 
+/// Without `--keep`.
+pub(crate) fn archiver(store: Store, target: Target, plan: &Plan) -> Archiver {
+    let setup =
+        |store: Store| async move { Ok(Setup::of_cluster(&store, &super::silent::Silent).await?.text()) }.boxed_local();
+    Archiver {
+        store,
+        target,
+        setup,
+        keep: None,
+        keep_by_default: KEEP_BY_DEFAULT,
+        every: plan.every,
+        read_back_every: Some(plan.read_back_every),
+        progress: Default::default(),
+    }
+}
+
 impl<'a> Archivers<'a> {
     pub(crate) fn new(scene: &'a Scene) -> Archivers<'a> {
         let archivers = Archivers {
@@ -77,18 +93,8 @@ impl<'a> Archivers<'a> {
         let may_forget = self.is_keep_stored.get() && !bucket.lock().has_lost_something;
         let keep = Some(self.keep()).filter(|_| !may_forget || world.chance(400));
         world.trace(format_args!("archiver {host} starts with --keep {keep:?}"));
-        let setup = |store: Store| {
-            async move { Ok(Setup::of_cluster(&store, &super::silent::Silent).await?.text()) }.boxed_local()
-        };
-        let archiver = Archiver {
-            store: connect(world, cluster, self.machine(host)),
-            target: bucket::target(world, bucket, plan, true),
-            setup,
-            keep,
-            keep_by_default: KEEP_BY_DEFAULT,
-            every: plan.every,
-            progress: Default::default(),
-        };
+        let (store, target) = (connect(world, cluster, self.machine(host)), bucket::target(world, bucket, plan, true));
+        let archiver = Archiver { keep, ..archiver(store, target, plan) };
         let (stop, stopped) = oneshot::channel();
         let stopped = async {
             if stopped.await.is_err() {

@@ -5,5 +5,7 @@ mod restores;
 mod silent;
 mod times;
 
-pub(crate) use archivers::{Archivers, until_point};
+pub(crate) use archivers::{Archivers, archiver, until_point};
 pub(crate) use restores::keep_restoring;
+pub(crate) use silent::Attentive;
+pub(crate) use times::ask_for_the_newest;

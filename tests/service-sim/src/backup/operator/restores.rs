@@ -246,8 +246,8 @@ fn is_passing(error: &Error) -> bool {
         error,
         Error::Store(_)
             | Error::Namespace(etcd_front::Error::Store(_))
-            | Error::Archive { error: archive::Error::Target(_), .. }
-    )
+            | Error::Archive { error: archive::Error::Target(_) | archive::Error::Silent(_), .. }
+    ) || error.to_string().contains("because can't read")
 }
 
 async fn restore(scene: &Scene) {

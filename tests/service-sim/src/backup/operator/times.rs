@@ -1,4 +1,4 @@
-//! Judges which point `--at` chooses.
+//! Judges which point a restore chooses.
 
 use crate::backup::bucket;
 use crate::backup::judge::{CLOCK_TOLERANCE_MS, KnownPoint, Scene, audit};
@@ -35,7 +35,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
         Ok(source) => present.iter().any(|point| Some(point.time_ms) == source.time_ms() && is_near(point)),
         // If the archive can't tell which calendar was right, the operator must be able to choose.
         Err(error) => {
-            (has_rivals || is_order_lost(scene, wanted_ms).await)
+            has_rivals
                 && present.iter().any(|point| is_near(point) && error.to_string().contains(&time_text(point.time_ms)))
         }
     };
@@ -48,13 +48,35 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     }
 }
 
-/// Whether the points before that time are out of their true order. P43 (true times) allows that only after a wrong calendar.
-async fn is_order_lost(scene: &Scene, wanted_ms: u64) -> bool {
-    let Ok(reader) = archive::Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await else { return false };
+/// A restore without `--at` must give the keys of the newest point. It may name that one and another instead, but only
+/// if viewleaders have restarted between the two. Call it just after an [`audit`].
+pub(crate) async fn ask_for_the_newest(scene: &Scene) {
+    let world = &scene.world;
+    if scene.bucket.lock().has_lost_something || scene.clone.lock().is_some() {
+        return;
+    }
+    let Some(newest) = scene.points.lock().newest().cloned() else { return };
+    let Ok(reader) = archive::Reader::open(bucket::frozen(&scene.bucket, &scene.plan)).await else { return };
+    let is_last = reader.moments().last().is_some_and(|last| last.time_ms == newest.time_ms);
+    let chosen = Backup::Archive(Box::new(reader)).at(None, &super::silent::Silent).await;
     let points = scene.points.lock();
-    let moments = reader.moments();
-    let near = moments.iter().filter(|moment| (wanted_ms - GAP_MS..=wanted_ms).contains(&moment.time_ms));
-    let true_times_ms = near.filter_map(|moment| Some(points.known.get(&moment.time_ms)?.snapshot.true_ms));
-    let is_in_order = true_times_ms.is_sorted_by(|before, after| *before <= after + CLOCK_TOLERANCE_MS);
-    !is_in_order && points.known.values().any(KnownPoint::is_misdated)
+    let is_as_new = |point: &KnownPoint| point.snapshot.partitions == newest.snapshot.partitions;
+    let is_right = match &chosen {
+        Ok(source) => source.time_ms().and_then(|time_ms| points.known.get(&time_ms)).is_some_and(is_as_new),
+        Err(error) => {
+            let named: Vec<_> =
+                points.present().filter(|it| error.to_string().contains(&time_text(it.time_ms))).collect();
+            named.iter().any(|point| is_as_new(point))
+                && named.iter().any(|point| point.snapshot.processes != newest.snapshot.processes)
+        }
+    };
+    if !is_right {
+        let outcome = chosen.map(|source| source.time_ms().map(seconds)).map_err(|error| error.to_string());
+        world.violate(
+            "P43: a restore takes the newest point",
+            format_args!("instead of {}, it gives {outcome:?}", seconds(newest.time_ms)),
+        );
+    } else if !is_last {
+        world.count(Moment::NewestChosenOutOfOrder);
+    }
 }

@@ -1,0 +1,111 @@
+//! Lasting troubles that the archiver must get over by itself: P67 (damage is healed), P68 (a local trouble stays local).
+
+use crate::backup::bucket;
+use crate::backup::clients;
+use crate::backup::judge::{audit, keys_at};
+use crate::backup::operator::until_point;
+use crate::backup::story::{POINT_WAIT_MAX, Story};
+use crate::logs;
+use crate::world::Moment;
+use archive::{Error, Reader, Target};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// From a start, or from the time at which it is due, until a pass of reading back has ended and the keys are copied again.
+const HEALING_MAX: Duration = Duration::from_secs(90);
+const AFTER_SILENCE_MAX_MS: u64 = 60_000;
+/// An archiver has given up on a request after a silence of this length.
+const NAMED_SILENCE_MIN: Duration = Duration::from_secs(110);
+
+async fn restore_the_newest(target: Target) -> Result<(), Error> {
+    let reader = Reader::open(target).await?;
+    keys_at(&reader, reader.choose(None).await?.point.time_ms).await.map(drop)
+}
+
+impl Story<'_> {
+    async fn has_a_newest_point(&self) -> bool {
+        restore_the_newest(bucket::frozen(&self.scene.bucket, &self.scene.plan)).await.is_ok()
+    }
+
+    /// Old packs are the likeliest, because only they have keys that never change.
+    fn pick_a_pack(&self) -> String {
+        let packs: Vec<String> = self.scene.bucket.lock().packs().cloned().collect();
+        let end = self.scene.world.between(1, packs.len() as u64);
+        self.scene.world.pick(&packs[..end as usize]).cloned().unwrap_or_default()
+    }
+
+    /// Waits for the next reading back, or restarts the archivers. Nobody runs a check.
+    async fn let_it_heal(&self) {
+        if self.scene.world.chance(500) {
+            sleep(self.scene.plan.read_back_every).await;
+        } else {
+            self.archivers.kill(0);
+            self.archivers.kill(1);
+        }
+        sleep(HEALING_MAX).await;
+    }
+
+    /// One bit flips, in a place that the newest point needs.
+    pub(super) async fn damage_what_is_needed(&self) {
+        let (world, bucket) = (&self.scene.world, &self.scene.bucket);
+        let mark = logs::mark();
+        for _ in 0..30 {
+            let name = self.pick_a_pack();
+            let whole = bucket.lock().objects[&name].clone();
+            self.faults.spoil(&name, false);
+            if !self.has_a_newest_point().await {
+                break;
+            }
+            bucket.lock().objects.insert(name, whole);
+        }
+        self.let_it_heal().await;
+        if !self.has_a_newest_point().await {
+            world.violate("P67: damage is healed", format_args!("status says {:?}", self.scene.trouble()));
+        } else if logs::has_since(mark, "so those keys are copied again") {
+            world.count(Moment::DamageHealed);
+        }
+    }
+
+    pub(super) async fn make_an_object_unreadable(&self) {
+        let scene = self.scene;
+        let name = self.pick_a_pack();
+        scene.world.trace(format_args!("{name} is unreadable for good"));
+        scene.bucket.lock().unreadable.push(name);
+        self.let_it_heal().await;
+        let has_point = until_point(scene, POINT_WAIT_MAX).await;
+        match restore_the_newest(bucket::target(&scene.world, &scene.bucket, &scene.plan, false)).await {
+            Ok(()) if has_point => scene.world.count(Moment::UnreadableOutlived),
+            outcome => {
+                let what = format!("a restore gives {outcome:?}, and status says {:?}", scene.trouble());
+                scene.world.violate("P68: an unreadable object costs only the points that need it", what);
+            }
+        }
+    }
+
+    pub(super) async fn silence_the_bucket(&self) {
+        let (scene, world) = (self.scene, &self.scene.world);
+        let (mark, length) = (logs::mark(), Duration::from_secs(world.between(1, 400)));
+        world.trace(format_args!("the bucket is silent for {length:?}"));
+        scene.bucket.lock().silences += 1;
+        if world.chance(500) {
+            self.archivers.kill(0);
+            self.archivers.kill(1);
+        }
+        sleep(length).await;
+        scene.bucket.lock().silences -= 1;
+        if length >= NAMED_SILENCE_MIN && !logs::has_since(mark, "no answer within") {
+            world.violate("P68: the log names a silence", "it has no such line");
+        }
+        let end_ms = world.now_ms();
+        while !scene.points.lock().has_point_since(end_ms) {
+            if world.now_ms() > end_ms + AFTER_SILENCE_MAX_MS {
+                return world
+                    .violate("P68: points go on after a silence", format_args!("status says {:?}", scene.trouble()));
+            }
+            clients::write(scene, 3);
+            sleep(Duration::from_secs(4)).await;
+            audit(scene).await;
+        }
+        world.count(Moment::SilenceOutlived);
+    }
+}
