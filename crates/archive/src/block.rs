@@ -136,7 +136,7 @@ impl Point {
     }
 
     /// Replaces each position by `combine(own position, position in before)`.
-    fn combine_positions(&mut self, before: &Point, combine: fn(u64, u64) -> u64) {
+    pub(crate) fn combine_positions(&mut self, before: &Point, combine: fn(u64, u64) -> u64) {
         for (own, before) in self.positions.iter_mut().zip(&before.positions) {
             own.needed = combine(own.needed, before.needed);
             own.reached = combine(own.reached, before.reached);

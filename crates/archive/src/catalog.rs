@@ -24,6 +24,8 @@ pub(crate) struct Catalog {
     pub(crate) damaged: BTreeSet<String>,
     /// The packs that are left out, because the target doesn't give them. That may pass.
     pub(crate) unreadable: BTreeMap<String, Unreadable>,
+    /// For each pack that is left out: the archive's last stamp when this process noticed that.
+    left_out_since: BTreeMap<String, u64>,
     /// The name of an object that doesn't belong to an archive, if the target has one.
     pub(crate) foreign_object: Option<String>,
     pub(crate) has_reserve: bool,
@@ -87,6 +89,9 @@ impl Catalog {
                 Err(error) => return Err(error),
             }
         }
+        let last_stamp = self.packs.values().map(|pack| pack.label.span.1).max();
+        let since = |name: &String| Some((name.clone(), self.left_out_since.get(name).copied().or(last_stamp)?));
+        self.left_out_since = self.left_out().filter_map(since).collect();
         let clusters: BTreeSet<_> = self.packs.values().map(|pack| pack.label.origin.cluster).collect();
         if clusters.len() > 1 {
             return Err(Error::Foreign("more than one cluster".to_owned()));
@@ -124,17 +129,19 @@ impl Catalog {
         self.damaged.iter().chain(self.unreadable.keys())
     }
 
-    /// Whether a pack that is left out was written before `horizon`. The pack after it tells that, or else the order of the names.
+    /// Whether a pack that is left out was written before `horizon`. Its name can't tell, because dates may be wrong.
     pub(crate) fn is_before(&self, name: &str, horizon: u64) -> bool {
         let mut follows = self.packs.values().flat_map(|pack| &pack.label.follows);
-        match follows.find(|(_, before)| pack::stem_of(before) == pack::stem_of(name)) {
-            Some((stamp, _)) => *stamp < horizon,
-            None => horizon > 0 && self.packs.values().all(|pack| pack.label.span.1 < horizon || name < pack.name()),
-        }
+        let stamp = follows.find(|(_, before)| pack::stem_of(before) == pack::stem_of(name)).map(|(stamp, _)| stamp);
+        stamp.or(self.left_out_since.get(name)).is_some_and(|stamp| *stamp < horizon)
     }
 
     /// The packs that a label names, but that are gone without having been merged. Packs with a stamp before `from` are ignored.
     pub(crate) fn missing(&self, from: u64) -> BTreeSet<String> {
+        // Nobody knows which packs an unreadable merge has replaced.
+        if self.unreadable.keys().any(|name| pack::is_merged(name)) {
+            return BTreeSet::new();
+        }
         let is_merged = |stamp: u64| self.packs.values().any(|pack| pack.label.covers(stamp));
         let is_damaged = |name: &str| self.left_out().any(|left_out| pack::stem_of(left_out) == pack::stem_of(name));
         let mut missing = BTreeSet::new();

@@ -2,13 +2,10 @@
 
 use crate::block::{Chain, Point};
 use crate::error::Error;
-use crate::moment::{self, Choice, GAP_MS, Moment, time_text};
+use crate::moment::{self, Choice, Moment, RECENT_UPTIME_MS, time_text};
 use crate::order;
 use crate::overlap::describe;
 use crate::reader::Reader;
-
-/// Points whose uptimes differ by more are in their true order. It exceeds the lag of a listing plus the pause of an idle archiver.
-const RECENT_UPTIME_MS: u64 = 180_000;
 
 pub struct Chosen {
     pub point: Point,
@@ -49,20 +46,21 @@ impl Reader {
 
     async fn last_up_to(&self, wanted_ms: u64) -> Result<Choice, Error> {
         let mut moments = self.moments();
-        let mut choice = moment::choose(&moments, wanted_ms);
-        let is_near = |moment: &&Moment| (wanted_ms.saturating_sub(GAP_MS)..=wanted_ms).contains(&moment.time_ms);
-        let mut relevant: Vec<Moment> = moments.iter().filter(is_near).copied().collect();
-        if choice.is_err() && !relevant.is_empty() {
-            // The dates may go back only because the stamps are out of order.
-            relevant.extend(moments.last());
-            moments
-                .retain(|it| relevant.iter().any(|other| it.uptime_ms.abs_diff(other.uptime_ms) <= RECENT_UPTIME_MS));
-            let points = order::histories(self.points_at(&moments).await?, &self.history()).concat();
-            if !points.is_sorted_by_key(|point| point.stamp) {
-                choice = moment::choose(&order::restamped(&points), wanted_ms);
+        let passes = moment::passes(&moments, wanted_ms);
+        // The dates may go back only because the stamps are out of order.
+        if passes.len() > 1 {
+            let ends: Vec<Moment> = passes.iter().map(|near| near[near.len() - 1]).collect();
+            let is_relevant =
+                |it: &Moment| ends.iter().any(|end| it.uptime_ms.abs_diff(end.uptime_ms) <= RECENT_UPTIME_MS);
+            let relevant: Vec<Moment> = moments.iter().copied().filter(is_relevant).collect();
+            let histories = order::histories(self.points_at(&relevant).await?, &self.history());
+            for (near, end) in passes.iter().zip(&ends) {
+                if ends.iter().any(|later| order::leads_to(*end, *later, &histories)) {
+                    moments.retain(|moment| !near.contains(moment));
+                }
             }
         }
-        choice.map_err(Error::Usage)
+        moment::choose(&moments, wanted_ms).map_err(Error::Usage)
     }
 
     async fn newest(&self) -> Result<u64, Error> {
@@ -70,10 +68,8 @@ impl Reader {
         let mut recent = history.moments();
         let Some(&last) = recent.last() else { return Err(Error::Incomplete("it has no points".to_owned())) };
         recent.retain(|moment| moment.uptime_ms + RECENT_UPTIME_MS >= last.uptime_ms);
-        // Within a session, stamps and uptimes advance alike.
-        let session = |moment: &Moment| -> (Chain, u64) {
-            (history.points[&moment.time_ms].1.entry().chain, moment.stamp.wrapping_sub(moment.uptime_ms))
-        };
+        let session =
+            |moment: &Moment| -> (Chain, u64) { (history.points[&moment.time_ms].1.entry().chain, moment.session()) };
         if recent.iter().all(|moment| session(moment) == session(&last)) {
             return Ok(last.time_ms);
         }
@@ -86,8 +82,8 @@ impl Reader {
         let Some(rival) = ends.find(|end| !order::is_certainly_before(end, newest, &catalog, &history)) else {
             return Ok(newest.time_ms);
         };
-        let firsts = history.oldest_moments(0);
-        let [rival, newest] = [rival, newest].map(|point| describe(point.moment(), firsts[&point.chain]));
+        let first = |point: &Point| history.first_moment(point.chain).unwrap_or(point.moment());
+        let [rival, newest] = [rival, newest].map(|point| describe(point.moment(), first(point)));
         Err(Error::Usage(format!(
             "it has two points that may be the newest, because of a clone or a clock that was set back: {rival}, and {newest}; give one of these to --at"
         )))

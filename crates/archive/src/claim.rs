@@ -2,15 +2,17 @@
 
 use crate::archiver::{Archiver, Run};
 use crate::block::Point;
+use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::GAP_MS;
 use crate::naming::Names;
-use crate::pack::{self, Label, Origin};
+use crate::pack::{self, Label, Origin, Pack};
 use crate::reader::Reader;
 use crate::retention::Retention;
 use crate::session::check_origin;
 use client::Lineage;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use types::health::Task;
@@ -25,7 +27,7 @@ impl Archiver {
     /// P46 (trouble is seen): the cluster remembers that this backup has had points. If they are gone, the path may lead to
     /// another disk, and only the operator can know.
     pub(crate) async fn claim_unless_vanished(&self, run: &Run) -> Result<Origin, Error> {
-        if lacks_history(&run.reader).await? {
+        if has_only_strays(&run.reader) || lacks_points(&run.reader).await? {
             let tasks = self.store.tasks().await?;
             if let Some(name) = self.with_names(run, &tasks, |names| names.vanished().map(str::to_owned)) {
                 run.name.replace(Some(name.clone()));
@@ -33,6 +35,10 @@ impl Archiver {
             }
         }
         let origin = self.claim(run).await?;
+        if has_only_strays(&run.reader) {
+            // The operator has accepted the loss. Without this, a restart within the next few points would ask her again.
+            self.found(&run.reader, origin, self.store.lineage().await?.time_ms).await?;
+        }
         run.note_archives();
         if run.name.borrow().is_none() {
             self.choose_name(run, &self.store.tasks().await?);
@@ -60,15 +66,20 @@ impl Archiver {
         }
         let origin =
             Origin { archive: self.store.random(), cluster: lineage.cluster, partitions: self.store.partitions() };
-        let retention = Retention::new(self.keep.unwrap_or(self.keep_by_default), 0);
-        let label = Label::new(origin, lineage.time_ms, 0, retention);
-        let pack = self.target.encode(&label, Vec::new());
         self.target.prepare()?;
-        let name = pack::new_name(lineage.time_ms, self.store.random());
-        reader.write(&name, &pack).await?;
-        reader.refresh().await?;
+        self.found(reader, origin, lineage.time_ms).await?;
         // Another archiver may have claimed the target at the same time.
         Ok(reader.catalog().origin().unwrap_or(origin))
+    }
+
+    /// Writes the pack with which an archive begins: it is empty, and follows no other.
+    async fn found(&self, reader: &Reader, origin: Origin, time_ms: u64) -> Result<(), Error> {
+        let retention = Retention::new(self.keep.unwrap_or(self.keep_by_default), 0);
+        let label = Label::new(origin, time_ms, 0, retention);
+        let pack = self.target.encode(&label, Vec::new());
+        let name = pack::new_name(time_ms, self.store.random());
+        reader.write(&name, &pack).await?;
+        reader.refresh().await
     }
 
     /// P69 (names are not identity): a cluster with other addresses than the last point may be a copy. Only the operator can know.
@@ -139,19 +150,19 @@ impl Archiver {
     }
 }
 
-/// Whether the target is empty, or has only a few packs that are no complete archive.
-async fn lacks_history(reader: &Reader) -> Result<bool, Error> {
-    let catalog = reader.catalog();
-    if catalog.packs.len() > STRAY_PACKS_MAX || !catalog.unreadable.is_empty() {
-        return Ok(false);
-    }
-    // One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
-    let missing = reader.findings().missing;
-    if let Some(oldest) = catalog.in_order().first()
-        && oldest.label.follows.iter().any(|(_, name)| missing.contains(name))
-    {
-        return Ok(true);
-    }
-    let points = reader.restorable().await?;
-    Ok(!points.iter().any(|(_, is_whole)| *is_whole))
+fn has_few_packs(catalog: &Catalog) -> bool {
+    catalog.packs.len() <= STRAY_PACKS_MAX && catalog.unreadable.is_empty()
+}
+
+/// One stray pack may have all keys of a small cluster, and so a restorable point. But it names the pack before it.
+fn has_only_strays(reader: &Reader) -> bool {
+    let (catalog, missing) = (reader.catalog(), reader.findings().missing);
+    let is_founded = catalog.packs.values().any(|pack| pack.entries.is_empty() && pack.label.follows.is_empty());
+    let lacks_predecessor = |pack: &Arc<Pack>| pack.label.follows.iter().any(|(_, name)| missing.contains(name));
+    has_few_packs(&catalog) && !is_founded && catalog.in_order().first().is_some_and(lacks_predecessor)
+}
+
+/// Whether the target is empty, or has only a few packs that make no point.
+async fn lacks_points(reader: &Reader) -> Result<bool, Error> {
+    Ok(has_few_packs(&reader.catalog()) && !reader.restorable().await?.iter().any(|(_, is_whole)| *is_whole))
 }

@@ -180,16 +180,9 @@ impl History {
         chains
     }
 
-    /// The moment of each chain's oldest point. Points with a stamp before `from` are ignored.
-    pub(crate) fn oldest_moments(&self, from: u64) -> BTreeMap<Chain, Moment> {
-        let mut oldest = BTreeMap::new();
-        for (moment, location) in self.points.values().filter(|(moment, _)| moment.stamp >= from) {
-            let oldest_so_far = oldest.entry(location.entry().chain).or_insert(*moment);
-            if *moment < *oldest_so_far {
-                *oldest_so_far = *moment;
-            }
-        }
-        oldest
+    /// The moment of the chain's oldest point.
+    pub(crate) fn first_moment(&self, chain: Chain) -> Option<Moment> {
+        self.points.values().filter(|(_, location)| location.entry().chain == chain).map(|(moment, _)| *moment).min()
     }
 
     pub(crate) fn partition(&self, chain: Chain, partition: PartitionId) -> Option<&PartitionHistory> {

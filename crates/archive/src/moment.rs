@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 
 /// An archiver writes a point at least once a minute. A longer gap than this means that no archiver was running.
 pub const GAP_MS: u64 = 120_000;
+/// Points whose uptimes differ by more are in their true order. It exceeds the lag of a listing plus the pause of an idle archiver.
+pub(crate) const RECENT_UPTIME_MS: u64 = 180_000;
 /// Two calendars that differ by no more than this count as the same.
-const CALENDARS_AGREE_MS: i128 = 3_000;
+pub(crate) const CALENDARS_AGREE_MS: i128 = 3_000;
 
 /// P43 (true times). Of two moments, the greater is the later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -26,6 +28,16 @@ impl Moment {
     /// For a point that has only a date, as those of version 0.4.
     pub fn of_time(time_ms: u64) -> Moment {
         Moment { stamp: time_ms, time_ms, uptime_ms: time_ms }
+    }
+
+    /// Whether `--at` with this time may mean it.
+    pub(crate) fn is_near(self, wanted_ms: u64) -> bool {
+        (wanted_ms.saturating_sub(GAP_MS)..=wanted_ms).contains(&self.time_ms)
+    }
+
+    /// With the chain, it tells the points of one session from those of others: within a session, stamps and uptimes advance alike.
+    pub(crate) fn session(self) -> u64 {
+        self.stamp.wrapping_sub(self.uptime_ms)
     }
 
     /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls if the calendar is
@@ -69,17 +81,11 @@ pub(crate) fn misdated(time_ms: u64) -> String {
 /// If no point is within [`GAP_MS`] before that time, or if the archive can't tell which of two points has the true date. The error
 /// names the points to choose from.
 pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
-    let near = wanted_ms.saturating_sub(GAP_MS)..=wanted_ms;
-    let is_near = |moment: &Moment| near.contains(&moment.time_ms);
-    let near_moments: Vec<Moment> = moments.iter().copied().filter(is_near).collect();
+    let near_moments: Vec<Moment> = moments.iter().copied().filter(|moment| moment.is_near(wanted_ms)).collect();
     let Some(latest_ms) = near_moments.iter().map(|moment| moment.time_ms).max() else {
         return Err(format!("the backup has no point for {}; {}", time_text(wanted_ms), nearest(moments, wanted_ms)));
     };
-    // A new run of points begins wherever the dates go back. So each run passes the wanted time at most once.
-    let goes_forward =
-        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
-    let runs = moments.chunk_by(goes_forward);
-    let passes = runs.filter(|run| run.iter().any(is_near)).count();
+    let passes = passes(moments, wanted_ms).len();
     // P45 (a restore can be finished): the exact time of a point always means that point.
     if passes == 1 || latest_ms == wanted_ms {
         return Ok(Choice { time_ms: latest_ms, rivals_ms: Vec::new() });
@@ -92,6 +98,15 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
             time_text(wanted_ms)
         )
     })
+}
+
+/// The points near the wanted time, for each time that the dates of these sorted moments pass it.
+pub(crate) fn passes(moments: &[Moment], wanted_ms: u64) -> Vec<Vec<Moment>> {
+    // A new run of points begins wherever the dates go back. So each run passes the wanted time at most once.
+    let goes_forward =
+        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
+    let near = |run: &[Moment]| Vec::from_iter(run.iter().copied().filter(|moment| moment.is_near(wanted_ms)));
+    moments.chunk_by(goes_forward).map(near).filter(|near| !near.is_empty()).collect()
 }
 
 /// Chooses among the points near a time that the calendar has passed more than once. The error lists the points that may be right.

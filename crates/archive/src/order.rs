@@ -6,7 +6,7 @@
 use crate::block::{Chain, Point};
 use crate::catalog::Catalog;
 use crate::history::History;
-use crate::moment::Moment;
+use crate::moment::{CALENDARS_AGREE_MS, Moment};
 use crate::pack::{self, Pack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,10 +33,7 @@ pub(crate) fn histories(points: Vec<Point>, history: &History) -> Vec<Vec<Point>
         }
     }
     for points in &mut histories {
-        points.sort_by_cached_key(|point| {
-            let progress: u128 = point.positions.iter().map(|position| u128::from(position.reached)).sum();
-            (point.recovered_at, progress, point.epoch, point.stamp)
-        });
+        points.sort_by_cached_key(|point| (progress(point), point.stamp));
     }
     histories
 }
@@ -51,22 +48,32 @@ pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
     };
     let has_seen_it = pack::is_merged(later_pack.name())
         || later_pack.label.follows.iter().any(|(stamp, _)| *stamp >= earlier_pack.label.span.0);
-    has_seen_it && history.oldest_moments(0).get(&later.chain).is_some_and(|first| earlier.stamp < first.stamp)
+    has_seen_it && history.first_moment(later.chain).is_some_and(|first| earlier.stamp < first.stamp)
 }
 
-/// The moments that these points would have if each session had seen all points before it. `points` must be in their true order.
-pub(crate) fn restamped(points: &[Point]) -> Vec<Moment> {
-    let mut moments = Vec::from_iter(points.first().map(Point::moment));
-    for (index, pair) in points.windows(2).enumerate() {
-        let (before, point) = (&pair[0], &pair[1]);
-        let uptime_ms = point.uptime_ms.saturating_sub(before.uptime_ms);
-        let step_ms = point.time_ms.saturating_sub(before.time_ms).max(uptime_ms).max(1);
-        let last = moments[index];
-        moments.push(Moment {
-            stamp: last.stamp + step_ms,
-            time_ms: point.time_ms,
-            uptime_ms: last.uptime_ms + uptime_ms,
-        });
+/// Whether the point of `later` has the later date, and the same keys as that of `earlier`, or came after it with no jump of the
+/// calendar in between. `histories` are as [`histories`] returns them.
+pub(crate) fn leads_to(earlier: Moment, later: Moment, histories: &[Vec<Point>]) -> bool {
+    let find = |moment: Moment| {
+        histories.iter().enumerate().find_map(|(history, points)| {
+            Some((history, points.iter().position(|point| point.time_ms == moment.time_ms)?))
+        })
+    };
+    let (Some(from), Some(to), true) = (find(earlier), find(later), earlier.time_ms < later.time_ms) else {
+        return false;
+    };
+    if from.0 == to.0 && progress(&histories[from.0][from.1]) == progress(&histories[to.0][to.1]) {
+        return true;
     }
-    moments
+    let fits = |point: &Point| {
+        i128::from(earlier.time_ms) - CALENDARS_AGREE_MS <= i128::from(point.time_ms) && point.time_ms <= later.time_ms
+    };
+    let onwards = histories[from.0..].iter().flatten().skip(from.1);
+    from < to && onwards.take_while(|point| point.time_ms != later.time_ms).all(fits)
+}
+
+/// It grows with each write and each change of the users, within one history.
+fn progress(point: &Point) -> (u64, u128, u64) {
+    let positions = point.positions.iter().map(|position| u128::from(position.reached)).sum();
+    (point.recovered_at, positions, point.epoch)
 }

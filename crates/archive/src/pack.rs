@@ -140,7 +140,7 @@ pub(crate) fn nonce(offset: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// The date in a name is for people, and a last hint at the age of a pack that can't be opened.
+/// The date in a name is for people, and a hint at the points in a pack that can't be opened.
 pub(crate) fn new_name(time_ms: u64, random: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(time_ms.min(TIME_MS_MAX));
     let time = humantime::format_rfc3339_millis(time).to_string().replace([':', '-'], "");

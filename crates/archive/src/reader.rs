@@ -287,7 +287,10 @@ impl Reader {
     /// # Errors
     /// [`Error::Incomplete`], or the target can't be read.
     pub async fn point(&self, time_ms: u64) -> Result<Point, Error> {
-        let unknown = || Error::Incomplete("the archive doesn't have it".to_owned());
+        let unknown = || {
+            let unreadable = self.catalog().unreadable.values().next().map(|it| it.why.clone());
+            Error::Incomplete(unreadable.unwrap_or_else(|| "the archive doesn't have it".to_owned()))
+        };
         let moment = self.history().points.get(&time_ms).map(|(moment, _)| *moment).ok_or_else(unknown)?;
         let points = self.points_with(moment).await?;
         points.into_iter().find(|point| point.time_ms == time_ms).ok_or_else(unknown)

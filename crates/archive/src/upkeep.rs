@@ -6,6 +6,7 @@ use crate::block::{self, Block, Chain, Fact, Point};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::history::History;
+use crate::moment::RECENT_UPTIME_MS;
 use crate::pack::{self, Entry, Label, Pack};
 use crate::reader::Reader;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,8 +64,17 @@ impl<'a> Upkeep<'a> {
         let catalog = reader.catalog();
         let history = reader.history();
         let mut oldest = BTreeMap::new();
-        for (chain, moment) in history.oldest_moments(horizon) {
-            let point = reader.point(moment.time_ms).await?;
+        for (chain, mut moments) in history.chains() {
+            moments.retain(|moment| moment.stamp >= horizon);
+            let Some(&first) = moments.first() else { continue };
+            let mut point = reader.point(first.time_ms).await?;
+            // P43 (true times): the first point of another session may be older, although its stamp is not.
+            let mut sessions = BTreeSet::from([first.session()]);
+            for moment in moments.iter().filter(|moment| moment.uptime_ms <= first.uptime_ms + RECENT_UPTIME_MS) {
+                if sessions.insert(moment.session()) {
+                    point.combine_positions(&reader.point(moment.time_ms).await?, u64::min);
+                }
+            }
             oldest.insert(chain, point);
         }
         let damaged = reader.findings().damaged;

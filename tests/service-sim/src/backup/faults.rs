@@ -83,6 +83,7 @@ impl Faults<'_> {
                 lasting(length, |step| machine.lock().calendar_error_ms += i64::from(step) * error_ms).await;
             }
             Fault::RestartInThePast => self.restart_in_the_past(length).await,
+            Fault::RestartAfterTheFuture => self.restart_after_the_future().await,
             Fault::BucketSlow => lasting(length, |step| add(&mut bucket.lock().delays, step)).await,
             Fault::BucketFailsLate => lasting(length, |step| add(&mut bucket.lock().late_failures, step)).await,
             Fault::BucketDown => self.refuse(&Verb::ALL, length).await,
@@ -96,7 +97,7 @@ impl Faults<'_> {
                 lasting(2 * length, |step| bucket.lock().listing_lag_ms = if step > 0 { lag_ms } else { 0 }).await;
             }
             Fault::BucketSilent => lasting(length, |step| add(&mut bucket.lock().silences, step)).await,
-            Fault::ObjectUnreadable => self.hide_an_object(2 * length).await,
+            Fault::ObjectUnreadable => self.hide_an_object().await,
             Fault::ObjectLost | Fault::ObjectDamaged => self.spoil_an_object(fault == Fault::ObjectLost),
             Fault::VolumeVanishes => self.unmount(sleep(length)).await,
         }
@@ -116,6 +117,19 @@ impl Faults<'_> {
         let error_ms = self.calendar_error_ms().abs();
         let set = |step: i32| cluster.lock().calendar_error_ms -= i64::from(step) * error_ms;
         lasting(length.max(WRONG_CALENDAR_MIN), set).await;
+        bucket.lock().listing_lag_ms = 0;
+    }
+
+    /// The calendar is ahead for a moment, and right again. Then the archivers restart, and a late listing hides all that from them.
+    async fn restart_after_the_future(&self) {
+        let Scene { world, cluster, bucket, .. } = self.scene;
+        bucket.lock().listing_lag_ms = LISTING_LAG_MAX.as_millis() as u64;
+        let error_ms = self.calendar_error_ms().abs();
+        lasting(WRONG_CALENDAR_MIN, |step| cluster.lock().calendar_error_ms += i64::from(step) * error_ms).await;
+        world.wait_up_to(WRONG_CALENDAR_MIN).await;
+        self.archivers.kill(0);
+        self.archivers.kill(1);
+        sleep(LISTING_LAG_MAX).await;
         bucket.lock().listing_lag_ms = 0;
     }
 
@@ -159,12 +173,25 @@ impl Faults<'_> {
         }
     }
 
-    async fn hide_an_object(&self, length: Duration) {
+    /// Old packs are the likeliest, because only they have keys that never change.
+    pub(crate) fn pick_a_pack(&self) -> Option<String> {
         let Scene { world, bucket, .. } = self.scene;
-        let Some(name) = world.pick(bucket.lock().packs().cloned()) else { return };
+        let packs: Vec<String> = bucket.lock().packs().cloned().collect();
+        let end = world.between(1, packs.len().max(1) as u64) >> world.between(0, 2);
+        world.pick(packs.into_iter().take(end.max(1) as usize))
+    }
+
+    /// A running archiver knows the object's index already, so this often restarts them.
+    async fn hide_an_object(&self) {
+        let Scene { world, bucket, .. } = self.scene;
+        let Some(name) = self.pick_a_pack() else { return };
         world.trace(format_args!("{name} is unreadable"));
         bucket.lock().unreadable.push(name.clone());
-        sleep(length).await;
+        if world.chance(700) {
+            self.archivers.kill(0);
+            self.archivers.kill(1);
+        }
+        world.wait_up_to(LENGTH_MAX).await;
         let unreadable = &mut bucket.lock().unreadable;
         if let Some(index) = unreadable.iter().position(|other| *other == name) {
             unreadable.remove(index);

@@ -27,13 +27,6 @@ impl Story<'_> {
         restore_the_newest(bucket::frozen(&self.scene.bucket, &self.scene.plan)).await.is_ok()
     }
 
-    /// Old packs are the likeliest, because only they have keys that never change.
-    fn pick_a_pack(&self) -> String {
-        let packs: Vec<String> = self.scene.bucket.lock().packs().cloned().collect();
-        let end = self.scene.world.between(1, packs.len() as u64);
-        self.scene.world.pick(&packs[..end as usize]).cloned().unwrap_or_default()
-    }
-
     /// Waits for the next reading back, or restarts the archivers. Nobody runs a check.
     async fn let_it_heal(&self) {
         if self.scene.world.chance(500) {
@@ -50,7 +43,7 @@ impl Story<'_> {
         let (world, bucket) = (&self.scene.world, &self.scene.bucket);
         let mark = logs::mark();
         for _ in 0..30 {
-            let name = self.pick_a_pack();
+            let Some(name) = self.faults.pick_a_pack() else { return };
             let whole = bucket.lock().objects[&name].clone();
             self.faults.spoil(&name, false);
             if !self.has_a_newest_point().await {
@@ -68,7 +61,7 @@ impl Story<'_> {
 
     pub(super) async fn make_an_object_unreadable(&self) {
         let scene = self.scene;
-        let name = self.pick_a_pack();
+        let Some(name) = self.faults.pick_a_pack() else { return };
         scene.world.trace(format_args!("{name} is unreadable for good"));
         scene.bucket.lock().unreadable.push(name);
         self.let_it_heal().await;

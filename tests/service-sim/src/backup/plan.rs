@@ -22,6 +22,7 @@ pub(crate) enum Fault {
     ClusterCalendar,
     HostCalendar,
     RestartInThePast,
+    RestartAfterTheFuture,
     BucketSlow,
     BucketDown,
     BucketFull,
@@ -35,7 +36,7 @@ pub(crate) enum Fault {
     VolumeVanishes,
 }
 
-const FAULTS: [Fault; 27] = {
+const FAULTS: [Fault; 28] = {
     use Fault::*;
     [
         StoreLate,
@@ -54,6 +55,7 @@ const FAULTS: [Fault; 27] = {
         ClusterCalendar,
         HostCalendar,
         RestartInThePast,
+        RestartAfterTheFuture,
         BucketSlow,
         BucketDown,
         BucketFull,

@@ -31,8 +31,18 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     }
     let is_near =
         |point: &KnownPoint| point.snapshot.true_ms.abs_diff(near.snapshot.true_ms) <= 2_000 + 2 * CLOCK_TOLERANCE_MS;
+    // No archive can show that the calendar was set back by less than the time since the last point or two.
+    let is_traceless = |point: &KnownPoint| {
+        let between = present
+            .iter()
+            .filter(|it| (near.snapshot.true_ms + 1..point.snapshot.true_ms).contains(&it.snapshot.true_ms));
+        point.time_ms > near.time_ms && point.snapshot.true_ms > near.snapshot.true_ms && between.count() <= 1
+    };
+    let is_meant = |point: &KnownPoint| {
+        is_near(point) || point.snapshot.partitions == near.snapshot.partitions || is_traceless(point)
+    };
     let is_right = match &chosen {
-        Ok(source) => present.iter().any(|point| Some(point.time_ms) == source.time_ms() && is_near(point)),
+        Ok(source) => present.iter().any(|point| Some(point.time_ms) == source.time_ms() && is_meant(point)),
         // If the archive can't tell which calendar was right, the operator must be able to choose.
         Err(error) => {
             has_rivals
