@@ -117,6 +117,8 @@ impl StateMachine {
     }
 
     fn set_membership(&mut self, membership: Membership, highest_id: MemberId) {
+        // P39 (an address is no identity): whoever sees that a move is recorded must not get a view from before it.
+        self.publish();
         self.member_list.send_replace(Arc::new(MemberList::new(&membership, highest_id)));
         self.membership = membership;
     }
@@ -176,9 +178,8 @@ impl RaftStateMachine<GroupTypes> for StateMachine {
         let (state, highest_member_id, coordination) = content.restore();
         self.state = state;
         self.applied = meta.last_log_id;
-        self.set_membership(meta.last_membership.clone(), highest_member_id);
         self.lock_table.replace(coordination);
-        self.publish();
+        self.set_membership(meta.last_membership.clone(), highest_member_id);
         Ok(())
     }
 

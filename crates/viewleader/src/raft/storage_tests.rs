@@ -151,17 +151,36 @@ async fn purging_frees_segments_and_keeps_the_vote() {
     assert_eq!(ids(&mut log).await, [log_id(7, 1, 79)]);
 }
 
-async fn machine_with_snapshot(path: &Path) {
-    let mut machine = StateMachine::open(Arc::new(DataDirectory::open(path).unwrap())).unwrap();
+fn bootstrap() -> Entry {
     let bootstrap = Bootstrap {
         cluster: ClusterId(7),
         partition_count: PartitionCount::new(4).unwrap(),
         replication: 3,
         expected_nodes: 3,
     };
-    let payload = EntryPayload::Normal(Command::Bootstrap(bootstrap).into());
-    machine.apply_entries([Entry { log_id: log_id(1, 1, 5), payload }]);
+    Entry { log_id: log_id(1, 1, 5), payload: EntryPayload::Normal(Command::Bootstrap(bootstrap).into()) }
+}
+
+async fn machine_with_snapshot(path: &Path) {
+    let mut machine = StateMachine::open(Arc::new(DataDirectory::open(path).unwrap())).unwrap();
+    machine.apply_entries([bootstrap()]);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+}
+
+/// Guards against a copy of a cluster that counts as moved while its view still has the addresses of the original.
+#[test]
+fn new_members_are_published_after_the_state_before_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut machine = StateMachine::open(Arc::new(DataDirectory::open(directory.path()).unwrap())).unwrap();
+    let (state, members) = (machine.watch(), machine.watch_members());
+    let change = Entry { log_id: log_id(1, 1, 6), payload: EntryPayload::Membership(openraft::Membership::default()) };
+    let mut seen = None;
+    let look_within_the_batch = std::iter::from_fn(|| {
+        seen = Some((members.has_changed().unwrap(), state.borrow().view().is_some()));
+        None
+    });
+    machine.apply_entries([bootstrap(), change].into_iter().chain(look_within_the_batch));
+    assert_eq!(seen, Some((true, true)));
 }
 
 /// Guards against using a damaged snapshot, and against treating it as missing.

@@ -38,6 +38,8 @@ impl LeadersService {
     }
 
     fn known_view(&self, asked: &v1::GetViewRequest) -> v1::GetViewReply {
+        // In this order, because the move may be recorded in between.
+        let is_moving = self.group.is_moving();
         let state = self.group.state().borrow().clone();
         let mut reply = v1::GetViewReply {
             server_time_ms: self.environment.calendar().now_ms(),
@@ -49,7 +51,7 @@ impl LeadersService {
         match state.view() {
             Some(view) => {
                 reply.cluster = cluster_to_wire(view.cluster);
-                if self.check_not_moving().is_err() {
+                if is_moving {
                     return v1::GetViewReply { error: Some(error(ErrorCode::NoLeader, MOVING)), ..reply };
                 }
                 reply.epoch = view.epoch.0;
