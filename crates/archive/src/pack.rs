@@ -16,7 +16,7 @@
 //! | 36..40 | the checksum of the bytes before |
 
 use crate::block::{Block, Chain, Fact};
-use crate::error::{Error, random};
+use crate::error::Error;
 use crate::retention::Retention;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
@@ -167,10 +167,9 @@ pub(crate) fn is_merged(name: &str) -> bool {
     name.contains('+')
 }
 
-pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>) -> Vec<u8> {
+pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>, salt: [u8; 16]) -> Vec<u8> {
     // With the blocks of a partition side by side, one request can read them all.
     blocks.sort_by_key(|block| (block.chain, block.fact.partition()));
-    let salt: [u8; 16] = random();
     let (cipher, mark) = match key {
         Some(key) => {
             let (cipher, mark) = key.derive(&salt);

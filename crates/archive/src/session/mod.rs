@@ -19,8 +19,7 @@ mod state;
 mod tidying;
 mod writing;
 
-pub(crate) use reading_back::ReadBack;
-pub(crate) use state::{Context, Session, Stop, check_origin};
+pub(crate) use state::{Context, ReadBack, Session, Stop, check_origin};
 
 use crate::error::Error;
 

@@ -1,6 +1,6 @@
 //! P67 (damage is healed): reads back all that the newest point needs, so that no damage stays unnoticed until a restore.
 
-use super::state::Session;
+use super::state::{ReadBack, Session};
 use crate::block::{Fact, Point};
 use crate::error::Error;
 use crate::fetch::{self, Request};
@@ -14,17 +14,6 @@ use types::PartitionId;
 
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-
-/// How far the reading back is. It outlasts a session, so that frequent interruptions neither repeat nor prevent it.
-#[derive(Default)]
-pub(crate) struct ReadBack {
-    /// When the last complete pass began.
-    last_began: Option<Instant>,
-    began: Option<Instant>,
-    /// What this pass has verified.
-    blocks: BTreeSet<BlockId>,
-    indexes: BTreeSet<String>,
-}
 
 impl Session<'_> {
     pub(super) async fn keep_reading_back(&self) -> Result<Infallible, Error> {

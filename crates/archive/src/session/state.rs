@@ -1,10 +1,10 @@
 //! What the parts of a session share, and how a session begins.
 
-use super::reading_back::ReadBack;
 use crate::block::{Chain, Point};
 use crate::calendar::Calendar;
 use crate::continuity::Witnesses;
 use crate::error::Error;
+use crate::history::BlockId;
 use crate::moment::Moment;
 use crate::pack::{Label, Origin};
 use crate::progress::{Activity, Progress};
@@ -15,6 +15,7 @@ use client::Lineage;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Store;
 use tokio::sync::{Mutex, Notify, watch};
@@ -47,6 +48,17 @@ impl Stop {
             self.wake.notified().await;
         }
     }
+}
+
+/// How far the reading back is. It outlasts a session, so that frequent interruptions neither repeat nor prevent it.
+#[derive(Default)]
+pub(crate) struct ReadBack {
+    /// When the last complete pass began.
+    pub(super) last_began: Option<Instant>,
+    pub(super) began: Option<Instant>,
+    /// What this pass has verified.
+    pub(super) blocks: BTreeSet<BlockId>,
+    pub(super) indexes: BTreeSet<String>,
 }
 
 /// What a session gets from its [archiver](crate::Archiver).

@@ -9,7 +9,7 @@ mod spelling;
 pub use clutter::is_clutter;
 
 use crate::block::Block;
-use crate::error::Error;
+use crate::error::{Error, random};
 use crate::pack::{self, Key, Label, Pack, Seal, TRAILER_BYTES};
 use async_trait::async_trait;
 use bucket::Bucket;
@@ -54,6 +54,7 @@ pub struct Target {
     directory: Option<Directory>,
     key: Option<Key>,
     block_bytes: usize,
+    salt: fn() -> [u8; 16],
 }
 
 impl Target {
@@ -80,12 +81,27 @@ impl Target {
 
     /// All sizes in the archive are multiples of `block_bytes`, which is 1 MiB in [`Target::new`].
     pub fn of_objects(name: String, objects: Arc<dyn Objects>, key: Option<Key>, block_bytes: usize) -> Target {
-        Target { name, place: String::new(), objects, is_line_slow: Arc::default(), directory: None, key, block_bytes }
+        Target {
+            name,
+            place: String::new(),
+            objects,
+            is_line_slow: Arc::default(),
+            directory: None,
+            key,
+            block_bytes,
+            salt: random,
+        }
     }
 
     #[must_use]
     pub fn at(self, place: String) -> Target {
         Target { place, ..self }
+    }
+
+    /// Only for simulators: the encryption is worthless then, but the size of each pack is the same in each run.
+    #[must_use]
+    pub fn with_fixed_salt(self) -> Target {
+        Target { salt: || [0; 16], ..self }
     }
 
     /// Where its name has this meaning: the machine of a directory, or the endpoint of a bucket.
@@ -174,7 +190,7 @@ impl Target {
     }
 
     pub(crate) fn encode(&self, label: &Label, blocks: Vec<Block>) -> Bytes {
-        pack::encode(label, blocks, self.key.as_ref()).into()
+        pack::encode(label, blocks, self.key.as_ref(), (self.salt)()).into()
     }
 
     pub(crate) async fn write(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {

@@ -248,7 +248,7 @@ impl Objects for Frozen {
 
 fn target_of(objects: impl Objects + 'static, plan: &Plan) -> Target {
     let key = Key::new(&[7; 32]).ok().filter(|_| plan.is_encrypted);
-    Target::of_objects(NAME.to_owned(), Arc::new(objects), key, plan.block_bytes)
+    Target::of_objects(NAME.to_owned(), Arc::new(objects), key, plan.block_bytes).with_fixed_salt()
 }
 
 /// For a program. An archiver `may_change` it, and a restore may not.
