@@ -138,7 +138,7 @@ impl Catalog {
 
     /// The packs that a label names, but that are gone without having been merged. Packs with a stamp before `from` are ignored.
     pub(crate) fn missing(&self, from: u64) -> BTreeSet<String> {
-        // Nobody knows which packs an unreadable merge has replaced.
+        // Only the label of a merged pack says which packs it has replaced, and this one can't be read.
         if self.unreadable.keys().any(|name| pack::is_merged(name)) {
             return BTreeSet::new();
         }

@@ -80,7 +80,7 @@ impl<'a> Upkeep<'a> {
         let damaged = reader.findings().damaged;
         let is_whole = !oldest.is_empty() && oldest.values().all(|point| history.can_restore(point));
         let mut upkeep = Upkeep { reader, store, horizon, catalog, history, oldest, damaged, is_whole };
-        // P68 (a local trouble stays local): an unreadable pack may return, and nobody knows which blocks its points need.
+        // P68 (a local trouble stays local): an unreadable pack may return, and the upkeep can't tell which blocks its points need.
         if upkeep.catalog.unreadable.keys().any(|name| !upkeep.is_obsolete(name)) {
             upkeep.horizon = 0;
         }

@@ -1,4 +1,4 @@
-//! The files that file systems, desktops and NAS boxes leave in any directory. They are nobody's data.
+//! The files that file systems, desktops and NAS boxes leave in any directory. A backup ignores them.
 
 const NAMES: &[&str] = &[
     "lost+found",

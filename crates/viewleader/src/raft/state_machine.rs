@@ -117,7 +117,7 @@ impl StateMachine {
     }
 
     fn set_membership(&mut self, membership: Membership, highest_id: MemberId) {
-        // P39 (an address is no identity): whoever sees that a move is recorded must not get a view from before it.
+        // P39 (an address is no identity): a task that finds a move recorded must not read a view from before it.
         self.publish();
         self.member_list.send_replace(Arc::new(MemberList::new(&membership, highest_id)));
         self.membership = membership;

@@ -27,7 +27,7 @@ impl Story<'_> {
         restore_the_newest(bucket::frozen(&self.scene.bucket, &self.scene.plan)).await.is_ok()
     }
 
-    /// Waits for the next reading back, or restarts the archivers. Nobody runs a check.
+    /// Waits for the next reading back, or restarts the archivers. The operator runs no check.
     async fn let_it_heal(&self) {
         if self.scene.world.chance(500) {
             sleep(self.scene.plan.read_back_every).await;
