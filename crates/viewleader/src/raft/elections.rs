@@ -68,7 +68,10 @@ fn is_quorum(quorums: &[BTreeSet<MemberId>], granted: &BTreeSet<MemberId>) -> bo
 }
 
 /// Asks all voters at the same time, until a majority has agreed or all have answered.
+///
+/// The answers are void if this member has voted or heard a leader meanwhile: its election would depose the winner.
 async fn would_win(group: &Group, quorums: &[BTreeSet<MemberId>], last_log: Option<LogId>) -> bool {
+    let asked = Instant::now();
     let own = group.identity.member();
     let mut granted = BTreeSet::from([own]);
     let addresses = group.addresses();
@@ -88,7 +91,8 @@ async fn would_win(group: &Group, quorums: &[BTreeSet<MemberId>], last_log: Opti
             None => return false,
         }
     }
-    true
+    let waited = asked.elapsed();
+    PreVoteState::now(&group.raft, &group.log).await.is_ok_and(|state| state.silence >= waited)
 }
 
 fn random_duration(group: &Group, range_ms: Range<u64>) -> Duration {

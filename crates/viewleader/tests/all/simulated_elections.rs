@@ -3,6 +3,8 @@
 
 use crate::support::simulated_group::{self, Deafness, MEMBERS, members};
 use crate::support::turmoil_network::Random;
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -50,6 +52,27 @@ fn a_member_that_hears_no_leader_does_not_depose_it() {
         Ok(())
     });
     sim.run().unwrap();
+}
+
+/// Guards against an election that rests on pre-votes from before another member's election.
+#[test]
+fn members_that_start_together_elect_once() {
+    let directory = simulated_group::directory();
+    let mut sim = simulated_group::start(0, &Random::new(0), directory.path(), &Deafness::default());
+    let terms = Rc::new(RefCell::new(Vec::new()));
+    for start in 0..30 {
+        let terms = terms.clone();
+        sim.client(format!("judge{start}"), async move {
+            let (_, term) = timeout(PATIENCE, agreed_leader()).await?;
+            terms.borrow_mut().push(term);
+            Ok(())
+        });
+        sim.run().unwrap();
+        MEMBERS.into_iter().for_each(|member| sim.crash(member));
+        MEMBERS.into_iter().for_each(|member| sim.bounce(member));
+    }
+    let terms = terms.take();
+    assert!(terms.windows(2).all(|pair| pair[1] == pair[0] + 1), "{terms:?}");
 }
 
 /// Waits until two members follow the third in its term. Returns that leader and the term.
