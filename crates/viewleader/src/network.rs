@@ -77,7 +77,8 @@ impl Network for HostNetwork {
     }
 
     fn node_channel(&self, address: &str) -> Result<Channel, String> {
-        Ok(self.connector.connect_lazy(&endpoint(address)?))
+        // There may be hundreds, and they are seldom used.
+        Ok(self.connector.connect_lazy(&endpoint(address)?.keep_alive_while_idle(false)))
     }
 
     fn identity(&self) -> Option<Identity> {

@@ -78,6 +78,7 @@ pub(crate) struct LeadersService {
     group: Group,
     leader: watch::Receiver<Option<LeaderHandle>>,
     channels: MemberChannels,
+    node_channels: partition_sizes::NodeChannels,
     activations: ActivationBatcher,
     recent_views: RecentViews,
     /// P41 (continuous backup): random, so that no other start has the same number, not even one from a copy of the directory.
@@ -117,6 +118,7 @@ impl LeadersService {
             activations: ActivationBatcher::start(group.clone()),
             recent_views: RecentViews::begin(&group),
             channels: introductions.channels().clone(),
+            node_channels: partition_sizes::NodeChannels::default(),
             group,
             leader,
             sessions: Arc::default(),

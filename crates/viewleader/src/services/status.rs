@@ -46,7 +46,9 @@ impl LeadersService {
         let (alarms, notices) = alarms_and_notices(&facts);
         let numbers = |partitions: Vec<PartitionId>| partitions.into_iter().map(|partition| partition.0).collect();
         let stored = match memory {
-            Some(memory) => partition_sizes::by_node(self.group.network().as_ref(), &state, memory).await,
+            Some(memory) => {
+                partition_sizes::by_node(self.group.network().as_ref(), &self.node_channels, &state, memory).await
+            }
             None => BTreeMap::new(),
         };
         let view = state.view();
