@@ -86,9 +86,9 @@ for suite in "${suites[@]}"; do
                 --nodes 3 --engine sled,redb --workloads bulk,sets ;;
         chaos) # real processes, half an hour of faults
             run cargo run --release -p chaos -- run --minutes 30 ;;
-        zones) # real processes in three zones, which die while groups merge and split
-            # With the usual load, two cores can't run 15 servers.
-            run cargo run --release -p chaos -- run --minutes 10 --nodes 12 --zones 3 --partitions 32 --clients 1 \
+        zones) # real processes in three zones, which die while groups merge and split; needs root
+            # Two cores can't run 15 servers with the usual load, or with proxies: those would delay all messages by half a second.
+            run cargo run --release -p chaos -- run --minutes 10 --netns --nodes 12 --zones 3 --partitions 32 --clients 1 \
                 --workloads registers,sets,bank,locks,watches,bulk --faults zones,kill,members ;;
         planner) # 10,000 random histories of joins, drains, deaths and weights, and the time of a plan for 300 nodes
             run env PROPTEST_CASES=10000 cargo test -p viewcore --test all layout::

@@ -29,27 +29,33 @@ async fn lose_a_zone(context: &mut FaultContext<'_>, node: NodeId, duty: Duty) -
     let own = context.cluster.leaders().view().await?.nodes.get(&node).map(|info| info.zone.clone());
     zones.retain(|zone| duty == Duty::Active || Some(format!("z{zone}")) != own);
     let zone = context.random.choose(&zones).copied().unwrap_or_default();
+    // Otherwise the moves may be over before a zone may fail.
+    await_zone_safety(context, None).await?;
     node_wipe::operate(context, &Operation::SetDuty { node, duty }).await?;
     let groups_then = u32::from(context.cluster.shape.nodes / 6) - u32::from(duty == Duty::Draining);
-    let began = Instant::now();
-    let moving = loop {
-        context.cluster.check_processes()?;
-        if let Ok((_, details)) = context.cluster.leaders().status_in_detail().await
-            && details.groups.values().max().copied().unwrap_or(1) == groups_then
-            && details.may_fail == Some(MayFail::Zone)
-        {
-            let moves = context.cluster.leaders().moves(None).await?;
-            break moves.underway.len() + moves.planned.len();
-        }
-        if began.elapsed() > REGROUPS_WITHIN {
-            return Err(Error::Cluster(format!(
-                "there are not {groups_then} groups, or status allows no zone to fail"
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
+    await_zone_safety(context, Some(groups_then)).await?;
+    let moves = context.cluster.leaders().moves(None).await?;
+    let moving = moves.underway.len() + moves.planned.len();
     let mut servers = context.cluster.running(None);
     servers.retain(|index| context.cluster.zone(*index) == Some(zone));
     promise::stop_and_write(context, &servers, "any one zone may fail").await?;
     Ok(format!("z{zone} died with {moving} moves left"))
+}
+
+/// Waits until `status` allows a zone to fail, and shows this many groups.
+async fn await_zone_safety(context: &FaultContext<'_>, groups: Option<u32>) -> Result<(), Error> {
+    let began = Instant::now();
+    let mut last = None;
+    while began.elapsed() < REGROUPS_WITHIN {
+        context.cluster.check_processes()?;
+        if let Ok((status, details)) = context.cluster.leaders().status_in_detail().await {
+            let groups_now = details.groups.values().max().copied().unwrap_or(1);
+            if groups.is_none_or(|groups| groups == groups_now) && details.may_fail == Some(MayFail::Zone) {
+                return Ok(());
+            }
+            last = Some((groups_now, status.verdict));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(Error::Cluster(format!("status allows no zone to fail, or the groups are not {groups:?}; it says {last:?}")))
 }
