@@ -106,6 +106,15 @@ impl Catalog {
         packs
     }
 
+    /// The stamps and names of the kept packs that no other follows. There are several if sessions have not seen each other.
+    pub(crate) fn heads(&self) -> Vec<(u64, String)> {
+        let links = self.packs.values().flat_map(|pack| &pack.label.follows);
+        let (followed, horizon): (BTreeSet<u64>, _) = (links.map(|(stamp, _)| *stamp).collect(), self.horizon());
+        let ends: BTreeMap<u64, &String> = self.packs.iter().map(|(name, pack)| (pack.label.span.1, name)).collect();
+        let heads = ends.into_iter().filter(|(stamp, _)| *stamp >= horizon && !followed.contains(stamp));
+        heads.map(|(stamp, name)| (stamp, name.clone())).collect()
+    }
+
     /// Two archivers that begin at the same time choose different IDs for the archive. The smallest ID counts.
     pub(crate) fn origin(&self) -> Option<Origin> {
         self.packs.values().map(|pack| pack.label.origin).min_by_key(|origin| origin.archive)

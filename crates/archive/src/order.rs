@@ -46,9 +46,30 @@ pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
     let (Some(earlier_pack), Some(later_pack)) = (first_pack(earlier.chain), first_pack(later.chain)) else {
         return false;
     };
-    let has_seen_it = pack::is_merged(later_pack.name())
-        || later_pack.label.follows.iter().any(|(stamp, _)| *stamp >= earlier_pack.label.span.0);
+    let has_seen_it = pack::is_merged(later_pack.name()) || descends_from(later_pack, earlier_pack, catalog);
     has_seen_it && history.first_moment(later.chain).is_some_and(|first| earlier.stamp < first.stamp)
+}
+
+/// Whether the labels lead from one pack back to another. Stamps alone don't show that: a calendar that was ahead has raised them.
+/// They decide only where a pack between the two is lost.
+fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
+    let mut links = pack.label.follows.clone();
+    let mut visited = BTreeSet::new();
+    while let Some((stamp, name)) = links.pop() {
+        if stamp < ancestor.label.span.0 {
+            continue;
+        }
+        let merged = || catalog.packs.values().find(|it| pack::is_merged(it.name()) && it.label.covers(stamp));
+        match catalog.packs.get(&name).or_else(merged) {
+            Some(before) if before.name() != ancestor.name() => {
+                if visited.insert(before.name()) {
+                    links.extend_from_slice(&before.label.follows);
+                }
+            }
+            _ => return true,
+        }
+    }
+    false
 }
 
 /// Whether the point of `later` has the later date, and the same keys as that of `earlier`, or came after it with no jump of the

@@ -5,11 +5,12 @@ use crate::catalog::{self, Catalog, OwnChanges, Unreadable};
 use crate::error::Error;
 use crate::findings::Findings;
 use crate::history::{BlockId, History, Location};
-use crate::moment::Moment;
+use crate::moment::{Moment, RECENT_UPTIME_MS};
 use crate::pack::Pack;
 use crate::target::Target;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -322,6 +323,16 @@ impl Reader {
             }
         }
         Ok(None)
+    }
+
+    /// The last point of each chain that has got points lately, from the newest to the oldest.
+    pub(crate) async fn last_points(&self) -> Result<Vec<Point>, Error> {
+        let Some(last) = self.last_point().await? else { return Ok(Vec::new()) };
+        let others = self.history().chains().into_iter().filter(|(chain, _)| *chain != last.chain);
+        let mut ends: Vec<Moment> = others.filter_map(|(_, moments)| moments.last().copied()).collect();
+        ends.retain(|end| end.uptime_ms + RECENT_UPTIME_MS >= last.moment().uptime_ms);
+        ends.sort_by_key(|end| Reverse(*end));
+        Ok([vec![last], self.points_at(&ends).await?].concat())
     }
 
     /// Each point in order, and whether the indexes list all blocks that it needs. Only [`Reader::check`] verifies those blocks.

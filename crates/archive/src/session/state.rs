@@ -135,10 +135,10 @@ pub(crate) fn check_origin(origin: Origin, lineage: &Lineage) -> Result<(), Erro
     Ok(())
 }
 
-/// P42 (one history): whether the cluster still has all that led to this point.
-fn continues(last: &Point, lineage: &Lineage, running: &Witnesses, positions: &[u64]) -> bool {
+/// P42 (one history): whether the cluster still has all that led to this point, of which a witness is still running.
+fn continues(last: &Point, lineage: &Lineage, positions: &[u64]) -> bool {
     let has_all_positions = last.positions.iter().zip(positions).all(|(archived, now)| archived.reached <= *now);
-    let is_same_history = last.recovered_at == lineage.recovered_at.0 && last.witnesses.vouch_for(running);
+    let is_same_history = last.recovered_at == lineage.recovered_at.0;
     is_same_history && has_all_positions && last.epoch <= lineage.epoch.0
 }
 
@@ -152,11 +152,13 @@ fn first_moment(reader: &Reader, time_ms: u64) -> Moment {
 }
 
 impl<'a> Session<'a> {
-    /// Continues after the archive's last point if the cluster still has that history. Otherwise it begins a new chain.
+    /// Continues after this cluster's last point if the cluster still has that history. Otherwise it begins a new chain.
     pub(crate) async fn begin(context: Context<'a>) -> Result<Session<'a>, Error> {
         let Context { store, reader, .. } = context;
-        let last = reader.last_point().await?;
+        let last_points = reader.last_points().await?;
         let running = Witnesses::ask(store, &Witnesses::default()).await?;
+        // P42 (one history): only a witness shows that a point is this cluster's. Later points may be a clone's.
+        let last = last_points.into_iter().find(|point| point.witnesses.vouch_for(&running));
         let (lineage, calendar) = read_lineage(store).await?;
         check_origin(context.origin, &lineage)?;
         // Another archiver may have found damage, and have ended before it could heal it.
@@ -169,7 +171,7 @@ impl<'a> Session<'a> {
 
         let block_bytes = reader.target().block_bytes();
         let (recording, mut witnesses) = match last {
-            Some(last) if continues(&last, &lineage, &running, &positions) => {
+            Some(last) if continues(&last, &lineage, &positions) => {
                 let recording = Recording::after(&last, &reader.history(), block_bytes);
                 (recording, last.witnesses)
             }

@@ -59,8 +59,7 @@ impl Session<'_> {
     pub(super) async fn write_packs(&self) -> Result<Infallible, Error> {
         let reader = self.context.reader;
         let half_pack_bytes = reader.target().pack_bytes() / 2;
-        // The stamp and the name of the newest pack.
-        let mut previous = reader.catalog().in_order().last().map(|pack| (pack.label.span.1, pack.name().to_owned()));
+        let mut previous = reader.catalog().heads();
         loop {
             self.until(|recording| recording.has_points() || recording.waiting_bytes() >= half_pack_bytes).await;
             let newest_point = self.newest_waiting_point();
@@ -71,14 +70,10 @@ impl Session<'_> {
             }
 
             let now = self.moment_at(Instant::now());
-            let mut stamp = now.stamp.max(self.state().recording.last_stamp);
-            let mut follows = Vec::new();
-            if let Some((previous_stamp, previous_name)) = previous {
-                stamp = stamp.max(previous_stamp + 1);
-                follows.push((previous_stamp, previous_name));
-            }
+            let earliest = now.stamp.max(self.state().recording.last_stamp);
+            let stamp = previous.iter().map(|(stamp, _)| stamp + 1).fold(earliest, u64::max);
             let name = pack::new_name(now.time_ms, self.context.store.random());
-            previous = Some((stamp, name.clone()));
+            let follows = std::mem::replace(&mut previous, vec![(stamp, name.clone())]);
             let label = Label { follows, ..self.label(stamp) };
             let pack = reader.target().encode(&label, blocks);
             loop {
