@@ -46,16 +46,21 @@ impl Reader {
 
     async fn last_up_to(&self, wanted_ms: u64) -> Result<Choice, Error> {
         let mut moments = self.moments();
-        let passes = moment::passes(&moments, wanted_ms);
+        let ends_of = |passes: &[Vec<Moment>]| Vec::from_iter(passes.iter().map(|near| near[near.len() - 1]));
+        let ends = ends_of(&moment::passes(&moments, wanted_ms));
         // The dates may go back only because the stamps are out of order.
-        if passes.len() > 1 {
-            let ends: Vec<Moment> = passes.iter().map(|near| near[near.len() - 1]).collect();
+        if ends.len() > 1 {
             let is_relevant =
                 |it: &Moment| ends.iter().any(|end| it.uptime_ms.abs_diff(end.uptime_ms) <= RECENT_UPTIME_MS);
             let relevant: Vec<Moment> = moments.iter().copied().filter(is_relevant).collect();
             let histories = order::histories(self.points_at(&relevant).await?, &self.history());
+            moments = order::restamped(&moments, &histories);
+            let passes = moment::passes(&moments, wanted_ms);
+            let ends = ends_of(&passes);
             for (near, end) in passes.iter().zip(&ends) {
-                if ends.iter().any(|later| order::leads_to(*end, *later, &histories)) {
+                let repeats =
+                    |later: &Moment| end.time_ms < later.time_ms && order::have_same_keys(*end, *later, &histories);
+                if ends.iter().any(repeats) {
                     moments.retain(|moment| !near.contains(moment));
                 }
             }
@@ -79,13 +84,17 @@ impl Reader {
         let mut ends = histories.iter().rev().filter_map(|points| points.last());
         let Some(newest) = ends.next() else { return Ok(last.time_ms) };
         let catalog = self.catalog();
-        let Some(rival) = ends.find(|end| !order::is_certainly_before(end, newest, &catalog, &history)) else {
+        let rivals: Vec<&Point> =
+            ends.filter(|end| !order::is_certainly_before(end, newest, &catalog, &history)).collect();
+        if rivals.is_empty() {
             return Ok(newest.time_ms);
-        };
+        }
         let first = |point: &Point| history.first_moment(point.chain).unwrap_or(point.moment());
-        let [rival, newest] = [rival, newest].map(|point| describe(point.moment(), first(point)));
+        let candidates =
+            Vec::from_iter(rivals.into_iter().rev().chain([newest]).map(|it| describe(it.moment(), first(it))));
         Err(Error::Usage(format!(
-            "it has two points that may be the newest, because of a clone or a clock that was set back: {rival}, and {newest}; give one of these to --at"
+            "several points may be the newest, because of a clone or a clock that was set back: {}; give one of these to --at",
+            candidates.join(", and ")
         )))
     }
 

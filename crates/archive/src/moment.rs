@@ -10,7 +10,7 @@ pub const GAP_MS: u64 = 120_000;
 /// Points whose uptimes differ by more are in their true order. It exceeds the lag of a listing plus the pause of an idle archiver.
 pub(crate) const RECENT_UPTIME_MS: u64 = 180_000;
 /// Two calendars that differ by no more than this count as the same.
-pub(crate) const CALENDARS_AGREE_MS: i128 = 3_000;
+const CALENDARS_AGREE_MS: i128 = 3_000;
 
 /// P43 (true times). Of two moments, the greater is the later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]

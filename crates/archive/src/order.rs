@@ -6,7 +6,7 @@
 use crate::block::{Chain, Point};
 use crate::catalog::Catalog;
 use crate::history::History;
-use crate::moment::{CALENDARS_AGREE_MS, Moment};
+use crate::moment::Moment;
 use crate::pack::{self, Pack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,25 +72,35 @@ fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
     false
 }
 
-/// Whether the point of `later` has the later date, and the same keys as that of `earlier`, or came after it with no jump of the
-/// calendar in between. `histories` are as [`histories`] returns them.
-pub(crate) fn leads_to(earlier: Moment, later: Moment, histories: &[Vec<Point>]) -> bool {
-    let find = |moment: Moment| {
-        histories.iter().enumerate().find_map(|(history, points)| {
-            Some((history, points.iter().position(|point| point.time_ms == moment.time_ms)?))
-        })
-    };
-    let (Some(from), Some(to), true) = (find(earlier), find(later), earlier.time_ms < later.time_ms) else {
-        return false;
-    };
-    if from.0 == to.0 && progress(&histories[from.0][from.1]) == progress(&histories[to.0][to.1]) {
-        return true;
+/// The moments as they would be if each session had seen all earlier points. `histories` give the order of some of them.
+pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Moment> {
+    let true_order = || histories.iter().flatten().map(Point::moment);
+    let places: BTreeSet<Moment> = true_order().collect();
+    let replacements: BTreeMap<Moment, Moment> = places.into_iter().zip(true_order()).collect();
+    let ordered: Vec<Moment> = moments.iter().map(|moment| *replacements.get(moment).unwrap_or(moment)).collect();
+    if ordered == moments {
+        return ordered;
     }
-    let fits = |point: &Point| {
-        i128::from(earlier.time_ms) - CALENDARS_AGREE_MS <= i128::from(point.time_ms) && point.time_ms <= later.time_ms
-    };
-    let onwards = histories[from.0..].iter().flatten().skip(from.1);
-    from < to && onwards.take_while(|point| point.time_ms != later.time_ms).all(fits)
+    let mut restamped = vec![ordered[0]];
+    for (index, (before, moment)) in ordered.iter().zip(&ordered[1..]).enumerate() {
+        let by_calendar_ms = moment.time_ms.saturating_sub(before.time_ms);
+        let running_ms = if moment.session() == before.session() {
+            by_calendar_ms.min(moment.uptime_ms.saturating_sub(before.uptime_ms))
+        } else {
+            0
+        };
+        let Moment { stamp, uptime_ms, .. } = restamped[index];
+        restamped.push(Moment { stamp: stamp + by_calendar_ms.max(1), uptime_ms: uptime_ms + running_ms, ..*moment });
+    }
+    restamped
+}
+
+/// Whether the points of both moments have the same keys. `histories` are as [`histories`] returns them.
+pub(crate) fn have_same_keys(one: Moment, other: Moment, histories: &[Vec<Point>]) -> bool {
+    histories.iter().any(|points| {
+        let progress_at = |moment: Moment| points.iter().find(|point| point.time_ms == moment.time_ms).map(progress);
+        progress_at(one).is_some() && progress_at(one) == progress_at(other)
+    })
 }
 
 /// It grows with each write and each change of the users, within one history.

@@ -42,8 +42,10 @@ impl Story<'_> {
     pub(super) async fn damage_what_is_needed(&self) {
         let (world, bucket) = (&self.scene.world, &self.scene.bucket);
         let mark = logs::mark();
-        for _ in 0..30 {
-            let Some(name) = self.faults.pick_a_pack() else { return };
+        for attempt in 0..40 {
+            // Old packs come first, because they have the keys that never change.
+            let picks = if attempt < 20 { 20 } else { 1 };
+            let Some(name) = (0..picks).filter_map(|_| self.faults.pick_a_pack()).min() else { return };
             let whole = bucket.lock().objects[&name].clone();
             self.faults.spoil(&name, false);
             if !self.has_a_newest_point().await {

@@ -71,7 +71,12 @@ impl Story<'_> {
             3 => self.lose_the_archive().await,
             4 => self.stop_the_archiver().await,
             5 => return self.replace_the_cluster().await,
-            6 | 7 => Box::pin(self.damage_what_is_needed()).await,
+            6 | 7 => {
+                // Most damage is in keys that are soon copied again anyway.
+                for _ in 0..3 {
+                    Box::pin(self.damage_what_is_needed()).await;
+                }
+            }
             8 => Box::pin(self.make_an_object_unreadable()).await,
             9 => self.silence_the_bucket().await,
             10 => return Box::pin(self.clone_the_machine()).await,

@@ -37,6 +37,13 @@ fn a_few_seeds_keep_all_promises() {
     assert_no_violation(Subject::Fronts, &(0..8));
 }
 
+/// In the first, a clone's upkeep ends the original's sessions. In the second, late listings hide short chains from each other.
+#[test]
+fn seeds_with_rare_orders_keep_all_promises() {
+    assert_no_violation(Subject::Backup, &(548..549));
+    assert_no_violation(Subject::Backup, &(561..562));
+}
+
 /// The catalogue relies on this one.
 #[test]
 #[ignore = "slow"]
