@@ -41,6 +41,13 @@ impl Answer for health::HealthCheckResponse {}
 /// etcd leaves its header out.
 impl Answer for DefragmentResponse {}
 
+/// Only the last chunk has a header.
+impl Answer for RangeStreamResponse {
+    fn header_mut(&mut self) -> Option<&mut ResponseHeader> {
+        self.range_response.as_mut()?.header.as_mut()
+    }
+}
+
 macro_rules! answers {
     ($($message:ty),*) => {$(
         impl Answer for $message {

@@ -93,6 +93,10 @@ pub(crate) enum Refusal {
         "the front has no memory left for this namespace; compact it, delete keys, or give the fronts more --memory"
     )]
     NoMemory,
+    #[error(
+        "the storage nodes have no disk space left, so nothing can be written; an operator sees why in: dhtctl status"
+    )]
+    StoreFull,
     #[error("this namespace has too many connections at this front; close some, or use another front")]
     TooManyConnections,
     #[error("{0}; an operator issues certificates with: dhtctl namespace credentials")]
@@ -111,6 +115,11 @@ impl Refusal {
         Refusal::Malformed(format!("{:.200}", why.to_string()))
     }
 
+    /// Whether the same request may succeed a little later.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Refusal::Timeout | Refusal::NoLeader | Refusal::TooManyRequests | Refusal::StoreFull)
+    }
+
     pub(crate) fn code(&self) -> Code {
         use Refusal::*;
         match self {
@@ -118,9 +127,13 @@ impl Refusal {
             | RequestTooLarge | UserEmpty | AuthenticationFailed | RoleEmpty | PermissionNotGiven
             | InvalidManagement | Malformed(_) => Code::InvalidArgument,
             Compacted | FutureRevision | TtlTooLarge => Code::OutOfRange,
-            NoSpace | NoMemory | MessageTooLarge { .. } | TooManyRequests | TooManyConnections | TooMuchWork => {
-                Code::ResourceExhausted
-            }
+            NoSpace
+            | StoreFull
+            | NoMemory
+            | MessageTooLarge { .. }
+            | TooManyRequests
+            | TooManyConnections
+            | TooMuchWork => Code::ResourceExhausted,
             LeaseNotFound | UnknownService => Code::NotFound,
             SessionNotFound | PlaceLost | NotElected | NobodyElected | LeaderMissing => Code::Unknown,
             NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted

@@ -113,7 +113,16 @@ impl Keys {
 
     /// One item for each key that has a history: its version at the revision, unless it was absent then.
     pub(super) fn scan(&self, range: KeyRange, revision: i64) -> impl Iterator<Item = Option<&Arc<KeyValue>>> {
-        self.latest.range(range).map(move |(_, latest)| self.at(latest, revision))
+        self.scan_with_keys(range, revision).map(|(_, version)| version)
+    }
+
+    /// As [`Keys::scan`]. A scan that is interrupted can continue at such a key.
+    pub(super) fn scan_with_keys(
+        &self,
+        range: KeyRange,
+        revision: i64,
+    ) -> impl Iterator<Item = (&Bytes, Option<&Arc<KeyValue>>)> {
+        self.latest.range(range).map(move |(_, latest)| (&latest.key, self.at(latest, revision)))
     }
 
     fn at<'a>(&'a self, latest: &'a Arc<KeyValue>, revision: i64) -> Option<&'a Arc<KeyValue>> {

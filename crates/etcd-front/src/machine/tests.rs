@@ -231,6 +231,15 @@ fn progress_comes_after_all_events() {
     assert_eq!(rest.iter().map(|response| response.events.len()).sum::<usize>(), 3 + 2);
 }
 
+/// Guards against a watcher that seems up to date while it catches up.
+#[test]
+fn events_come_with_the_newest_revision() {
+    let mut draft = draft();
+    (0..4).for_each(|_| write(&mut draft, "a", 100_000));
+    let responses = responses(&mut watchers(all_from(1), &draft.state), &draft.state);
+    assert_eq!(Vec::from_iter(responses.iter().map(|response| response.header.unwrap().revision)), [5; 4]);
+}
+
 #[test]
 fn only_quiet_watchers_are_notified() {
     let mut draft = draft();

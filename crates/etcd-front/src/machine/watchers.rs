@@ -92,6 +92,10 @@ fn key_of(request: &WatchCreateRequest) -> Bytes {
     Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key })
 }
 
+fn bytes_of(request: &WatchCreateRequest) -> usize {
+    request.key.len() + request.range_end.len() + WATCHER_OVERHEAD_BYTES
+}
+
 impl Watchers {
     /// The memory that the watchers take.
     pub(crate) fn bytes(&self) -> usize {
@@ -102,11 +106,23 @@ impl Watchers {
         self.by_id.len()
     }
 
+    /// The memory of the watcher that this request creates.
+    pub(crate) fn bytes_for(request: &WatchRequest) -> Option<usize> {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
+        Some(bytes_of(create))
+    }
+
+    /// Answers a request for a watcher without creating it.
+    pub(crate) fn refuse(&mut self, cancel_reason: String, state: &State) {
+        let refusal = WatchResponse { created: true, canceled: true, cancel_reason, ..response(NO_ID, state.revision) };
+        self.replies.push_back(refusal);
+    }
+
     /// As [`Watchers::handle`], but refuses a watcher of keys that the client may not read.
     pub(crate) fn handle_within(&mut self, rights: &Rights, request: WatchRequest, state: &State) {
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) if rights.read(&key_of(create), &create.range_end).is_err() => {
-                self.replies.push_back(WatchResponse { created: true, ..denial(NO_ID, state) });
+                self.refuse(DENIED.to_owned(), state);
             }
             _ => self.handle(request, state),
         }
@@ -152,16 +168,11 @@ impl Watchers {
     fn create(&mut self, request: &WatchCreateRequest, state: &State) {
         let key = key_of(request);
         let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
-        let created = |id| WatchResponse { created: true, ..response(id, state.revision) };
         let id = match self.choose_id(request.watch_id, &range) {
             Ok(id) => id,
-            Err(why) => {
-                let cancel_reason = why.to_owned();
-                self.replies.push_back(WatchResponse { canceled: true, cancel_reason, ..created(NO_ID) });
-                return;
-            }
+            Err(why) => return self.refuse(why.to_owned(), state),
         };
-        self.replies.push_back(created(id));
+        self.replies.push_back(WatchResponse { created: true, ..response(id, state.revision) });
         let next = if request.start_revision == 0 { state.revision + 1 } else { request.start_revision };
         if next < state.keys.compacted().max(0) {
             self.end(id, state);
@@ -177,7 +188,7 @@ impl Watchers {
             wants_fragments: request.fragment,
             wants_progress: request.progress_notify,
             quiet_ticks: u32::from(request.progress_notify),
-            bytes: key.len() + request.range_end.len() + WATCHER_OVERHEAD_BYTES,
+            bytes: bytes_of(request),
         };
         self.bytes += watcher.bytes;
         self.by_id.insert(id, watcher);
@@ -296,7 +307,9 @@ impl Watchers {
         if !events.is_empty() || (watcher.quiet_ticks > 1 && watcher.next == self.revision + 1) {
             watcher.quiet_ticks = u32::from(events.is_empty());
             let bytes_max = if watcher.wants_fragments { REQUEST_BYTES_MAX } else { usize::MAX };
-            self.replies.extend(fragments(&response(id, watcher.next - 1), events, bytes_max));
+            // Clients resume after the last event, or after the header of a response that has none.
+            let revision = if events.is_empty() { watcher.next - 1 } else { state.revision };
+            self.replies.extend(fragments(&response(id, revision), events, bytes_max));
         }
         true
     }

@@ -131,6 +131,10 @@ impl Namespace {
         async move { shared.outage().await }
     }
 
+    pub(crate) async fn check_writable(&self) -> Result<(), Refusal> {
+        self.shared.log.check_writable().await.map_err(|error| Refusal::from(&error))
+    }
+
     /// The newest committed state that this front has.
     pub(crate) fn published(&self) -> Published {
         self.shared.published.borrow().clone()

@@ -186,6 +186,14 @@ impl LeaseTime {
         self.known().sightings.clone()
     }
 
+    /// The front can't load the namespace, and perhaps no front can. So all time up to the next load doesn't count.
+    pub(super) fn forget_sightings(&self) {
+        self.change(|known, _| {
+            known.sightings.first_ms.clear();
+            known.lapses = None;
+        });
+    }
+
     /// Returns `false` if the store has lost writes. Renewals may be among them, so all earlier sightings are forgotten.
     pub(super) fn confirm(&self, used: &Sightings) -> bool {
         let Some(refuted_ms) = used.refuted_ms else { return true };

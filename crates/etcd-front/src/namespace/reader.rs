@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-/// How often the head is read while its watch is silent and a client wants to hear of an outage.
+/// How often the head is read while its watch is silent.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How often the head is read otherwise.
-const IDLE_POLL_EVERY: Duration = Duration::from_secs(5);
+const BUSY_POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Answers each request with a snapshot that has every write that was acknowledged before.
@@ -65,7 +65,7 @@ pub(super) async fn poll_head(shared: Arc<Shared>) {
     loop {
         let began = Instant::now();
         sleep(POLL_EVERY).await;
-        while began.elapsed() < IDLE_POLL_EVERY && !(shared.is_outage_awaited() && silence() >= POLL_EVERY) {
+        while began.elapsed() < BUSY_POLL_EVERY && silence() < POLL_EVERY {
             let pause = POLL_EVERY.checked_sub(silence()).unwrap_or(POLL_EVERY);
             sleep(pause.max(RETRY_PAUSE)).await;
         }

@@ -234,6 +234,9 @@ impl Replica {
             self.drop_stale().await;
             shared.retained.memory.unload();
         }
+        if matches!(loaded, Err(Error::TooLarge(_) | Error::Damaged(..))) {
+            shared.retained.leases.forget_sightings();
+        }
         shared.is_reloading.send_if_modified(|is_reloading| {
             let was_reloading = *is_reloading;
             *is_reloading = false;

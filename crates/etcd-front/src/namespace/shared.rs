@@ -157,11 +157,6 @@ impl Shared {
         drop(self.outages.subscribe().wait_for(|bits| *bits != 0).await);
     }
 
-    /// Whether any call waits for [`Shared::outage`].
-    pub(super) fn is_outage_awaited(&self) -> bool {
-        self.outages.receiver_count() > 0
-    }
-
     /// Waits for the answer to a call. After [`CALL_TIMEOUT`] it gives up as soon as there is an outage, and after
     /// [`LONG_CALL_TIMEOUT`] in any case.
     pub(super) async fn in_time<T>(
@@ -183,7 +178,7 @@ impl Shared {
 impl From<&Error> for Refusal {
     fn from(error: &Error) -> Refusal {
         match error {
-            Error::Store(client::Error::NotDone { code: ErrorCode::DiskFull, .. }) => Refusal::NoSpace,
+            Error::Store(client::Error::NotDone { code: ErrorCode::DiskFull, .. }) => Refusal::StoreFull,
             Error::Store(client::Error::NotDone { code: ErrorCode::Refused, message }) => {
                 Refusal::Unusable(format!("the cluster refuses this front: {message}"))
             }

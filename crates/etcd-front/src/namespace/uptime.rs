@@ -1,4 +1,4 @@
-//! P50 (leases): clocks that run only while the store answers. Clients can't renew a lease while it doesn't.
+//! P50 (leases): clocks that run only while the store takes writes. Clients can't renew a lease while it doesn't.
 //!
 //! Each partition has its own clock, because one partition can be down while the others work. A front probes only the
 //! partitions in which it knows of a lease.
@@ -152,7 +152,7 @@ impl Uptime {
                 self.wanted.notified().await;
             }
             self.count().begin_period(if is_up { COUNTED_WAIT } else { Duration::ZERO });
-            is_up = self.contact.probe(log.is_reachable()).await;
+            is_up = self.contact.probe(async { log.check_writable().await.is_ok() }).await;
             self.count().begin_period(if is_up { COUNTED_PAUSE } else { Duration::ZERO });
             sleep(PROBE_PAUSE).await;
         }

@@ -131,6 +131,12 @@ impl Log {
         )
     }
 
+    /// Whether that partition takes writes. The condition of this one fails, so it costs as little as a read.
+    pub(crate) async fn check_writable(&self) -> Result<(), Error> {
+        self.store.put(self.key(HEAD).into(), Bytes::new(), Condition::Value(Bytes::new())).await?;
+        Ok(())
+    }
+
     /// Returns the head of a removed namespace, too.
     pub(super) async fn any_head(&self) -> Result<Option<Head>, Error> {
         self.stored_head().await?.map(|found| Head::decode(&self.name, found)).transpose()

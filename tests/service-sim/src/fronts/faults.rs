@@ -14,6 +14,7 @@ enum Fault {
     StoreLate,
     StoreFlaky,
     StoreDown,
+    StoreFull,
     ForgottenChanges,
     FrontKilled,
     FrontCutOff,
@@ -23,7 +24,7 @@ enum Fault {
 pub(super) async fn storm(stage: &Stage, length: Duration) {
     use Fault::*;
     let world = &stage.world;
-    let all = [StoreLate, StoreFlaky, StoreDown, ForgottenChanges, FrontKilled, FrontCutOff];
+    let all = [StoreLate, StoreFlaky, StoreDown, StoreFull, ForgottenChanges, FrontKilled, FrontCutOff];
     let kinds: Vec<Fault> = all.into_iter().filter(|_| world.chance(450)).collect();
     let faults = (0..world.between(1, 12)).filter_map(|_| world.pick(&kinds)).map(|fault| async move {
         world.wait_up_to(length).await;
@@ -45,6 +46,7 @@ async fn inflict(stage: &Stage, fault: Fault) {
         Fault::StoreLate => disturb(stage, length, |cluster| &mut cluster.delays).await,
         Fault::StoreFlaky => disturb(stage, length, |cluster| &mut cluster.flakiness).await,
         Fault::StoreDown => disturb(stage, length, |cluster| &mut cluster.outages).await,
+        Fault::StoreFull => disturb(stage, length, |cluster| &mut cluster.full_disks).await,
         Fault::ForgottenChanges => stage.cluster.lock().forget_changes(),
         Fault::FrontKilled => {
             stage.kill(front);

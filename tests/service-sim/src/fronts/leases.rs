@@ -44,7 +44,7 @@ fn sent_now(stage: &Stage, tenant: &Tenant) -> Sent {
     let witnesses = (0..stage.fronts()).filter(|front| can_hear && stage.calm_for(*front) > RECOVERY);
     let witnesses = witnesses.map(|front| (front, stage.process(front))).collect();
     // An outage may be under way.
-    let past = Past { outages: past.outages - u64::from(stage.cluster.lock().outages > 0), ..past };
+    let past = Past { outages: past.outages - u64::from(past.down_since.is_some()), ..past };
     Sent { uptime: stage.uptime(), past, checkpoints: tenant.checkpoints.get(), witnesses }
 }
 

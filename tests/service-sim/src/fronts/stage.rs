@@ -56,10 +56,13 @@ struct Front {
 /// The troubles of the whole store so far.
 #[derive(Clone, Copy)]
 pub(super) struct Past {
+    /// Times in which it takes no writes.
     pub(super) outages: u64,
     /// Without the outage that is under way.
     pub(super) down: Duration,
     pub(super) down_since: Option<Instant>,
+    /// Since when it doesn't even answer reads.
+    pub(super) silent_since: Option<Instant>,
     pub(super) losses: u64,
     pub(super) lost_at: Option<Instant>,
     /// Of any front.
@@ -106,6 +109,7 @@ impl Stage {
             outages: 0,
             down: Duration::ZERO,
             down_since: None,
+            silent_since: None,
             losses: 0,
             lost_at: None,
             interruptions: 0,
@@ -181,7 +185,8 @@ impl Stage {
     pub(super) fn disturb_store(&self, change: impl FnOnce(&mut Cluster)) {
         let (cluster, mut past) = (&mut *self.cluster.lock(), self.past.get());
         change(cluster);
-        if cluster.outages == 0 {
+        past.silent_since = (cluster.outages > 0).then(|| past.silent_since.unwrap_or_else(Instant::now));
+        if cluster.outages + cluster.full_disks == 0 {
             past.down += past.down_since.take().map(|since| since.elapsed()).unwrap_or_default();
         } else if past.down_since.is_none() {
             (past.down_since, past.outages) = (Some(Instant::now()), past.outages + 1);
@@ -198,13 +203,14 @@ impl Stage {
     pub(super) fn cut_off_for(&self, front: usize) -> Duration {
         let front = self.fronts[front].borrow();
         let own = front.machine.lock().is_cut_off.then_some(front.changed_at);
-        own.into_iter().chain(self.past.get().down_since).map(|since| since.elapsed()).max().unwrap_or_default()
+        own.into_iter().chain(self.past.get().silent_since).map(|since| since.elapsed()).max().unwrap_or_default()
     }
 
     /// For how long nothing has been wrong with a front or the store.
     pub(super) fn calm_for(&self, front: usize) -> Duration {
         let (front, cluster) = (self.fronts[front].borrow(), self.cluster.lock());
-        let is_calm = cluster.outages + cluster.delays + cluster.flakiness == 0 && front.machine.lock().is_healthy();
+        let faults = cluster.outages + cluster.full_disks + cluster.delays + cluster.flakiness;
+        let is_calm = faults == 0 && front.machine.lock().is_healthy();
         if is_calm { front.changed_at.max(self.past.get().changed_at).elapsed() } else { Duration::ZERO }
     }
 }

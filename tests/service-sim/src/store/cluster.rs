@@ -67,6 +67,8 @@ pub(crate) struct Cluster {
     losses: u64,
     /// Each of these counts the faults that are under way.
     pub(crate) outages: u32,
+    /// While there are any, the store refuses to store values.
+    pub(crate) full_disks: u32,
     pub(crate) delays: u32,
     pub(crate) flakiness: u32,
     pub(crate) snapshots: Vec<Snapshot>,
@@ -98,6 +100,7 @@ impl Cluster {
             expires_keys: true,
             losses: 0,
             outages: 0,
+            full_disks: 0,
             delays: 0,
             flakiness: 0,
             snapshots: Vec::new(),

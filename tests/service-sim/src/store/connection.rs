@@ -99,8 +99,14 @@ impl Connection {
         }
     }
 
+    /// A write that needs room. As on a real node, the room is checked before any condition.
+    async fn store<T>(&self, effect: impl FnOnce(&mut Cluster) -> T) -> Result<T, Error> {
+        let stored = self.write(|cluster| (cluster.full_disks == 0).then(|| effect(cluster))).await?;
+        stored.ok_or_else(|| Error::NotDone { code: ErrorCode::DiskFull, message: "the disks are full".to_owned() })
+    }
+
     async fn put_step(&self, step: TransactionOperation, condition: Condition) -> Result<PutOutcome, Error> {
-        self.write(|cluster| {
+        self.store(|cluster| {
             let key = step.key().clone();
             let before = cluster.get(&key).map(|entry| Seq(entry.version));
             if !cluster.holds(&key, &condition) {
@@ -217,7 +223,7 @@ impl Nodes for Connection {
     }
 
     async fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
-        self.write(|cluster| cluster.transact(transaction)).await
+        self.store(|cluster| cluster.transact(transaction)).await
     }
 
     fn scan(&self, options: ScanOptions) -> Items<ScanItem> {

@@ -33,6 +33,32 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 /// A permit of the namespace, and one of the front's [`Pool`] if that is needed.
 pub(crate) type Permit = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
+/// Permits of one limit, as one that can grow and shrink.
+#[derive(Debug, Default)]
+pub(crate) struct Room {
+    own: Option<OwnedSemaphorePermit>,
+    pooled: Option<OwnedSemaphorePermit>,
+}
+
+impl Room {
+    pub(crate) fn extend(&mut self, permit: Option<Permit>) {
+        let Some((own, pooled)) = permit else { return };
+        for (held, added) in [(&mut self.own, Some(own)), (&mut self.pooled, pooled)] {
+            match (held, added) {
+                (Some(held), Some(added)) => held.merge(added),
+                (held @ None, added) => *held = added,
+                (Some(_), None) => {}
+            }
+        }
+    }
+
+    pub(crate) fn shrink_to(&mut self, count: usize) {
+        for held in self.own.iter_mut().chain(&mut self.pooled) {
+            drop(held.split(held.num_permits().saturating_sub(count)));
+        }
+    }
+}
+
 /// The memory for the traffic of all namespaces, in bytes.
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -210,6 +236,17 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guards against a stream whose cancelled watchers keep their memory.
+    #[test]
+    fn a_room_gives_back_what_it_no_longer_needs() {
+        let limits = Limits::new(&"a".parse().unwrap(), 5 << 20, &Pool::new(5 << 20));
+        let mut room = Room::default();
+        (0..64).for_each(|_| room.extend(Some(limits.watchers(16 << 10).unwrap())));
+        assert!(limits.watchers(1).is_err());
+        room.shrink_to(256 << 10);
+        assert!(limits.watchers(768 << 10).is_ok() && limits.watchers((768 << 10) + 1).is_err());
+    }
 
     /// Guards against a few floods that have all requests of a quiet namespace refused.
     #[test]

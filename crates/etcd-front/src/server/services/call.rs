@@ -36,6 +36,7 @@ static SCHEMA: LazyLock<DescriptorPool> =
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Method {
     Range,
+    RangeStream,
     Put,
     DeleteRange,
     Txn,
@@ -89,8 +90,9 @@ const QUEUE_UP: &[Permission] = &[Permission::Read, Permission::Write, Permissio
 
 /// Each method with its gRPC name, its JSON route if it has one, and the permissions that it needs at least. Patroni may
 /// list the members before it authenticates.
-pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 42] = [
+pub(crate) const METHODS: [(Method, &str, &str, &[Permission]); 43] = [
     (Method::Range, "KV/Range", "kv/range", READ),
+    (Method::RangeStream, "KV/RangeStream", "", READ),
     (Method::Put, "KV/Put", "kv/put", WRITE),
     (Method::DeleteRange, "KV/DeleteRange", "kv/deleterange", WRITE),
     (Method::Txn, "KV/Txn", "kv/txn", READ),
@@ -179,10 +181,8 @@ impl Method {
 
     /// Whether it has many answers.
     pub(crate) fn is_stream(self) -> bool {
-        matches!(
-            self,
-            Method::Watch | Method::LeaseKeepAlive | Method::Snapshot | Method::Observe | Method::HealthWatch
-        )
+        use Method::*;
+        matches!(self, RangeStream | Watch | LeaseKeepAlive | Snapshot | Observe | HealthWatch)
     }
 
     /// Whether it waits for other clients, so that its duration says nothing about the front.

@@ -1,58 +1,103 @@
 //! The stream on which a client renews its leases.
+//!
+//! An error ends the stream, and with it the renewals of all its leases. So a forbidden lease gets one only on a stream that has no
+//! other leases. Otherwise it is answered as if it had ended, which it will: this client can't renew it.
 
-use super::call::{Call, Encoded, Incoming, Input, Output, WRITE};
+use super::call::{Call, Encoded, Input, Output, WRITE};
 use super::service::Service;
 use crate::api::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, header};
 use crate::namespace::{Admits, Renewed};
 use crate::refusal::Refusal;
 use crate::server::admission::gate::check_credentials;
 use crate::server::limits::throttle::Excess;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::{self, Fuse, ReadyChunks};
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// The most renewals of one stream that are written together.
 const RENEWALS_MAX: usize = 256;
+/// Renewals that a client sends together arrive within this time.
+const BURST: Duration = Duration::from_millis(200);
+
+struct Renewals {
+    service: Arc<Service>,
+    call: Arc<Call>,
+    requests: Fuse<ReadyChunks<Input>>,
+    /// The leases that wait for their answers.
+    ids: Vec<i64>,
+    /// It ends the stream after those answers.
+    failure: Option<Refusal>,
+    has_allowed_lease: bool,
+}
 
 impl Service {
     pub(super) fn keep_alive(self: Arc<Self>, call: Arc<Call>, input: Input) -> Output {
-        let renewed = input.ready_chunks(RENEWALS_MAX).then(move |requests| self.clone().renew(call.clone(), requests));
-        renewed.map_ok(stream::iter).try_flatten().boxed()
+        let requests = input.ready_chunks(RENEWALS_MAX).fuse();
+        let renewals =
+            Renewals { service: self, call, requests, ids: Vec::new(), failure: None, has_allowed_lease: false };
+        let batches = stream::try_unfold(renewals, |mut renewals| async {
+            let answers = renewals.next_answers().await?;
+            Ok::<_, Refusal>(answers.map(|answers| (stream::iter(answers).map(Ok), renewals)))
+        });
+        batches.try_flatten().boxed()
     }
+}
 
-    async fn renew(
-        self: Arc<Self>,
-        call: Arc<Call>,
-        requests: Vec<Result<Incoming, Refusal>>,
-    ) -> Result<Vec<Result<Encoded, Refusal>>, Refusal> {
-        let ids = self.receive_renewals(requests)?;
-        self.check(&call, WRITE)?;
-        if let Ok(snapshot) = self.namespace.published() {
-            let rights = self.rights(&call, WRITE, &snapshot)?;
-            for id in ids.iter() {
-                rights.change_lease(*id, &snapshot.state)?;
-            }
+impl Renewals {
+    async fn next_answers(&mut self) -> Result<Option<Vec<Encoded>>, Refusal> {
+        if !self.receive().await {
+            return self.failure.take().map_or(Ok(None), Err);
         }
+        let mut allowed = self.allowed()?;
+        while allowed.is_empty() && !self.has_allowed_lease {
+            if self.ids.len() >= RENEWALS_MAX || timeout(BURST, self.receive()).await != Ok(true) {
+                return Err(Refusal::PermissionDenied);
+            }
+            allowed = self.allowed()?;
+        }
+        self.has_allowed_lease = true;
+
+        let Renewals { service, call, ids, .. } = self;
         let sender = call.sender.clone();
         let admits: Admits = Arc::new(move |head| check_credentials(&sender, head));
-        let Renewed { ttls_s, revision, id: namespace_id } = self.namespace.renew(ids.clone(), admits).await?;
-        self.counters.writes.add(ids.len());
+        let Renewed { ttls_s, revision, id: namespace_id } = service.namespace.renew(allowed.clone(), admits).await?;
+        service.counters.writes.add(allowed.len());
+        let ttls_s: BTreeMap<i64, i64> = allowed.iter().copied().zip(ttls_s).collect();
         let mut answers = Vec::new();
-        for (id, ttl) in ids.iter().zip(ttls_s) {
-            let response = LeaseKeepAliveResponse { header: header(revision), id: *id, ttl };
-            answers.push(Ok(self.encode(&call, response, namespace_id).await));
+        for id in std::mem::take(ids) {
+            let ttl = ttls_s.get(&id).copied().unwrap_or(0);
+            let response = LeaseKeepAliveResponse { header: header(revision), id, ttl };
+            answers.push(service.encode(call, response, namespace_id).await);
         }
-        Ok(answers)
+        Ok(Some(answers))
     }
 
-    /// Returns the IDs of the leases. Renewals count toward the rates, but never wait for them: their leases would end.
-    fn receive_renewals(&self, requests: Vec<Result<Incoming, Refusal>>) -> Result<Arc<[i64]>, Refusal> {
-        let mut ids = Vec::new();
-        for request in requests {
-            let request = request?;
-            self.receive(&request, Excess::Forgiven)?;
-            let LeaseKeepAliveRequest { id } = request.decode()?;
-            ids.push(id);
+    /// Returns whether more leases wait now. Renewals count toward the rates, but never wait for them: their leases would end.
+    async fn receive(&mut self) -> bool {
+        if self.failure.is_some() {
+            return false;
         }
-        Ok(ids.into())
+        let count = self.ids.len();
+        let requests = self.requests.next().await.unwrap_or_default();
+        let received = requests.into_iter().try_for_each(|request| {
+            let request = request?;
+            self.service.receive(&request, Excess::Forgiven)?;
+            self.ids.push(request.decode::<LeaseKeepAliveRequest>()?.id);
+            Ok(())
+        });
+        self.failure = received.err();
+        self.ids.len() > count
+    }
+
+    /// Those of the waiting leases that the client may renew.
+    fn allowed(&self) -> Result<Arc<[i64]>, Refusal> {
+        let Renewals { service, call, ids, .. } = self;
+        service.check(call, WRITE)?;
+        let Ok(snapshot) = service.namespace.published() else { return Ok(ids[..].into()) };
+        let rights = service.rights(call, WRITE, &snapshot)?;
+        Ok(ids.iter().copied().filter(|id| rights.change_lease(*id, &snapshot.state).is_ok()).collect())
     }
 }

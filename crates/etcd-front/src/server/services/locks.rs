@@ -15,6 +15,7 @@ use crate::api::{DeleteRangeRequest, Event, KeyValue, WatchCreateRequest, WatchR
 use crate::machine::{Draft, Joined, Place, Queue, Rights, Standing, checks};
 use crate::namespace::Snapshot;
 use crate::refusal::Refusal;
+use crate::server::limits::permits::Permit;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
@@ -27,7 +28,9 @@ use std::time::Duration;
 const DEFAULT_TTL_S: i64 = 60;
 /// After that many, the key stays until its lease ends.
 const WITHDRAWAL_ATTEMPTS: usize = 60;
-const WITHDRAWAL_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// What a waiting call takes, with its stream and its task. It counts toward the memory for watchers.
+const WAITER_BYTES: usize = 12 << 10;
 
 /// A call that waits in a queue. If it is dropped before its turn, its lease leaves the queue.
 struct Waiter {
@@ -38,6 +41,7 @@ struct Waiter {
     /// [`Joined::mod_revision`], or 0. The writer sets it, because the call may be dropped before it learns of the commit.
     mod_revision: Arc<AtomicI64>,
     has_turn: bool,
+    _room: Permit,
 }
 
 /// A watch that the front keeps for a call, with that call's rights.
@@ -144,6 +148,7 @@ fn place_of(leader: Option<LeaderKey>) -> Result<(Place, i64), Refusal> {
 
 impl Waiter {
     async fn new(service: &Arc<Service>, call: &Arc<Call>, name: &[u8], lease: i64) -> Result<Waiter, Refusal> {
+        let room = service.limits.watchers(WAITER_BYTES)?;
         let lease = match lease {
             0 => {
                 let granted = service.namespace.new_id().cast_signed();
@@ -159,6 +164,7 @@ impl Waiter {
             lease,
             mod_revision: Arc::default(),
             has_turn: false,
+            _room: room,
         })
     }
 
@@ -178,25 +184,36 @@ impl Waiter {
     /// Returns its place, a revision at which that was first, and the namespace's ID.
     async fn wait_for_turn(&mut self, place: Place) -> Result<(Place, i64, u64), Refusal> {
         loop {
-            let (standing, revision, namespace_id) = self.standing(&place).await?;
-            match standing {
-                Standing::First => {
+            match self.advance(&place).await {
+                Ok(Some((revision, namespace_id))) => {
                     self.has_turn = true;
                     return Ok((place, revision, namespace_id));
                 }
-                Standing::Behind(ahead) => {
-                    let deletions = [ahead, place.key.clone()].map(|key| WatchCreateRequest {
-                        key,
-                        start_revision: revision + 1,
-                        filters: vec![FilterType::Noput.into()],
-                        ..WatchCreateRequest::default()
-                    });
-                    let mut events = Events::new(&self.service, deletions)?;
-                    events.next(&self.service, &self.call).await?;
-                }
-                Standing::Gone => return Err(Refusal::PlaceLost),
+                Ok(None) => {}
+                // An error would cost the caller its place.
+                Err(refusal) if refusal.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(refusal) => return Err(refusal),
             }
         }
+    }
+
+    /// If the place is first: the revision, and the namespace's ID. Otherwise it waits until that may have changed.
+    async fn advance(&self, place: &Place) -> Result<Option<(i64, u64)>, Refusal> {
+        let (standing, revision, namespace_id) = self.standing(place).await?;
+        let ahead = match standing {
+            Standing::First => return Ok(Some((revision, namespace_id))),
+            Standing::Behind(ahead) => ahead,
+            Standing::Gone => return Err(Refusal::PlaceLost),
+        };
+        let deletions = [ahead, place.key.clone()].map(|key| WatchCreateRequest {
+            key,
+            start_revision: revision + 1,
+            filters: vec![FilterType::Noput.into()],
+            ..WatchCreateRequest::default()
+        });
+        let mut events = Events::new(&self.service, deletions)?;
+        events.next(&self.service, &self.call).await?;
+        Ok(None)
     }
 
     async fn standing(&self, place: &Place) -> Result<(Standing, i64, u64), Refusal> {
@@ -226,12 +243,10 @@ impl Drop for Waiter {
             };
             for _ in 0..WITHDRAWAL_ATTEMPTS {
                 let refusal = service.commit_write(&call, true, withdraw.clone()).await.err();
-                let is_passing =
-                    matches!(refusal, Some(Refusal::Timeout | Refusal::NoLeader | Refusal::TooManyRequests));
-                if !is_passing || mod_revision.load(Ordering::Relaxed) == 0 {
+                if !refusal.is_some_and(|refusal| refusal.is_transient()) || mod_revision.load(Ordering::Relaxed) == 0 {
                     return;
                 }
-                tokio::time::sleep(WITHDRAWAL_PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         });
     }
@@ -295,12 +310,16 @@ impl Events {
         Ok(Events { stream, unread: VecDeque::new() })
     }
 
-    /// `None` if a watcher has ended, because its revision was compacted or its rights were taken away.
+    /// `None` if a watcher has ended, because its revision was compacted its rights were taken away, or memory is short.
     async fn next(&mut self, service: &Service, call: &Call) -> Result<Option<Event>, Refusal> {
         let rights = |at: &Snapshot| service.rights(call, call.method.needs(), at);
         while self.unread.is_empty() {
             let (response, ..) = self.stream.next(&service.namespace, &service.limits, &rights).await?;
             if response.canceled {
+                // A watcher that is refused would be refused again at once.
+                if response.created {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
                 return Ok(None);
             }
             self.unread.extend(response.events);

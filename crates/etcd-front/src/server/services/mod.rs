@@ -9,6 +9,7 @@ mod locks;
 pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod pieces;
+mod range_stream;
 pub(super) mod service;
 mod snapshots;
 mod users;

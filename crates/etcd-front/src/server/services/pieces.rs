@@ -106,6 +106,7 @@ macro_rules! divisible {
 divisible! {
     KeyValue { key = 1, value = 5 }
     RangeResponse { kvs = 2 }
+    RangeStreamResponse { range_response = 1 }
     PutResponse { prev_kv = 2 }
     DeleteRangeResponse { prev_kvs = 3 }
     TxnResponse { responses = 3 }

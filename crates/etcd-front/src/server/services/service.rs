@@ -24,7 +24,9 @@ use tonic::Code;
 use types::access::Permission;
 
 /// The version of etcd whose behaviour clients may expect. kubeadm refuses older ones.
-pub(crate) const VERSION: &str = "3.5.24";
+pub(crate) const VERSION: &str = "3.7.0";
+/// The version of etcd whose format snapshots have.
+pub(crate) const STORAGE_VERSION: &str = "3.5.0";
 /// What an empty etcd reports as its size. `etcdctl` divides by it.
 const SIZE_BYTES_MIN: u64 = 20_480;
 
@@ -100,6 +102,10 @@ impl Service {
             Method::Watch => self.until_outage(call.requires_leader, self.clone().watch(call, input)),
             Method::LeaseKeepAlive => self.until_outage(call.requires_leader, self.clone().keep_alive(call, input)),
             Method::Snapshot => self.clone().snapshot(call).await?,
+            Method::RangeStream => {
+                let request = self.only_request(&call, input).await?.decode()?;
+                self.clone().range_stream(call, request).await?
+            }
             Method::Observe => {
                 let request = self.only_request(&call, input).await?.decode()?;
                 self.until_outage(call.requires_leader, self.clone().observe(call, &request))
@@ -360,10 +366,13 @@ impl Service {
 
     /// The only alarm says that the namespace is full. It ends by itself, so there is nothing to disarm.
     async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<Encoded, Refusal> {
+        let snapshot = self.current(call).await?;
+        if request.action() != AlarmAction::Get {
+            self.rights(call, call.method.needs(), &snapshot)?.manage()?;
+        }
         if request.action() == AlarmAction::Activate {
             return Err(Refusal::Unimplemented("raising alarms".to_owned()));
         }
-        let snapshot = self.current(call).await?;
         let alarm = AlarmMember { member_id: call.connection.members.own_id(), alarm: AlarmType::Nospace.into() };
         let is_listed =
             snapshot.head.is_full() && request.action() == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
@@ -384,6 +393,8 @@ impl Service {
             version: VERSION.to_owned(),
             db_size: size,
             db_size_in_use: size,
+            db_size_quota: i64::try_from(head.settings.quota_bytes).unwrap_or(i64::MAX),
+            storage_version: STORAGE_VERSION.to_owned(),
             leader,
             raft_index: head.end.slot,
             raft_applied_index: head.end.slot,

@@ -1,7 +1,7 @@
 //! Sends a state as a snapshot of etcd, as fast as the client reads it.
 
 use super::call::{Call, Output};
-use super::service::Service;
+use super::service::{STORAGE_VERSION, Service};
 use crate::api::{SnapshotResponse, header};
 use crate::machine::{Snapshot, State};
 use crate::refusal::Refusal;
@@ -49,6 +49,7 @@ impl Write for Responses<'_> {
             header: header(self.revision),
             remaining_bytes: self.remaining_bytes,
             blob: blob.into(),
+            version: STORAGE_VERSION.to_owned(),
         };
         self.sender.blocking_send(response).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
         Ok(count)

@@ -8,7 +8,7 @@ use crate::blocking;
 use crate::machine::{Accounts, Rights, Step, Watchers};
 use crate::namespace::{Listener, Namespace, Snapshot};
 use crate::refusal::Refusal;
-use crate::server::limits::permits::{Limits, Permit};
+use crate::server::limits::permits::{Limits, Permit, Room};
 use crate::server::limits::throttle::Excess;
 use futures::stream::{self, Fuse, ReadyChunks};
 use futures::{StreamExt, TryStreamExt};
@@ -47,7 +47,7 @@ impl Service {
 
 pub(crate) struct WatchStream {
     watchers: Watchers,
-    room: Option<Permit>,
+    room: Room,
     requests: Fuse<ReadyChunks<Input>>,
     listener: Listener,
     ticks: Interval,
@@ -82,7 +82,7 @@ impl WatchStream {
         let listener = namespace.listen();
         WatchStream {
             watchers: Watchers::default(),
-            room: None,
+            room: Room::default(),
             requests,
             listener,
             ticks,
@@ -192,11 +192,17 @@ impl WatchStream {
         self.check_id(&snapshot)?;
         let rights = rights_at(&snapshot)?;
         for request in requests {
-            self.watchers.handle_within(&rights, request?.decode()?, &snapshot.state);
+            let request = request?.decode()?;
+            // The room of the others stays taken meanwhile, so that one watcher too many doesn't end them.
+            match Watchers::bytes_for(&request).map(|bytes| limits.watchers(bytes)).transpose() {
+                Ok(room) => {
+                    self.room.extend(room);
+                    self.watchers.handle_within(&rights, request, &snapshot.state);
+                }
+                Err(refusal) => self.watchers.refuse(refusal.to_string(), &snapshot.state),
+            }
         }
-        // Release the old permit first, so that the watchers don't count twice.
-        self.room = None;
-        self.room = Some(limits.watchers(self.watchers.bytes())?);
+        self.room.shrink_to(self.watchers.bytes());
         Ok(())
     }
 }

@@ -11,14 +11,21 @@ use crate::server::services::pieces::{Encoding, GRPC_PREFIX_BYTES};
 use crate::server::services::service::Service;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Either, Empty, StreamBody};
 use hyper::body::{self, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Status;
 
 const CONTENT: &str = "application/grpc";
+const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(250);
+
+/// Without a body, the headers end the stream.
+pub(crate) type OptionalBody = Either<Body, Empty<Bytes>>;
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|content| content.as_bytes().starts_with(CONTENT.as_bytes()))
@@ -28,28 +35,48 @@ pub(crate) async fn serve(
     service: Arc<Service>,
     connection: Arc<Connection>,
     request: Request<body::Incoming>,
-) -> Response<Body> {
-    begin(service, connection, request).await.map_or_else(refuse, respond)
+) -> Response<OptionalBody> {
+    let has_message = Arc::<AtomicBool>::default();
+    let mut answers = match begin(service, connection, request, has_message.clone()).await {
+        Ok(answers) => answers.fuse(),
+        Err(refusal) => return refuse(&refusal),
+    };
+    // The headers wait for the first answer, in case that it is an error. But a client may wait for them before it asks.
+    let mut first = timeout(FIRST_MESSAGE_WAIT, answers.next()).await;
+    if first.is_err() && has_message.load(Ordering::Relaxed) {
+        first = timeout(CALL_TIMEOUT + FIRST_MESSAGE_WAIT, answers.next()).await;
+    }
+    match first.ok().flatten() {
+        Some(Err(refusal)) => refuse(&refusal),
+        first => respond(stream::iter(first).chain(answers).boxed()),
+    }
 }
 
-pub(crate) fn refuse(refusal: Refusal) -> Response<Body> {
-    respond(stream::iter([Err(refusal)]).boxed())
+/// A response of *trailers only*. A client's retry policy applies to no other.
+pub(crate) fn refuse(refusal: &Refusal) -> Response<OptionalBody> {
+    let mut response = Response::new(Either::Right(Empty::new()));
+    *response.headers_mut() = trailers(Some(refusal));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(CONTENT));
+    response
 }
 
-fn respond(answers: Output) -> Response<Body> {
+fn trailers(refusal: Option<&Refusal>) -> HeaderMap {
+    let status = refusal.map_or_else(|| Status::ok(""), |refusal| Status::new(refusal.code(), refusal.to_string()));
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).expect("the message is percent-encoded");
+    trailers
+}
+
+fn respond(answers: Output) -> Response<OptionalBody> {
     let answers = answers.map_ok(|answer| answer.pieces().map(Ok::<_, Refusal>)).try_flatten();
     let frames = stream::unfold(Some(answers), |answers| async {
         let mut answers = answers?;
-        let status = match answers.next().await {
-            Some(Ok(answer)) => return Some((Ok(Frame::data(answer)), Some(answers))),
-            Some(Err(refusal)) => Status::new(refusal.code(), refusal.to_string()),
-            None => Status::ok(""),
-        };
-        let mut trailers = HeaderMap::new();
-        status.add_header(&mut trailers).expect("the message is percent-encoded");
-        Some((Ok(Frame::trailers(trailers)), None))
+        match answers.next().await {
+            Some(Ok(answer)) => Some((Ok(Frame::data(answer)), Some(answers))),
+            end => Some((Ok(Frame::trailers(trailers(end.and_then(Result::err).as_ref()))), None)),
+        }
     });
-    let mut response = Response::new(StreamBody::new(frames.boxed()));
+    let mut response = Response::new(Either::Left(StreamBody::new(frames.boxed())));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(CONTENT));
     response
 }
@@ -58,6 +85,7 @@ async fn begin(
     service: Arc<Service>,
     connection: Arc<Connection>,
     request: Request<body::Incoming>,
+    has_message: Arc<AtomicBool>,
 ) -> Result<Output, Refusal> {
     let (parts, body) = request.into_parts();
     let Some(method) = Method::of_grpc_path(parts.uri.path()) else {
@@ -69,6 +97,7 @@ async fn begin(
         let message = messages.next().await?;
         Ok(message.map(|message| (message, messages)))
     });
+    let input = input.inspect(move |_| has_message.store(true, Ordering::Relaxed));
     service.serve(call, input.boxed()).await
 }
 
@@ -97,7 +126,7 @@ impl Messages {
             let room = self.service.limits.request(bytes)?;
             Ok(Some(Incoming { bytes: self.take(bytes).await?, _room: room }))
         };
-        tokio::time::timeout(CALL_TIMEOUT, message).await.unwrap_or(Err(Refusal::Timeout))
+        timeout(CALL_TIMEOUT, message).await.unwrap_or(Err(Refusal::Timeout))
     }
 
     /// Waits for unread bytes. Returns `false` at the end.

@@ -5,6 +5,7 @@
 //! which changes one byte. Both names are in HPACK's static table and have the same length, so the dynamic tables of
 //! both sides stay in step.
 
+use super::address_list::Scan;
 use hyper::header::{HOST, SET_COOKIE};
 use hyper::http::request::Parts;
 use hyper::http::uri;
@@ -22,7 +23,8 @@ const OTHER_NAME: u8 = 0x40 | 55;
 /// The address that the client has used, if it tells.
 pub(crate) fn of(request: &Parts) -> Option<uri::Authority> {
     if let Some(host) = request.uri.authority() {
-        return Some(host.clone());
+        // A list doesn't tell which of its addresses that is.
+        return (!host.as_str().contains(',')).then(|| host.clone());
     }
     let header = request.headers.get(HOST).or(request.headers.get(SET_COOKIE))?;
     header.to_str().ok()?.parse().ok()
@@ -38,11 +40,13 @@ pub(crate) struct Renaming<R> {
     beginning: Vec<u8>,
     /// The rest of the current frame.
     skipped_bytes: usize,
+    /// `None` unless the current frame has headers.
+    address_list: Option<Scan>,
 }
 
 impl<R> Renaming<R> {
     pub(crate) fn new(reader: R) -> Renaming<R> {
-        Renaming { reader, preface: Some(PREFACE), beginning: Vec::new(), skipped_bytes: 0 }
+        Renaming { reader, preface: Some(PREFACE), beginning: Vec::new(), skipped_bytes: 0, address_list: None }
     }
 
     fn rename(&mut self, bytes: &mut [u8]) {
@@ -57,6 +61,8 @@ impl<R> Renaming<R> {
                 self.examine(byte);
             } else {
                 self.skipped_bytes = count.saturating_sub(bytes.len() - at);
+                self.address_list =
+                    self.address_list.map(|scan| bytes[at..].iter_mut().take(count).fold(scan, Scan::mend));
             }
             at += count;
         }
@@ -77,6 +83,7 @@ impl<R> Renaming<R> {
             _ => {}
         }
         self.skipped_bytes = left_bytes;
+        self.address_list = (kind == HEADERS).then_some(Scan::START);
         self.beginning.clear();
     }
 }
@@ -153,6 +160,16 @@ mod tests {
         }
         let http_1 = [b"POST / HTTP/1.1\r\nA: \r\n\r\n", &sent[PREFACE.len()..]].concat();
         assert_eq!(renamed(http_1.clone(), 5), http_1);
+    }
+
+    /// Guards against a list that is missed between two reads, and against a change to a value that looks like one.
+    #[test]
+    fn a_list_of_addresses_is_mended_only_in_headers() {
+        let field = |list: &[u8]| [b"\x40\x0a:authority\x07", list].concat();
+        let connection = |list| [PREFACE, &frame(1, 4, &field(list)), &frame(0, 0, &field(b"a:1,b:2"))].concat();
+        for read_bytes in 1..100 {
+            assert_eq!(renamed(connection(b"a:1,b:2"), read_bytes), connection(b"a:1,b,2"), "{read_bytes}");
+        }
     }
 
     proptest! {

@@ -9,13 +9,13 @@ use crate::server::services::call::{Body, Encoded, Incoming, LONG_MESSAGE_BYTES,
 use crate::server::services::connection::Connection;
 use crate::server::services::metrics;
 use crate::server::services::pieces::Encoding;
-use crate::server::services::service::{Service, VERSION};
+use crate::server::services::service::{STORAGE_VERSION, Service, VERSION};
 use bytes::Bytes;
 use daemon::DrainedBody;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::{self, Body as _, Frame};
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, ORIGIN, UPGRADE};
 use hyper::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -39,7 +39,9 @@ pub(crate) async fn serve(
 pub(crate) fn without_namespace(request: Request<body::Incoming>) -> Response<Body> {
     let (parts, _body) = request.map(DrainedBody::new).into_parts();
     match parts.uri.path() {
-        "/version" => whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" })),
+        "/version" => {
+            whole(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": STORAGE_VERSION }))
+        }
         "/livez" => health(None),
         "/readyz" | "/health" => {
             health(Some("the front is waiting for the cluster, or loading the namespace".to_owned()))
@@ -119,15 +121,20 @@ async fn trouble(service: &Service, query: &str) -> Option<String> {
     if asks("serializable=true") {
         return None;
     }
-    let current = tokio::select! {
+    let examine = async {
+        let is_full = service.namespace.current().await?.head.is_full();
+        if asks("exclude=NOSPACE") {
+            return Ok(None);
+        }
+        service.namespace.check_writable().await?;
+        Ok(is_full.then(|| "ALARM NOSPACE".to_owned()))
+    };
+    let examined = tokio::select! {
         biased;
         () = service.namespace.outage() => Err(Refusal::NoLeader),
-        current = service.namespace.current() => current,
+        examined = examine => examined,
     };
-    match current {
-        Ok(snapshot) => (snapshot.head.is_full() && !asks("exclude=NOSPACE")).then(|| "ALARM NOSPACE".to_owned()),
-        Err(refusal) => Some(refusal.to_string()),
-    }
+    examined.unwrap_or_else(|refusal| Some(refusal.to_string()))
 }
 
 fn readiness(is_ready: bool) -> Response<Body> {
@@ -155,6 +162,9 @@ async fn gateway(
             Ok(whole(StatusCode::NOT_FOUND, &json!({ "error": refusal.to_string() })))
         };
     };
+    if parts.headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+        return Err(Refusal::Unimplemented("WebSocket, so use POST or gRPC".to_owned()));
+    }
     if parts.method != hyper::Method::POST {
         return Ok(whole(StatusCode::METHOD_NOT_ALLOWED, &json!({ "error": "this route needs POST" })));
     }

@@ -5,6 +5,7 @@
 //! tenants ──┘        └──► json ──┘
 //! ```
 
+mod address_list;
 mod grpc;
 mod headers;
 mod host_header;

@@ -6,6 +6,7 @@ use super::json;
 use crate::refusal::Refusal;
 use crate::server::services::connection::Connection;
 use crate::server::services::service::Service;
+use http_body_util::Either;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -41,9 +42,9 @@ pub(crate) async fn answer_while_loading(socket: impl Socket) {
 pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: bool) {
     let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
         let response = if grpc::is_grpc(request.headers()) {
-            grpc::refuse(refusal.clone())
+            grpc::refuse(refusal)
         } else {
-            json::for_stranger(request, refusal, is_ready)
+            json::for_stranger(request, refusal, is_ready).map(Either::Left)
         };
         std::future::ready(Ok::<_, Infallible>(response))
     });
@@ -65,7 +66,7 @@ pub(crate) async fn talk(socket: impl Socket, service: Arc<Service>, connection:
             let response = if grpc::is_grpc(request.headers()) {
                 grpc::serve(service, connection, request).await
             } else {
-                Box::pin(json::serve(service, connection, request)).await
+                Box::pin(json::serve(service, connection, request)).await.map(Either::Left)
             };
             Ok::<_, Infallible>(response)
         }

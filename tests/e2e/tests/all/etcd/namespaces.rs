@@ -28,7 +28,7 @@ async fn a_full_namespace_refuses_only_its_own_puts() -> Result<()> {
     ensure!(ask(&small.address, "GET", "/health", &[], "").await?.status == 503);
     // kubeadm checks the version, and etcdctl divides by the size.
     let empty = ask(&other.address, "POST", "/v3/maintenance/status", &[], "").await?.json()?;
-    ensure!(empty["version"] == "3.5.24" && empty["dbSize"] == "20480", "{empty}");
+    ensure!(empty["version"] == "3.7.0" && empty["dbSize"] == "20480", "{empty}");
     ensure!(other.put("b", "").await? == 2 && other.get("a").await?.is_none());
     small.compact(3).await?;
     small.put("b", "").await?;

@@ -164,3 +164,21 @@ async fn writes_and_watches_survive_each_process() -> Result<()> {
     }
     Ok(())
 }
+
+/// Guards against chunks that don't add up, and against an error that comes after the headers, where no retry policy applies.
+#[tokio::test]
+async fn a_range_comes_as_a_stream() -> Result<()> {
+    let playground = small_playground(&[])?;
+    let [first, second] = fronts(&playground)?;
+    first.fill("key", 2_500, 0).await?;
+    let chunks = second.kv().range_stream(all_keys()).await?.into_inner();
+    let chunks: Vec<RangeStreamResponse> = futures::TryStreamExt::try_collect(chunks).await?;
+    let merge =
+        |merged: RangeResponse, chunk: RangeResponse| RangeResponse { kvs: [merged.kvs, chunk.kvs].concat(), ..chunk };
+    ensure!(chunks.len() == 3);
+    ensure!(
+        chunks.into_iter().filter_map(|chunk| chunk.range_response).reduce(merge)
+            == Some(second.range(all_keys()).await?)
+    );
+    ensure_refused(&second.kv().range_stream(RangeRequest { revision: 1_000, ..all_keys() }).await, "future revision")
+}

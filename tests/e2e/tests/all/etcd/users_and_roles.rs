@@ -8,8 +8,10 @@ use e2e::dhtctl_commands::run;
 use e2e::http_client::ask;
 use e2e::other_store::OtherStore;
 use etcd_front::api::auth_client::AuthClient;
+use etcd_front::api::maintenance_client::MaintenanceClient;
 use etcd_front::api::watch_request::RequestUnion;
 use etcd_front::api::*;
+use futures::TryStreamExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -183,16 +185,24 @@ async fn a_common_name_is_a_user_and_a_change_counts_at_once() -> Result<()> {
     let (revision, lease) = (ann.put("a", "1").await?, root.put_for("secret", 900).await?);
     let nested = |inner| TxnRequest { success: vec![RequestOp { request: Some(inner) }], ..TxnRequest::default() };
     let hidden = nested(request_op::Request::RequestTxn(nested(request_op::Request::RequestRange(all_keys()))));
+    let disarm = AlarmRequest { action: alarm_request::AlarmAction::Deactivate.into(), ..AlarmRequest::default() };
     for refused in [
         ghost.get("a").await.map(drop),
         ann.get("secret").await.map(drop),
         ann.kv().txn(hidden).await.map(drop),
         ann.compact(revision).await.map(drop),
         ann.renew(lease).await.map(drop),
+        ann.kv().range_stream(all_keys()).await.map(drop),
+        MaintenanceClient::new(ann.channel.clone()).alarm(disarm).await.map(drop),
         ann.leases().lease_time_to_live(LeaseTimeToLiveRequest { id: lease, keys: true }).await.map(drop),
     ] {
         ensure_refused(&refused, "permission denied")?;
     }
+    let allowed = ann.put_for("a2", 900).await?;
+    let renewals = futures::stream::iter([lease, allowed, lease].map(|id| LeaseKeepAliveRequest { id }));
+    let answers = ann.leases().lease_keep_alive(renewals).await?.into_inner();
+    let ttls: Vec<i64> = answers.map_ok(|answer| answer.ttl).try_collect().await?;
+    ensure!(ttls == [0, 900, 0], "a forbidden lease harms another: {ttls:?}");
     let mut watch = ann.watch(watch_all_from(0)).await?;
     ensure!(watch.next().await?.cancel_reason.contains("permission denied"));
     watch.send(RequestUnion::CreateRequest(WatchCreateRequest { key: "a".into(), ..Default::default() }))?;
