@@ -15,6 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
+use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -40,7 +41,7 @@ pub(super) async fn run_elections(group: Group) {
             IDLE_PAUSE
         } else if let Some(left) = required_silence.checked_sub(state.silence).filter(|left| !left.is_zero()) {
             left
-        } else if would_win(&group, &quorums, state.last_log).await {
+        } else if let Some(_voting) = win_pre_vote(&group, &quorums, state.last_log).await {
             tracing::info!("there is no leader, and a majority would vote for this member: starting an election");
             if group.raft.trigger().elect(OPENRAFTS_PRE_VOTE).await.is_err() {
                 return;
@@ -69,8 +70,13 @@ fn is_quorum(quorums: &[BTreeSet<MemberId>], granted: &BTreeSet<MemberId>) -> bo
 
 /// Asks all voters at the same time, until a majority has agreed or all have answered.
 ///
-/// The answers are void if this member has voted or heard a leader meanwhile: its election would depose the winner.
-async fn would_win(group: &Group, quorums: &[BTreeSet<MemberId>], last_log: Option<LogId>) -> bool {
+/// The answers are void if this member has voted or heard a leader meanwhile: its election would depose the winner. It casts no
+/// vote while the returned guard lives.
+async fn win_pre_vote<'a>(
+    group: &'a Group,
+    quorums: &[BTreeSet<MemberId>],
+    last_log: Option<LogId>,
+) -> Option<MutexGuard<'a, ()>> {
     let asked = Instant::now();
     let own = group.identity.member();
     let mut granted = BTreeSet::from([own]);
@@ -88,11 +94,13 @@ async fn would_win(group: &Group, quorums: &[BTreeSet<MemberId>], last_log: Opti
             }
             Some(Ok((member, Err(error)))) => tracing::debug!(member, %error, "no answer to the pre-vote"),
             Some(_) => {}
-            None => return false,
+            None => return None,
         }
     }
+    let voting = group.voting.lock().await;
     let waited = asked.elapsed();
-    PreVoteState::now(&group.raft, &group.log).await.is_ok_and(|state| state.silence >= waited)
+    let state = PreVoteState::now(&group.raft, &group.log).await.ok()?;
+    (state.silence >= waited).then_some(voting)
 }
 
 fn random_duration(group: &Group, range_ms: Range<u64>) -> Duration {

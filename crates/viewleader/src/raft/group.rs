@@ -87,6 +87,8 @@ pub(crate) struct Group {
     /// Whether this member may vote. False until enough others have confirmed that they don't remember another data
     /// directory for it.
     pub(super) may_vote: Arc<AtomicBool>,
+    /// Held from the decision to start an election until openraft has the order, and while a vote is cast.
+    pub(super) voting: Arc<Mutex<()>>,
     pub(super) member_list: watch::Receiver<Arc<MemberList>>,
     /// Held while the members are being changed.
     pub(super) changing_members: Arc<Mutex<()>>,
@@ -132,6 +134,7 @@ impl Group {
             identity,
             peer_clients,
             may_vote,
+            voting: Arc::default(),
             member_list,
             changing_members: Arc::default(),
             name: name.into(),
@@ -199,6 +202,7 @@ impl Group {
             log: self.log.clone(),
             member_list: self.member_list.clone(),
             may_vote: self.may_vote.clone(),
+            voting: self.voting.clone(),
             snapshot: self.snapshot.clone(),
             health: self.health.clone(),
             newer_leader: self.newer_leader.clone(),

@@ -40,6 +40,7 @@ pub(crate) struct PeerService {
     pub(super) log: LogStore,
     pub(super) member_list: watch::Receiver<Arc<MemberList>>,
     pub(super) may_vote: Arc<AtomicBool>,
+    pub(super) voting: Arc<Mutex<()>>,
     /// The snapshot that is arriving.
     pub(super) snapshot: Arc<Mutex<SnapshotAssembly>>,
     pub(super) health: Health,
@@ -212,6 +213,7 @@ impl RaftMethods for PeerService {
     async fn vote(&self, request: Request<RaftBody>) -> Result<Response<RaftBody>, Status> {
         let (envelope, content): (_, Candidacy) = self.open(&request)?;
         self.known().await?.check_vote(envelope.from, &content).map_err(|error| refused(&error))?;
+        let _voting = self.voting.lock().await;
         let answer = self.raft.vote(content.into()).await.map_err(stopped)?;
         self.note_begun()?;
         self.reply(&envelope, Answer::Ok(answer))

@@ -55,14 +55,20 @@ fn a_member_that_hears_no_leader_does_not_depose_it() {
 }
 
 /// Guards against an election that rests on pre-votes from before another member's election.
+///
+/// The first member is farther away at each start. So its pre-votes arrive before the others' requests for its vote, then with
+/// them, then after them. Latencies are fixed: with random ones, a vote can be split, which rightly takes a second election.
 #[test]
 fn members_that_start_together_elect_once() {
     let directory = simulated_group::directory();
     let mut sim = simulated_group::start(0, &Random::new(0), directory.path(), &Deafness::default());
     let terms = Rc::new(RefCell::new(Vec::new()));
-    for start in 0..30 {
+    let [far, near @ ..] = MEMBERS;
+    sim.set_link_latency(near[0], near[1], Duration::from_millis(10));
+    for latency_ms in 10..40 {
+        near.into_iter().for_each(|member| sim.set_link_latency(far, member, Duration::from_millis(latency_ms)));
         let terms = terms.clone();
-        sim.client(format!("judge{start}"), async move {
+        sim.client(format!("judge{latency_ms}"), async move {
             let (_, term) = timeout(PATIENCE, agreed_leader()).await?;
             terms.borrow_mut().push(term);
             Ok(())
