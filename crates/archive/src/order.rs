@@ -74,7 +74,10 @@ fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
 
 /// The moments as they would be if each session had seen all earlier points. `histories` give the order of some of them.
 pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Moment> {
-    let true_order = || histories.iter().flatten().map(Point::moment);
+    // A history whose first session has missed the newest packs soon sees them. So its last stamp is more reliable than its first.
+    let mut histories = Vec::from_iter(histories);
+    histories.sort_by_key(|points| points.iter().map(|point| point.stamp).max());
+    let true_order = || histories.iter().copied().flatten().map(Point::moment);
     let places: BTreeSet<Moment> = true_order().collect();
     let replacements: BTreeMap<Moment, Moment> = places.into_iter().zip(true_order()).collect();
     let ordered: Vec<Moment> = moments.iter().map(|moment| *replacements.get(moment).unwrap_or(moment)).collect();

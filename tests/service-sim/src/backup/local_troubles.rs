@@ -16,6 +16,8 @@ const HEALING_MAX: Duration = Duration::from_secs(90);
 const AFTER_SILENCE_MAX_MS: u64 = 60_000;
 /// An archiver has given up on a request after a silence of this length.
 const NAMED_SILENCE_MIN: Duration = Duration::from_secs(110);
+/// P43 (true times): for this long after all viewleaders have restarted, a restore may name several points as the newest.
+const DOUBT_MAX: Duration = Duration::from_secs(200);
 
 async fn restore_the_newest(target: Target) -> Result<(), Error> {
     let reader = Reader::open(target).await?;
@@ -25,6 +27,14 @@ async fn restore_the_newest(target: Target) -> Result<(), Error> {
 impl Story<'_> {
     async fn has_a_newest_point(&self) -> bool {
         restore_the_newest(bucket::frozen(&self.scene.bucket, &self.scene.plan)).await.is_ok()
+    }
+
+    /// The doubt that the storm has left must not be taken for the effect of a later trouble.
+    async fn outlast_doubt(&self) {
+        let outcome = restore_the_newest(bucket::frozen(&self.scene.bucket, &self.scene.plan)).await;
+        if matches!(outcome, Err(Error::Usage(_))) {
+            sleep(DOUBT_MAX).await;
+        }
     }
 
     /// Waits for the next reading back, or restarts the archivers. The operator runs no check.
@@ -41,6 +51,7 @@ impl Story<'_> {
     /// One bit flips, in a place that the newest point needs.
     pub(super) async fn damage_what_is_needed(&self) {
         let (world, bucket) = (&self.scene.world, &self.scene.bucket);
+        self.outlast_doubt().await;
         let mark = logs::mark();
         for attempt in 0..40 {
             // Old packs come first, because they have the keys that never change.
@@ -63,6 +74,7 @@ impl Story<'_> {
 
     pub(super) async fn make_an_object_unreadable(&self) {
         let scene = self.scene;
+        self.outlast_doubt().await;
         let Some(name) = self.faults.pick_a_pack() else { return };
         scene.world.trace(format_args!("{name} is unreadable for good"));
         scene.bucket.lock().unreadable.push(name);
