@@ -1,9 +1,15 @@
 //! Opens TCP ports. Addresses that other machines can reach require encryption or `--insecure`.
 
 use crate::Error;
+use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::net::TcpListener;
+
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PROBES: u32 = 3;
 
 /// Listens on `address` (`host:port`; with port 0 the system chooses a port). `flag` is the command-line flag with the
 /// address, for error messages.
@@ -24,7 +30,20 @@ pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Resul
     };
     let listener = TcpListener::bind(resolved.as_slice()).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
+    end_vanished_clients(&listener).map_err(failed)?;
     Ok((listener, bound))
+}
+
+/// A connection ends when its client has acknowledged neither probes nor data for 25 s. Data that is sent just before then starts the
+/// count again, so it takes at most 50 s. Connections inherit these options from their listener.
+fn end_vanished_clients(listener: &TcpListener) -> io::Result<()> {
+    let socket = SockRef::from(listener);
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(PROBES),
+    )?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(PROBE_AFTER + PROBE_EVERY * PROBES))?;
+    Ok(())
 }
 
 /// Whether only this machine can reach these addresses. Invalid ones count as such: [`bind`] reports them.
@@ -60,6 +79,18 @@ mod tests {
         let error = bind(&address.to_string(), "--listen", false).await.unwrap_err().to_string();
         assert!(error.contains(&format!("port {} is in use", address.port())), "{error}");
         assert!(error.ends_with("--listen"), "{error}");
+    }
+
+    /// Guards against connections of vanished clients that stay for hours.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn accepted_connections_are_probed() {
+        let (listener, address) = bind("127.0.0.1:0", "--listen", false).await.unwrap();
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        let socket = SockRef::from(&accepted);
+        assert!(socket.keepalive().unwrap() && socket.tcp_keepalive_time().unwrap() == PROBE_AFTER);
+        assert!(socket.tcp_user_timeout().unwrap().is_some_and(|silence| silence < Duration::from_secs(30)));
     }
 
     /// Guards against a server that is accidentally open to the network.
