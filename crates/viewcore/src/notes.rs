@@ -55,6 +55,8 @@ pub struct FrontNotes {
     /// The same, if another front has started since. That one takes its place if it turns out to be dead.
     #[serde(default)]
     pub(crate) silent_since_ms: Option<u64>,
+    #[serde(default)]
+    pub(crate) notes_callers: bool,
 }
 
 impl Notes {

@@ -126,6 +126,8 @@ struct Front {
     heard_ms: u64,
     /// Its silence counts from here: from its last report, or from the beginning of this leadership.
     awaited_ms: u64,
+    /// See [`Programs::all_note_callers`].
+    notes_callers: bool,
 }
 
 impl Front {
@@ -182,9 +184,25 @@ impl Programs {
         if !program.is_leaving && self.fronts.len() < PROGRAMS_MAX {
             self.fronts.insert(
                 program.id,
-                Front { address: address.clone(), new_since_ms, heard_ms: now_ms, awaited_ms: now_ms },
+                Front {
+                    address: address.clone(),
+                    new_since_ms,
+                    heard_ms: now_ms,
+                    awaited_ms: now_ms,
+                    notes_callers: false,
+                },
             );
         }
+    }
+
+    /// Call it after each report of the program with this ID.
+    pub fn set_notes_callers(&mut self, id: u64, notes_callers: bool) {
+        self.fronts.entry(id).and_modify(|front| front.notes_callers = notes_callers);
+    }
+
+    /// P57 (etcd's locks): whether no front of release 0.5 or earlier may be running. A silent one may still reach the storage nodes.
+    pub fn all_note_callers(&self) -> bool {
+        self.fronts.values().all(|front| front.notes_callers)
     }
 
     /// The fronts that run, and those that have died lately without a replacement.
@@ -213,6 +231,7 @@ impl Programs {
             dead_since_ms: front.is_dead(now_ms).then_some(front.heard_ms),
             silent_since_ms: Some(front.heard_ms).filter(|heard_ms| *heard_ms < last_start_ms),
             address: front.address,
+            notes_callers: front.notes_callers,
         };
         fronts.into_iter().map(notes).collect()
     }
@@ -224,7 +243,8 @@ impl Programs {
             let awaited_ms = notes.dead_since_ms.map_or(now.steady_ms.saturating_sub(1), convert);
             let heard_ms = notes.silent_since_ms.map_or(awaited_ms, convert);
             let new_since_ms = notes.new_since_ms.map_or(0, convert);
-            (notes.id, Front { address: notes.address.clone(), new_since_ms, heard_ms, awaited_ms })
+            let (address, notes_callers) = (notes.address.clone(), notes.notes_callers);
+            (notes.id, Front { address, new_since_ms, heard_ms, awaited_ms, notes_callers })
         };
         self.fronts = notes.fronts.iter().take(PROGRAMS_MAX).map(front).collect();
     }

@@ -79,8 +79,15 @@ impl TaskKeeper {
         }
     }
 
-    pub(crate) fn report(&self, program: Program) {
-        self.change(|roster, programs, calendar_ms| programs.report(program, roster, self.now_ms(), calendar_ms));
+    /// Returns [`Programs::all_note_callers`].
+    pub(crate) fn report(&self, program: Program, notes_callers: bool) -> bool {
+        self.change(|roster, programs, calendar_ms| {
+            let id = program.id;
+            let has_changed = programs.report(program, roster, self.now_ms(), calendar_ms);
+            programs.set_notes_callers(id, notes_callers);
+            has_changed
+        });
+        self.lock().1.all_note_callers()
     }
 
     pub(crate) fn finish(&self, task: &Task) {

@@ -60,6 +60,11 @@ pub enum Moment {
     MemoryWarned,
     NotReady,
     FloodForgotten,
+    LockHeld,
+    LockHeldBesideEarlierCall,
+    FailedCallWithdrew,
+    ForbiddenCallWithdrew,
+    RenewedBesideForbiddenLease,
 }
 
 impl Moment {
@@ -117,6 +122,11 @@ impl Moment {
             MemoryWarned,
             NotReady,
             FloodForgotten,
+            LockHeld,
+            LockHeldBesideEarlierCall,
+            FailedCallWithdrew,
+            ForbiddenCallWithdrew,
+            RenewedBesideForbiddenLease,
         ]
     };
 }

@@ -6,6 +6,7 @@
 use super::leases::TTL_MAX_S;
 use super::state::State;
 use crate::api::{AuthStatusResponse, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, Role, User};
+use bytes::Bytes;
 use prost::{Message, Oneof};
 
 /// No stored revision or other counter is larger, so adding to one can't overflow.
@@ -29,6 +30,18 @@ pub(crate) struct Change {
     /// For a lease in a checkpoint: at least this much of its TTL had passed. Earlier versions ignore it.
     #[prost(int64, tag = "14")]
     age_ms: i64,
+    /// Earlier versions ignore this, too. So it comes with a kind of change that does nothing.
+    #[prost(message, optional, tag = "15")]
+    owner: Option<Owner>,
+}
+
+/// P57 (etcd's locks): the caller that owns a key from now on.
+#[derive(Clone, PartialEq, Message)]
+struct Owner {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(sfixed64, tag = "2")]
+    caller: i64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -65,7 +78,11 @@ pub(crate) enum Kind {
 
 impl Change {
     pub(crate) fn new(revision: i64, kind: Kind) -> Change {
-        Change { revision, kind: Some(kind), age_ms: 0 }
+        Change { revision, kind: Some(kind), age_ms: 0, owner: None }
+    }
+
+    pub(super) fn of_owner(revision: i64, key: Bytes, caller: i64) -> Change {
+        Change { owner: Some(Owner { key, caller }), ..Change::new(revision, Kind::Compact(-1)) }
     }
 
     pub(crate) fn append_to(&self, log: &mut Vec<u8>) {
@@ -100,6 +117,9 @@ impl Change {
             Some(Kind::RoleDeleted(name)) => state.accounts.set_role(name, None),
             None => {}
         }
+        if let Some(Owner { key, caller }) = &self.owner {
+            state.keys.set_caller(key, *caller);
+        }
     }
 
     fn can_follow(&self, state: &State) -> bool {
@@ -133,7 +153,8 @@ impl Change {
         let roles = accounts.roles.values().cloned().map(Kind::Role);
         let auth = (accounts.changes > 0).then(|| Kind::Auth(accounts.status()));
         let rest = users.chain(roles).chain(auth).chain([Kind::Begin(state.keys.compacted())]);
-        versions.map(change).chain(leases).chain(rest.map(change))
+        let owners = state.keys.callers.iter().map(|(key, it)| Change::of_owner(state.revision, key.clone(), *it));
+        versions.map(change).chain(owners).chain(leases).chain(rest.map(change))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::api::{
     header,
 };
 use crate::refusal::Refusal;
+use bytes::Bytes;
 
 /// The shortest TTL that etcd grants with its default election timeout.
 const TTL_MIN_S: i64 = 2;
@@ -134,9 +135,17 @@ impl Draft {
     }
 
     fn change(&mut self, revision: i64, kind: Kind) {
-        let change = Change::new(revision, kind);
+        self.record(&Change::new(revision, kind));
+    }
+
+    fn record(&mut self, change: &Change) {
         change.apply(&mut self.state, self.now_ms);
         change.append_to(&mut self.log);
+    }
+
+    /// P57 (etcd's locks). It makes no revision.
+    pub(super) fn set_caller(&mut self, key: &Bytes, caller: i64) {
+        self.record(&Change::of_owner(self.state.revision, key.clone(), caller));
     }
 
     fn require_room(&self, overdraft_bytes: u64) -> Result<(), Refusal> {

@@ -34,6 +34,8 @@ pub(crate) struct Keys {
     events: Map<Place, Event>,
     /// Lease IDs with their keys.
     attached: Set<(i64, Bytes)>,
+    /// P57 (etcd's locks): the caller that owns a key in a queue. Each new version of the key ends that.
+    pub(super) callers: Map<Bytes, i64>,
     /// Orders the versions within a revision.
     serial: u64,
     /// Reads before this revision fail. As in etcd, it is -1 before the first compaction.
@@ -59,6 +61,7 @@ impl Default for Keys {
             replaced: Map::new_sync(),
             events: Map::new_sync(),
             attached: Set::new_sync(),
+            callers: Map::new_sync(),
             serial: 0,
             compacted: -1,
             events_from: -1,
@@ -165,6 +168,9 @@ impl Keys {
         let older = self.latest.get(&version.key).cloned();
         let previous = older.as_ref().and_then(|older| self.at(older, version.mod_revision - 1)).cloned();
         if let Some(older) = older {
+            if self.callers.contains_key(&older.key) {
+                self.callers.remove_mut(&older.key);
+            }
             version.key = older.key.clone();
             if !older.is_deletion() {
                 self.garbage_bytes += bytes_of(&older);
@@ -185,6 +191,16 @@ impl Keys {
         self.latest.insert_mut(version.key.clone(), version.clone());
         let place = (version.mod_revision, self.serial);
         self.events.insert_mut(place, Event { version, previous, garbage_bytes: self.garbage_bytes });
+    }
+
+    /// 0 is nobody.
+    pub(super) fn set_caller(&mut self, key: &Bytes, caller: i64) {
+        let Some(key) = self.get(key).map(|version| version.key.clone()) else { return };
+        if caller == 0 {
+            self.callers.remove_mut(&key);
+        } else {
+            self.callers.insert_mut(key, caller);
+        }
     }
 
     /// Drops the versions that no read at this revision or later can see.

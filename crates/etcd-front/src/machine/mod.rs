@@ -31,7 +31,7 @@ pub(crate) use draft::Draft;
 pub(crate) use leases::TTL_MAX_S;
 pub(crate) use listing::Listing;
 pub(crate) use management::Management;
-pub(crate) use queue::{Joined, Place, Queue, Standing};
+pub(crate) use queue::{Joined, Next, Place, Queue, Ticket, Withdrawal};
 pub(crate) use rights::Rights;
 pub(crate) use snapshot::{HashCheck, Snapshot, read_snapshot};
 pub(crate) use state::State;

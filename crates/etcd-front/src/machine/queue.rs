@@ -23,20 +23,48 @@ pub(crate) struct Place {
     pub(crate) create_revision: i64,
 }
 
+/// One call of `Lock` or `Campaign`. A client may repeat its call at another front, so several calls can wait for one key. At most one
+/// of them *owns* the key, and only the owner may withdraw it.
+#[derive(Clone, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) queue: Queue,
+    pub(crate) lease: i64,
+    /// Random and positive. Its negative owns a key that the call has offered to the others.
+    pub(crate) caller: i64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Joined {
     pub(crate) place: Place,
-    /// When the key was last written. It tells this call from a later one with the same lease.
-    pub(crate) mod_revision: i64,
     pub(crate) revision: i64,
+    /// The key was first already, and nobody can withdraw it any more.
+    pub(crate) has_turn: bool,
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum Standing {
+enum Standing {
     First,
     /// Has the key that is directly ahead.
     Behind(Bytes),
-    Gone,
+}
+
+/// What a call that has joined does next.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Next {
+    TakeTurn,
+    /// [`Ticket::secure`].
+    Secure,
+    /// Has the key that is directly ahead.
+    WaitBehind(Bytes),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Withdrawal {
+    Done,
+    /// Other calls may wait for the key. The next attempt deletes it, unless one of them has secured it.
+    Offered,
+    /// The key is first, and a front that notes no callers may have granted it.
+    Unsafe,
 }
 
 impl Queue {
@@ -53,36 +81,9 @@ impl Queue {
         [&self.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    /// A lease that has a place keeps it. If it has to wait, its key is written again, so that the earlier call can't withdraw it.
-    pub(crate) fn join(
-        &self,
-        draft: &mut Draft,
-        rights: &Rights,
-        lease: i64,
-        value: Option<&Bytes>,
-    ) -> Result<Joined, Refusal> {
-        let key = self.key_of(lease);
-        let put =
-            PutRequest { key: key.clone(), value: value.cloned().unwrap_or_default(), lease, ..Default::default() };
-        checks::write_size(&put)?;
-        rights.read(&self.prefix, &self.end)?;
-        rights.put(&put, &draft.state)?;
-        let needs_write = match draft.state.keys.get(&key).cloned() {
-            None => true,
-            Some(existing) if value.is_some_and(|value| *value != existing.value) => true,
-            Some(existing) => self.standing(draft, rights, &Place::of(&existing))? != Standing::First,
-        };
-        if needs_write {
-            write(draft, &put)?;
-        }
-        let own = draft.state.keys.get(&key).ok_or(Refusal::PlaceLost)?;
-        Ok(Joined { place: Place::of(own), mod_revision: own.mod_revision, revision: draft.state.revision })
-    }
-
-    pub(crate) fn standing(&self, draft: &mut Draft, rights: &Rights, place: &Place) -> Result<Standing, Refusal> {
-        rights.read(&self.prefix, &self.end)?;
+    fn standing(&self, draft: &mut Draft, place: &Place) -> Result<Standing, Refusal> {
         if !place.exists(draft) {
-            return Ok(Standing::Gone);
+            return Err(Refusal::PlaceLost);
         }
         let just_ahead = RangeRequest {
             max_create_revision: place.create_revision - 1,
@@ -100,23 +101,6 @@ impl Queue {
         Ok(draft.range(&self.one_key(SortOrder::Ascend))?.kvs.pop())
     }
 
-    /// Takes a call out of the queue, unless its key is first. Its client may have asked again at another front, and hold the lock by
-    /// now. `mod_revision` is that of [`Joined`].
-    pub(crate) fn withdraw(
-        &self,
-        draft: &mut Draft,
-        rights: &Rights,
-        lease: i64,
-        mod_revision: i64,
-    ) -> Result<(), Refusal> {
-        let own = draft.state.keys.get(&self.key_of(lease)).filter(|own| own.mod_revision == mod_revision);
-        let Some(place) = own.map(|own| Place::of(own)) else { return Ok(()) };
-        if self.standing(draft, rights, &place)? == Standing::First {
-            return Ok(());
-        }
-        place.leave(draft, rights)
-    }
-
     fn one_key(&self, order: SortOrder) -> RangeRequest {
         RangeRequest {
             key: self.prefix.clone(),
@@ -129,9 +113,84 @@ impl Queue {
     }
 }
 
+impl Ticket {
+    /// A lease that has a place keeps it.
+    pub(crate) fn join(&self, draft: &mut Draft, rights: &Rights, value: Option<&Bytes>) -> Result<Joined, Refusal> {
+        let Ticket { queue, lease, caller } = self;
+        let key = queue.key_of(*lease);
+        let put = PutRequest {
+            key: key.clone(),
+            value: value.cloned().unwrap_or_default(),
+            lease: *lease,
+            ..PutRequest::default()
+        };
+        checks::write_size(&put)?;
+        rights.read(&queue.prefix, &queue.end)?;
+        rights.put(&put, &draft.state)?;
+        let existing = draft.state.keys.get(&key).cloned();
+        let has_turn = match &existing {
+            Some(existing) => queue.standing(draft, &Place::of(existing))? == Standing::First,
+            None => false,
+        };
+        // A waiting key is written again. Its version then shows that other calls may wait for it.
+        if !has_turn || existing.is_some_and(|existing| value.is_some_and(|value| *value != existing.value)) {
+            write(draft, &put)?;
+        }
+        draft.set_caller(&key, if has_turn { 0 } else { *caller });
+        let own = draft.state.keys.get(&key).ok_or(Refusal::PlaceLost)?;
+        Ok(Joined { place: Place::of(own), revision: draft.state.revision, has_turn })
+    }
+
+    /// A call takes its turn only if no other call can withdraw the key.
+    pub(crate) fn next(&self, draft: &mut Draft, rights: &Rights, place: &Place) -> Result<Next, Refusal> {
+        rights.read(&self.queue.prefix, &self.queue.end)?;
+        let owner = place.owner(draft);
+        Ok(match self.queue.standing(draft, place)? {
+            Standing::First if owner == self.caller => Next::TakeTurn,
+            Standing::Behind(ahead) if owner >= 0 => Next::WaitBehind(ahead),
+            _ => Next::Secure,
+        })
+    }
+
+    /// Keeps other calls from withdrawing the key. Returns whether it is this call's turn.
+    pub(crate) fn secure(&self, draft: &mut Draft, place: &Place) -> Result<bool, Refusal> {
+        let is_first = self.queue.standing(draft, place)? == Standing::First;
+        draft.set_caller(&place.key, if is_first { 0 } else { self.caller });
+        Ok(is_first)
+    }
+
+    /// Takes a failed call out of the queue. It needs no rights: it only undoes what the call has done.
+    pub(crate) fn withdraw(&self, draft: &mut Draft, has_old_fronts: bool) -> Result<Withdrawal, Refusal> {
+        let key = self.queue.key_of(self.lease);
+        let owner = draft.state.keys.callers.get(&key).copied().unwrap_or(0);
+        let own = draft.state.keys.get(&key).cloned().filter(|_| owner.unsigned_abs() == self.caller.unsigned_abs());
+        let Some(own) = own else {
+            // The join may still be on its way to the store. After this commit, it can't take effect.
+            draft.set_caller(&key, owner);
+            return Ok(Withdrawal::Done);
+        };
+        if has_old_fronts && self.queue.standing(draft, &Place::of(&own))? == Standing::First {
+            return Ok(Withdrawal::Unsafe);
+        }
+        // The new version wakes the other calls. A full namespace refuses it.
+        let again = PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() };
+        if own.version > 1 && owner == self.caller && draft.put(&again).is_ok() {
+            draft.set_caller(&key, -self.caller);
+            return Ok(Withdrawal::Offered);
+        }
+        draft.delete(&DeleteRangeRequest { key, ..DeleteRangeRequest::default() })?;
+        Ok(Withdrawal::Done)
+    }
+}
+
 impl Place {
     fn of(version: &KeyValue) -> Place {
         Place { key: version.key.clone(), create_revision: version.create_revision }
+    }
+
+    /// 0 is nobody.
+    fn owner(&self, draft: &Draft) -> i64 {
+        draft.state.keys.callers.get(&self.key).copied().unwrap_or(0)
     }
 
     fn exists(&self, draft: &Draft) -> bool {
@@ -185,27 +244,119 @@ fn write(draft: &mut Draft, put: &PutRequest) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::change::{Change, Replay};
     use super::super::state::State;
     use super::*;
 
-    #[test]
-    fn only_the_last_call_of_a_lease_withdraws_it_and_never_from_the_first_place() {
-        let queue = Queue::named(b"l");
+    /// Lease 1 holds the lock. Lease 2 has no place yet.
+    fn held() -> Draft {
         let mut draft = Draft::new(State::default(), u64::MAX, 0);
-        let join = |draft: &mut Draft, lease| draft.run(|draft| queue.join(draft, &Rights::ALL, lease, None)).unwrap();
-        let withdraw = |draft: &mut Draft, lease, call: &Joined| {
-            draft.run(|draft| queue.withdraw(draft, &Rights::ALL, lease, call.mod_revision)).unwrap();
-            draft.run(|draft| queue.standing(draft, &Rights::ALL, &call.place)).unwrap()
-        };
         for lease in [1, 2] {
             draft.run(|draft| draft.grant(lease, 60)).unwrap();
         }
-        let holder = join(&mut draft, 1);
-        let given_up = join(&mut draft, 2);
-        let repeated = join(&mut draft, 2);
-        assert_eq!(repeated.place.create_revision, given_up.place.create_revision);
-        assert_eq!(withdraw(&mut draft, 1, &holder), Standing::First);
-        assert_eq!(withdraw(&mut draft, 2, &given_up), Standing::Behind("l/1".into()));
-        assert_eq!(withdraw(&mut draft, 2, &repeated), Standing::Gone);
+        join(&mut draft, &ticket(1, 100));
+        draft
+    }
+
+    fn ticket(lease: i64, caller: i64) -> Ticket {
+        Ticket { queue: Queue::named(b"l"), lease, caller }
+    }
+
+    fn join(draft: &mut Draft, ticket: &Ticket) -> Joined {
+        draft.run(|draft| ticket.join(draft, &Rights::ALL, None)).unwrap()
+    }
+
+    fn next(draft: &mut Draft, ticket: &Ticket, place: &Place) -> Result<Next, Refusal> {
+        draft.run(|draft| ticket.next(draft, &Rights::ALL, place))
+    }
+
+    fn withdraw(draft: &mut Draft, ticket: &Ticket, has_old_fronts: bool) -> Withdrawal {
+        draft.run(|draft| ticket.withdraw(draft, has_old_fronts)).unwrap()
+    }
+
+    #[derive(Clone, Debug)]
+    enum Call {
+        Sent,
+        Waiting(Place),
+        Failed,
+        Granted(Place),
+        Ended,
+    }
+
+    /// Tries each order in which these calls of lease 2 advance or fail, and lease 1 ends. Returns the number of orders.
+    fn explore(state: &State, calls: &[Call], steps_left: u32) -> usize {
+        let new_draft = || Draft::new(state.clone(), u64::MAX, 0);
+        for call in calls {
+            assert!(!matches!(call, Call::Granted(place) if !place.exists(&new_draft())), "a holder has lost its key");
+        }
+        if steps_left == 0 {
+            return 1;
+        }
+        let mut draft = new_draft();
+        let is_freed = draft.run(|draft| draft.revoke(1)).is_ok();
+        let mut orders = if is_freed { explore(&draft.state, calls, steps_left - 1) } else { 0 };
+        for (index, fails) in (0..calls.len()).flat_map(|index| [(index, false), (index, true)]) {
+            let (draft, ticket) = (&mut new_draft(), &ticket(2, 1 + index as i64));
+            let granted_if = |has_turn, place| if has_turn { Call::Granted(place) } else { Call::Waiting(place) };
+            let after = match (calls[index].clone(), fails) {
+                (Call::Sent, false) => {
+                    let Joined { place, has_turn, .. } = join(draft, ticket);
+                    granted_if(has_turn, place)
+                }
+                (Call::Waiting(_), true) => Call::Failed,
+                (Call::Waiting(place), false) => match next(draft, ticket, &place) {
+                    Ok(Next::TakeTurn) => Call::Granted(place),
+                    Ok(Next::Secure) => granted_if(draft.run(|draft| ticket.secure(draft, &place)).unwrap(), place),
+                    Ok(Next::WaitBehind(_)) => continue,
+                    Err(_) => Call::Failed,
+                },
+                (Call::Failed, false) if withdraw(draft, ticket, false) == Withdrawal::Done => Call::Ended,
+                (Call::Failed, false) => Call::Failed,
+                _ => continue,
+            };
+            let mut calls = calls.to_vec();
+            calls[index] = after;
+            orders += explore(&draft.state, &calls, steps_left - 1);
+        }
+        if calls.iter().all(|call| matches!(call, Call::Ended)) {
+            assert!(state.keys.get(&"l/2".into()).is_none(), "all calls have failed, and the key stays");
+        }
+        orders.max(1)
+    }
+
+    #[test]
+    fn in_any_order_a_holder_keeps_its_key_and_failed_calls_give_it_up() {
+        assert!(explore(&held().state, &[Call::Sent, Call::Sent], 12) > 100);
+        assert!(explore(&held().state, &[Call::Sent, Call::Sent, Call::Sent], 7) > 1000);
+    }
+
+    #[test]
+    fn a_waiter_keeps_its_place_if_its_earlier_call_arrives_later() {
+        let (draft, repeated, late) = (&mut held(), &ticket(2, 1), &ticket(2, 2));
+        let place = join(draft, repeated).place;
+        join(draft, late);
+        assert_eq!(withdraw(draft, late, false), Withdrawal::Offered);
+        assert_eq!(next(draft, repeated, &place), Ok(Next::Secure));
+        assert_eq!(draft.run(|draft| repeated.secure(draft, &place)), Ok(false));
+        assert_eq!(withdraw(draft, late, false), Withdrawal::Done);
+        assert_eq!(next(draft, repeated, &place), Ok(Next::WaitBehind("l/1".into())));
+    }
+
+    #[test]
+    fn beside_an_old_front_only_a_waiting_key_is_withdrawn() {
+        let (draft, waiter) = (&mut held(), &ticket(2, 1));
+        let place = join(draft, waiter).place;
+        assert_eq!(withdraw(draft, &ticket(1, 100), true), Withdrawal::Unsafe);
+        assert_eq!(withdraw(draft, waiter, true), Withdrawal::Done);
+        assert_eq!(next(draft, waiter, &place), Err(Refusal::PlaceLost));
+    }
+
+    #[test]
+    fn a_checkpoint_has_the_owners() {
+        let (state, mut log) = (held().state, Vec::new());
+        Change::checkpoint(&state, None).for_each(|change| change.append_to(&mut log));
+        let mut replay = Replay::new(State::default());
+        replay.feed(&log, 0).unwrap();
+        assert_eq!(replay.finish().unwrap().keys.callers.get(&Bytes::from("l/1")), Some(&100));
     }
 }

@@ -147,7 +147,7 @@ impl Leaders for KnownView {
     }
 
     async fn report(&self, _: Request<v1::Program>) -> Result<Response<v1::ReportReply>, Status> {
-        Ok(Response::new(v1::ReportReply { error: self.only_viewleaders() }))
+        Ok(Response::new(v1::ReportReply { error: self.only_viewleaders(), ..Default::default() }))
     }
 
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {

@@ -112,12 +112,15 @@ impl Leaders for LeadersService {
         let reply = self.at_leader(
             request,
             |program| async {
-                self.introductions.tasks().report(program.into());
-                Ok(v1::ReportReply::default())
+                let notes_callers = program.notes_callers;
+                let all_note_callers = self.introductions.tasks().report(program.into(), notes_callers);
+                Ok(v1::ReportReply { error: None, all_note_callers })
             },
             |mut leader, request| async move { leader.report(request).await },
         );
-        Ok(Response::new(reply.await.unwrap_or_else(|error| v1::ReportReply { error: Some(error) })))
+        Ok(Response::new(
+            reply.await.unwrap_or_else(|error| v1::ReportReply { error: Some(error), ..Default::default() }),
+        ))
     }
 
     async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Result<Response<v1::ListUsersReply>, Status> {

@@ -6,12 +6,12 @@
 //! ```
 
 mod client;
+mod club;
 mod faults;
 mod floods;
 mod hoards;
 mod intruders;
 mod leases;
-#[cfg(test)]
 mod locks;
 #[cfg(test)]
 mod lost_checkpoints;
@@ -37,9 +37,17 @@ const STORM: Duration = Duration::from_secs(240);
 const CALM: Duration = Duration::from_secs(60);
 const READINESS_DELAY_MAX: Duration = Duration::from_secs(15);
 
-/// A storm of faults and commands, and a calm in which everything must work again.
 pub(crate) async fn run(random: Random) -> World {
-    let stage = &Stage::new(World::new(random));
+    let world = World::new(random);
+    Box::pin(serve_tenants(&Stage::new(world.clone()))).await;
+    if world.chance(500) {
+        Box::pin(locks::run(&Stage::new(world.clone()))).await;
+    }
+    world
+}
+
+/// A storm of faults and commands, and a calm in which everything must work again.
+async fn serve_tenants(stage: &Stage) {
     let operator = Operator::new(stage);
     operator.set_up().await;
     intruders::set_up(stage).await;
@@ -75,7 +83,6 @@ pub(crate) async fn run(random: Random) -> World {
     if stage.world.chance(250) {
         Box::pin(floods::flood(stage)).await;
     }
-    stage.world.clone()
 }
 
 /// All stay connected, so each front has to hold all namespaces.

@@ -104,6 +104,7 @@ impl Stage {
             with_ports: vec![name("port")],
             unload_after: Some(seconds([1, 4, 60])),
             memory_bytes: world.chance(250).then_some(SHORT_MEMORY_BYTES),
+            no_old_fronts_until: tokio::sync::watch::channel(Some(began + Duration::from_secs(86_400))).1,
         };
         let past = Past {
             outages: 0,
@@ -128,7 +129,12 @@ impl Stage {
             duties,
             began,
         };
-        stage.world.trace(format_args!("{} fronts, {:?}", stage.fronts(), stage.duties));
+        stage.world.trace(format_args!(
+            "{} fronts, unloading after {:?}, memory {:?}",
+            stage.fronts(),
+            stage.duties.unload_after,
+            stage.duties.memory_bytes
+        ));
         (0..stage.fronts()).for_each(|front| stage.start(front));
         stage
     }

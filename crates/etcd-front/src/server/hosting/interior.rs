@@ -10,7 +10,8 @@ use daemon::{Exit, Failure};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use types::ErrorCode;
 use types::health::{Task, Trouble};
 
@@ -25,6 +26,8 @@ pub struct Duties {
     pub unload_after: Option<Duration>,
     /// For the whole process. `None`: only the quotas limit it.
     pub memory_bytes: Option<u64>,
+    /// P57 (etcd's locks): until when it is known that no front of release 0.5 or earlier runs.
+    pub no_old_fronts_until: watch::Receiver<Option<Instant>>,
 }
 
 pub struct Interior {
@@ -37,12 +40,12 @@ pub struct Interior {
 impl Interior {
     /// The returned future follows the store. It ends if the cluster no longer accepts the front.
     pub fn new(store: Store, duties: Duties) -> (Arc<Interior>, impl Future<Output = Failure>) {
-        let Duties { with_ports, unload_after, memory_bytes } = duties;
+        let Duties { with_ports, unload_after, memory_bytes, no_old_fronts_until } = duties;
         let (cluster_users, follow_users) = ClusterUsers::new(store.clone());
         let logins = Arc::new(Logins::new());
         let memory = Memory::new(memory_bytes, with_ports.len(), unload_after.is_some());
         let namespaces = Namespaces::new(store);
-        let common = Common::new(memory, cluster_users.clone(), logins.clone());
+        let common = Common::new(memory, cluster_users.clone(), logins.clone(), no_old_fronts_until);
         let hosted = Hosted::new(namespaces.clone(), common, unload_after);
         let interior = Arc::new(Interior { hosted, cluster_users, logins, namespaces });
         let this = interior.clone();

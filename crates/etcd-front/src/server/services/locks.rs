@@ -12,7 +12,7 @@ use crate::api::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse}
 use crate::api::watch_create_request::FilterType;
 use crate::api::watch_request::RequestUnion;
 use crate::api::{DeleteRangeRequest, Event, KeyValue, WatchCreateRequest, WatchRequest, header};
-use crate::machine::{Draft, Joined, Place, Queue, Rights, Standing, checks};
+use crate::machine::{Draft, Joined, Next, Place, Queue, Rights, Ticket, Withdrawal, checks};
 use crate::namespace::Snapshot;
 use crate::refusal::Refusal;
 use crate::server::limits::permits::Permit;
@@ -21,27 +21,29 @@ use futures::{StreamExt, stream};
 use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// As in etcd, a caller without a lease gets one with this TTL.
 const DEFAULT_TTL_S: i64 = 60;
-/// After that many, the key stays until its lease ends.
-const WITHDRAWAL_ATTEMPTS: usize = 60;
+/// How many times a withdrawal waits for the news that no old front runs. After that, the key stays until its lease ends.
+const UNSAFE_ATTEMPTS: usize = 30;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long other calls with the same lease have to secure a key that is offered to them.
+const OFFER_LASTS: Duration = Duration::from_secs(1);
 /// What a waiting call takes, with its stream and its task. It counts toward the memory for watchers.
 const WAITER_BYTES: usize = 12 << 10;
 
-/// A call that waits in a queue. If it is dropped before its turn, its lease leaves the queue.
+/// A call that waits in a queue. If it is dropped before its turn, it withdraws its key.
 struct Waiter {
     service: Arc<Service>,
     call: Arc<Call>,
-    queue: Queue,
-    lease: i64,
-    /// [`Joined::mod_revision`], or 0. The writer sets it, because the call may be dropped before it learns of the commit.
-    mod_revision: Arc<AtomicI64>,
-    has_turn: bool,
-    _room: Permit,
+    ticket: Ticket,
+    /// Whether a commit may have the join. The writer sets it, because the call may be dropped before it learns of the commit.
+    may_have_joined: Arc<AtomicBool>,
+    /// It lasts until the call's turn, or the end of its withdrawal.
+    room: Option<Permit>,
 }
 
 /// A watch that the front keeps for a call, with that call's rights.
@@ -59,25 +61,25 @@ impl Service {
     async fn lock(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
         let LockRequest { name, lease } = request.decode()?;
         let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
-        let joined = waiter.join(None).await?;
+        let (joined, namespace_id) = waiter.join(None).await?;
         // A waiting call must not keep its memory for requests.
         drop(name);
         drop(request);
-        let (place, revision, namespace_id) = waiter.wait_for_turn(joined.place).await?;
+        let (place, revision, namespace_id) = waiter.wait_for_turn(joined, namespace_id).await?;
         Ok(self.encode(&call, LockResponse { header: header(revision), key: place.key }, namespace_id).await)
     }
 
     async fn campaign(self: Arc<Self>, call: Arc<Call>, request: Incoming) -> Result<Encoded, Refusal> {
         let CampaignRequest { name, lease, value } = request.decode()?;
         let mut waiter = Waiter::new(&self, &call, &name, lease).await?;
-        let joined = waiter.join(Some(value)).await?;
+        let (joined, namespace_id) = waiter.join(Some(value)).await?;
         // A waiting call must not keep its memory for requests.
         drop(name);
         drop(request);
         let revision = joined.revision;
-        let (place, _, namespace_id) = waiter.wait_for_turn(joined.place).await?;
-        let name = waiter.queue.name();
-        let leader = LeaderKey { name, key: place.key, rev: place.create_revision, lease: waiter.lease };
+        let (place, _, namespace_id) = waiter.wait_for_turn(joined, namespace_id).await?;
+        let name = waiter.ticket.queue.name();
+        let leader = LeaderKey { name, key: place.key, rev: place.create_revision, lease: waiter.ticket.lease };
         Ok(self.encode(&call, CampaignResponse { header: header(revision), leader: Some(leader) }, namespace_id).await)
     }
 
@@ -160,95 +162,105 @@ impl Waiter {
         Ok(Waiter {
             service: service.clone(),
             call: call.clone(),
-            queue: Queue::named(name),
-            lease,
-            mod_revision: Arc::default(),
-            has_turn: false,
-            _room: room,
+            ticket: Ticket { queue: Queue::named(name), lease, caller: service.namespace.new_id().cast_signed() },
+            may_have_joined: Arc::default(),
+            room: Some(room),
         })
     }
 
-    async fn join(&self, value: Option<Bytes>) -> Result<Joined, Refusal> {
-        let queue = self.queue.clone();
-        let lease = self.lease;
-        let mod_revision = self.mod_revision.clone();
+    /// Also returns the namespace's ID.
+    async fn join(&mut self, value: Option<Bytes>) -> Result<(Joined, u64), Refusal> {
+        let ticket = self.ticket.clone();
+        let may_have_joined = self.may_have_joined.clone();
         let join = move |draft: &mut Draft, rights: &Rights| {
-            let joined = queue.join(draft, rights, lease, value.as_ref())?;
-            mod_revision.store(joined.mod_revision, Ordering::Relaxed);
+            let joined = ticket.join(draft, rights, value.as_ref())?;
+            may_have_joined.store(true, Ordering::Relaxed);
             Ok(joined)
         };
-        let (joined, ..) = self.service.commit_write(&self.call, false, join).await?;
-        Ok(joined)
+        let outcome = self.service.commit_write(&self.call, false, join).await;
+        // Nothing was written, and the client may try for as long as the disks are full.
+        if matches!(outcome, Err(Refusal::StoreFull)) {
+            self.room = None;
+        }
+        outcome.map(|(joined, at, _)| (joined, at.head.id))
     }
 
     /// Returns its place, a revision at which that was first, and the namespace's ID.
-    async fn wait_for_turn(&mut self, place: Place) -> Result<(Place, i64, u64), Refusal> {
+    async fn wait_for_turn(&mut self, joined: Joined, namespace_id: u64) -> Result<(Place, i64, u64), Refusal> {
+        let mut turn = joined.has_turn.then_some((joined.revision, namespace_id));
         loop {
-            match self.advance(&place).await {
-                Ok(Some((revision, namespace_id))) => {
-                    self.has_turn = true;
-                    return Ok((place, revision, namespace_id));
-                }
-                Ok(None) => {}
+            if let Some((revision, namespace_id)) = turn {
+                self.room = None;
+                return Ok((joined.place, revision, namespace_id));
+            }
+            match self.advance(&joined.place).await {
+                Ok(advanced) => turn = advanced,
                 // An error would cost the caller its place.
-                Err(refusal) if refusal.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(refusal) if refusal.is_transient() => sleep(RETRY_PAUSE).await,
                 Err(refusal) => return Err(refusal),
             }
         }
     }
 
-    /// If the place is first: the revision, and the namespace's ID. Otherwise it waits until that may have changed.
+    /// If it is the call's turn: the revision, and the namespace's ID. Otherwise it waits until that may have changed.
     async fn advance(&self, place: &Place) -> Result<Option<(i64, u64)>, Refusal> {
-        let (standing, revision, namespace_id) = self.standing(place).await?;
-        let ahead = match standing {
-            Standing::First => return Ok(Some((revision, namespace_id))),
-            Standing::Behind(ahead) => ahead,
-            Standing::Gone => return Err(Refusal::PlaceLost),
+        let (next, revision, namespace_id) = self.next(place).await?;
+        let ahead = match next {
+            Next::TakeTurn => return Ok(Some((revision, namespace_id))),
+            Next::Secure => return Box::pin(self.secure(place)).await,
+            Next::WaitBehind(ahead) => ahead,
         };
-        let deletions = [ahead, place.key.clone()].map(|key| WatchCreateRequest {
-            key,
-            start_revision: revision + 1,
-            filters: vec![FilterType::Noput.into()],
-            ..WatchCreateRequest::default()
-        });
-        let mut events = Events::new(&self.service, deletions)?;
+        let changes_of = |key| WatchCreateRequest { key, start_revision: revision + 1, ..Default::default() };
+        let deletion = WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..changes_of(ahead) };
+        let mut events = Events::new(&self.service, [deletion, changes_of(place.key.clone())])?;
         events.next(&self.service, &self.call).await?;
         Ok(None)
     }
 
-    async fn standing(&self, place: &Place) -> Result<(Standing, i64, u64), Refusal> {
-        let queue = self.queue.clone();
-        let place = place.clone();
+    async fn next(&self, place: &Place) -> Result<(Next, i64, u64), Refusal> {
+        let (ticket, place) = (self.ticket.clone(), place.clone());
         let read =
-            self.service.evaluate_read(&self.call, true, move |draft, rights| queue.standing(draft, rights, &place));
-        let (standing, at, _permit) = read.await?;
-        Ok((standing, at.state.revision, at.head.id))
+            self.service.evaluate_read(&self.call, true, move |draft, rights| ticket.next(draft, rights, &place));
+        let (next, at, _permit) = read.await?;
+        Ok((next, at.state.revision, at.head.id))
+    }
+
+    async fn secure(&self, place: &Place) -> Result<Option<(i64, u64)>, Refusal> {
+        let (ticket, place) = (self.ticket.clone(), place.clone());
+        let write = self.service.commit_write(&self.call, false, move |draft, _| ticket.secure(draft, &place));
+        let (has_turn, at, _) = write.await?;
+        Ok(has_turn.then_some((at.state.revision, at.head.id)))
     }
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if self.has_turn {
-            return;
+        if let Some(room) = self.room.take() {
+            tokio::spawn(withdraw(self.service.clone(), self.ticket.clone(), self.may_have_joined.clone(), room));
         }
-        let service = self.service.clone();
-        let call = self.call.clone();
-        let queue = self.queue.clone();
-        let lease = self.lease;
-        let mod_revision = self.mod_revision.clone();
-        tokio::spawn(async move {
-            let known = mod_revision.clone();
-            let withdraw = move |draft: &mut Draft, rights: &Rights| {
-                queue.withdraw(draft, rights, lease, known.load(Ordering::Relaxed))
-            };
-            for _ in 0..WITHDRAWAL_ATTEMPTS {
-                let refusal = service.commit_write(&call, true, withdraw.clone()).await.err();
-                if !refusal.is_some_and(|refusal| refusal.is_transient()) || mod_revision.load(Ordering::Relaxed) == 0 {
-                    return;
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// It outlasts an outage of any length.
+async fn withdraw(service: Arc<Service>, ticket: Ticket, may_have_joined: Arc<AtomicBool>, _room: Permit) {
+    let (no_old_fronts_until, has_written) = (service.no_old_fronts_until.clone(), may_have_joined.clone());
+    let attempt = move |draft: &mut Draft, _: &_| {
+        let has_old_fronts = no_old_fronts_until.borrow().is_none_or(|until| until < Instant::now());
+        if has_written.load(Ordering::Relaxed) { ticket.withdraw(draft, has_old_fronts) } else { Ok(Withdrawal::Done) }
+    };
+    let mut unsafe_attempts = 0;
+    while unsafe_attempts < UNSAFE_ATTEMPTS {
+        match service.namespace.write(attempt.clone()).await.map(|(withdrawal, _)| withdrawal) {
+            Ok(Withdrawal::Offered) => sleep(OFFER_LASTS).await,
+            Ok(Withdrawal::Unsafe) => {
+                unsafe_attempts += 1;
+                sleep(RETRY_PAUSE).await;
             }
-        });
+            Err(refusal) if refusal.is_transient() && may_have_joined.load(Ordering::Relaxed) => {
+                sleep(RETRY_PAUSE).await;
+            }
+            Ok(Withdrawal::Done) | Err(_) => return,
+        }
     }
 }
 
@@ -310,7 +322,7 @@ impl Events {
         Ok(Events { stream, unread: VecDeque::new() })
     }
 
-    /// `None` if a watcher has ended, because its revision was compacted its rights were taken away, or memory is short.
+    /// `None` if a watcher has ended, because its revision was compacted, its rights were taken away, or memory is short.
     async fn next(&mut self, service: &Service, call: &Call) -> Result<Option<Event>, Refusal> {
         let rights = |at: &Snapshot| service.rights(call, call.method.needs(), at);
         while self.unread.is_empty() {
@@ -318,7 +330,7 @@ impl Events {
             if response.canceled {
                 // A watcher that is refused would be refused again at once.
                 if response.created {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_PAUSE).await;
                 }
                 return Ok(None);
             }

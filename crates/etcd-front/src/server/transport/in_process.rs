@@ -65,14 +65,26 @@ impl Session {
         token: Option<&str>,
         request: &impl Message,
     ) -> BoxStream<'static, Result<A, Status>> {
+        self.stream(method, token, std::slice::from_ref(request))
+    }
+
+    /// As [`Session::call`], with several requests on one stream.
+    pub fn stream<A: Message + Default + 'static>(
+        &self,
+        method: &str,
+        token: Option<&str>,
+        requests: &[impl Message],
+    ) -> BoxStream<'static, Result<A, Status>> {
         let known = METHODS.into_iter().find(|(_, name, ..)| *name == method);
         let call = known.map(|(method, ..)| Call::new(method, Encoding::Grpc, token, self.connection.clone()));
         let call = call.ok_or_else(|| Refusal::Unimplemented(method.to_owned()));
         let service = self.service.clone();
-        let bytes = Bytes::from(request.encode_to_vec());
+        let requests = Vec::from_iter(requests.iter().map(|request| Bytes::from(request.encode_to_vec())));
         let answers = stream::once(async move {
-            let request = service.limits.request(bytes.len()).map(|room| Incoming { bytes, _room: room });
-            service.serve(call?, stream::iter([request]).boxed()).await
+            let receive =
+                |bytes: Bytes| service.limits.request(bytes.len()).map(|room| Incoming { bytes, _room: room });
+            let requests = Vec::from_iter(requests.into_iter().map(receive));
+            service.serve(call?, stream::iter(requests).boxed()).await
         });
         let messages = answers.try_flatten().and_then(|answer| async {
             let frame = answer.pieces().collect::<Vec<_>>().await.concat();
