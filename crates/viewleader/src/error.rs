@@ -52,6 +52,11 @@ pub enum Error {
         path.display()
     )]
     OtherGroup { path: PathBuf, ours: ClusterId, address: String, theirs: ClusterId },
+    #[error(
+        "this viewleader would found an encrypted cluster, but its identity directory has no authority.json; for a new cluster, make \
+         new certificates (dhtctl cert init, or delete the chart's secret ringleader-identity), and otherwise start with --join"
+    )]
+    NoAuthority,
     #[error("the group does not admit this member: {0}")]
     JoinRefused(String),
     /// The group has removed this member.
@@ -97,6 +102,7 @@ impl Error {
         match self {
             Error::Daemon(error) => error.exit(),
             Error::Setting(_)
+            | Error::NoAuthority
             | Error::PeersChanged { .. }
             | Error::PeersDiffer { .. }
             | Error::AddressChanged { .. }

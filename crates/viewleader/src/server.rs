@@ -153,6 +153,7 @@ async fn run_member(
     {
         certificate.begin(identity.member(), authority)?;
     }
+    let lacks_authority = credentials.are_installed() && authority.is_none();
     let settings = leader_settings(&config, authority.as_ref())?;
     let group = raft::start(GroupOptions {
         directory: directory.clone(),
@@ -219,7 +220,7 @@ async fn run_member(
         error = raft::ended(&group) => Err(error),
         error = certificate.keep_valid(identity.member(), group.state()) => Err(error),
         // These two only report errors. Once this member takes part in the group, they are done.
-        Err(error) = raft::found_or_join(&group) => Err(error),
+        Err(error) = raft::found_or_join(&group, lacks_authority) => Err(error),
         Err(error) = join_group::check_same_group(&identity, &config, &*network) => Err(error),
         ended = &mut server => Err(ended_early(ended)),
         ended = async {

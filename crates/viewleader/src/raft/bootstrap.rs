@@ -27,11 +27,11 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_PER_LOG_LINE: u32 = 50;
 
-/// Returns once this member takes part in a group that has begun.
+/// Returns once this member takes part in a group that has begun. A member with a certificate needs the authority to begin one.
 ///
 /// # Errors
-/// [`Error::PeersDiffer`], [`Error::DirectoryReplaced`] or [`Error::Raft`]. The process has to end.
-pub(crate) async fn found_or_join(group: &Group) -> Result<(), Error> {
+/// [`Error::PeersDiffer`], [`Error::DirectoryReplaced`], [`Error::NoAuthority`] or [`Error::Raft`]. The process has to end.
+pub(crate) async fn found_or_join(group: &Group, lacks_authority: bool) -> Result<(), Error> {
     let mut rounds = 0u32;
     while !is_initialized(group).await? {
         let peers = group.identity.founders().len();
@@ -43,6 +43,9 @@ pub(crate) async fn found_or_join(group: &Group) -> Result<(), Error> {
             let own = group.identity.member();
             let has_begun = replies.values().any(|reply| reply.initialized);
             if !has_begun && replies.keys().all(|member| own < *member) {
+                if lacks_authority {
+                    return Err(Error::NoAuthority);
+                }
                 begin(group).await?;
                 continue;
             }

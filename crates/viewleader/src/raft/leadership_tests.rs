@@ -40,7 +40,7 @@ async fn only_member(path: &Path) -> Group {
     };
     let group = Group::open(options).await.unwrap();
     tokio::spawn(heartbeats::send_heartbeats(group.clone()));
-    found_or_join(&group).await.unwrap();
+    found_or_join(&group, false).await.unwrap();
     group.leadership().wait_for(|now| now.leads).await.unwrap();
     group.read_barrier().await.unwrap();
     group
