@@ -1,5 +1,5 @@
 # The image that you have built and pushed: see ../container/README.md.
-# Either one string, or a map: { repository: REGISTRY/ringleader, tag: VERSION }. The tag's default is the chart's version.
+# Either one string, or a map: { repository: REGISTRY/ringleader, tag: "VERSION" }. The tag must be text; its default is the chart's version.
 # Default: ringleader
 # image: REGISTRY/ringleader:VERSION
 imagePullPolicy: ""
@@ -41,6 +41,18 @@ serviceAccount:
 # For all pods. `viewleaders`, `storage`, `fronts`, `backup` and `jobs` may have their own instead.
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+# Two servers or fronts of one kind never share a machine, whatever this says.
+affinity: {}
+# Each replaces the chart's default as a whole. By default, pods run as the user 10001, and on OpenShift as the one that it assigns.
+podSecurityContext: {}
+securityContext: {}
+
+# For all pods and services. `viewleaders`, `storage` and `fronts` may have more of their own, and so may the pods of `backup` and `jobs`.
+podAnnotations: {}
+podLabels: {}
+serviceAnnotations: {}
+serviceLabels: {}
 
 # For all pods but those of jobs. `viewleaders`, `storage`, `fronts` and `backup` may have more of their own.
 extraEnv: []
@@ -48,9 +60,9 @@ extraVolumes: []
 extraVolumeMounts: []
 
 jobs:
-  # After an upgrade, a job replaces one server after the other. With false, Kubernetes does, but even while another one is down.
+  # A controller replaces one outdated server after the other. With false, Kubernetes does, but even while another one is down.
   rollout: true
-  # Empty: `image`. The jobs need version 0.5 or later.
+  # Of the jobs and the controller. Empty: `image`. They need version 0.6 or later.
   image: ""
 
 viewleaders:

@@ -12,12 +12,14 @@ apiVersion: v1
 kind: Service
 metadata:
   name: ringleader-etcd
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
+  labels:
+    app.kubernetes.io/name: ringleader
+    app.kubernetes.io/component: etcd
 spec:
   type: ClusterIP
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   ports:
-    - { name: client, port: 2379 }
+    - { name: tls-client, port: 2379 }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -27,29 +29,36 @@ metadata:
 spec:
   replicas: 2
   minReadySeconds: 5
+  # Without a spare machine, a new front can start only when an old one has ended.
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: 1 } }
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
+      labels:
+        app.kubernetes.io/name: ringleader
+        app.kubernetes.io/component: etcd
+      annotations:
+        prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Otherwise a service named dht would set DHT_… variables.
       enableServiceLinks: false
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/component: etcd
+                app.kubernetes.io/name: ringleader
+            topologyKey: kubernetes.io/hostname
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
         seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two fronts on one machine would fail together. A rollout needs a third machine.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -59,6 +68,10 @@ spec:
       containers:
         - name: etcd
           image: "ringleader"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args:
             - etcd
             - --memory=1536MiB
@@ -96,12 +109,10 @@ spec:
             requests:
               cpu: 500m
               memory: 2304Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
+            - { name: ringleader-tmp, mountPath: /tmp }
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
+        - { name: ringleader-tmp, emptyDir: {} }
         - name: secret
           secret: { secretName: ringleader-etcd, optional: false, defaultMode: 0440 }

@@ -13,14 +13,16 @@ apiVersion: v1
 kind: Service
 metadata:
   name: storaged
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+  labels:
+    app.kubernetes.io/name: ringleader
+    app.kubernetes.io/component: storaged
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
   ports:
-    - { name: grpc, port: 38000 }
-    - { name: http, port: 13800 }
+    - { name: tls-grpc, port: 38000 }
+    - { name: https, port: 13800 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -31,19 +33,32 @@ spec:
   serviceName: storaged
   replicas: 3
   podManagementPolicy: Parallel
+  updateStrategy: { type: RollingUpdate }
   # Kubernetes before 1.35 ignores this with Parallel. The readiness probe makes a rollout wait until a node has caught up.
   minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "13800" }
+      labels:
+        app.kubernetes.io/name: ringleader
+        app.kubernetes.io/component: storaged
+      annotations:
+        prometheus.io/port: "13800"
+        prometheus.io/scheme: https
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Otherwise a service named dht would set DHT_… variables.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/component: storaged
+                app.kubernetes.io/name: ringleader
+            topologyKey: kubernetes.io/hostname
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -51,13 +66,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two storage nodes on one machine could be the majority of a partition.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+      terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -67,6 +76,10 @@ spec:
       containers:
         - name: storaged
           image: "ringleader"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args: [storaged]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -104,10 +117,6 @@ spec:
             requests:
               cpu: 500m
               memory: 1536Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
   volumeClaimTemplates:

@@ -12,15 +12,17 @@ apiVersion: v1
 kind: Service
 metadata:
   name: viewleader
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+  labels:
+    app.kubernetes.io/name: ringleader
+    app.kubernetes.io/component: viewleader
 spec:
   clusterIP: None
   # They have to find each other before they are ready.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
   ports:
-    - { name: grpc, port: 39000 }
-    - { name: http, port: 39080 }
+    - { name: tls-grpc, port: 39000 }
+    - { name: https, port: 39080 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -31,17 +33,31 @@ spec:
   serviceName: viewleader
   replicas: 3
   podManagementPolicy: Parallel
+  updateStrategy: { type: RollingUpdate }
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "39080" }
+      labels:
+        app.kubernetes.io/name: ringleader
+        app.kubernetes.io/component: viewleader
+      annotations:
+        prometheus.io/port: "39080"
+        prometheus.io/scheme: https
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Otherwise a service named dht would set DHT_… variables.
       enableServiceLinks: false
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/component: viewleader
+                app.kubernetes.io/name: ringleader
+            topologyKey: kubernetes.io/hostname
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -49,13 +65,6 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two viewleaders on one machine would fail together.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -65,6 +74,10 @@ spec:
       containers:
         - name: viewleader
           image: "ringleader"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args:
             - viewleader
             # START is peers or join.
@@ -103,10 +116,6 @@ spec:
             requests:
               cpu: 100m
               memory: 256Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: authority, mountPath: /authority, readOnly: true }

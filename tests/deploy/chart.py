@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the chart's README as they are written: see README.md.
 
-chart.py PROGRAM [PROGRAM_OF_0.4] [--only install|from_0_4|ipv6]
+chart.py PROGRAM [PROGRAM_OF_0.4] [--program-of-0-5 PROGRAM] [--only STORY...]
 """
 
 import argparse
@@ -13,7 +13,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -22,12 +22,18 @@ from kubelet import Json, Kubelet
 from kubernetes import ControlPlane
 
 RELEASE_0_4 = "38026a86"
+RELEASE_0_5 = "747de459"
 IMAGE_OF_0_4 = "REGISTRY/ringleader:0.4"
+IMAGE_OF_0_5 = "REGISTRY/ringleader:0.5"
+CRASHING_IMAGE = "REGISTRY/ringleader:CRASHES"
 CONTROLLERS = (
     "statefulset,deployment,replicaset,job,disruption,garbagecollector,namespace,serviceaccount,root-ca-cert-publisher,pvc-protection"
 )
 DHTCTL = "kubectl exec --namespace store deploy/ringleader-etcd -- /dhtctl"
 UPGRADE = "helm upgrade store deploy/helm --namespace store --reset-then-reuse-values"
+WAIT = "--wait --wait-for-jobs --timeout 5m"
+# For one machine.
+SMALL = "identity.generate=true,partitions=16,viewleaders.replicas=1,storage.replicas=1,replication=1,fronts.replicas=1"
 # Each with a part of its error.
 WRONG_VALUES = {
     "storage.replica=4": "replica",
@@ -42,6 +48,10 @@ WRONG_VALUES = {
     "storage.volume=60Gi": "Grow the volumes",
     "backup.target=prod": "backup.claim",
     "identity.user=u": "identity.generate",
+    "image.repository=r,image.tag=20270101": "tag",
+    "podLabels.team=7": "team",
+    "storage.affinity.nodeAfinity=x": "nodeAfinity",
+    "'fronts.podLabels.app\\.kubernetes\\.io/name=x'": "podLabels",
 }
 
 
@@ -72,7 +82,7 @@ class Trial:
         default = {"name": "disks", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
         disks = {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "test/disks", "allowVolumeExpansion": True}
         self.plane.kubectl("create -f -", disks | {"metadata": default})
-        self.kubelet = Kubelet(machine, self.plane, {IMAGE_OF_0_4: old})
+        self.kubelet = Kubelet(machine, self.plane, {IMAGE_OF_0_4: old, CRASHING_IMAGE: Path("/usr/bin/false")})
         self.readme = (DEPLOY / "helm/README.md").read_text()
         self.home = work / "home"
         (self.home / "bin").mkdir(parents=True)
@@ -155,11 +165,42 @@ class Trial:
         servers = [(name, others) for name, others in kubelet.deleted if re.match("viewleader|storaged", name)]
         self.require([name.split("-")[0] for name, _ in servers] == 3 * ["viewleader"] + 3 * ["storaged"], f"wrong order: {servers}")
         self.require(all(others == 2 for _, others in servers), f"a second pod was taken: {servers}")
-        images = {pod.spec["spec"]["containers"][0]["image"] for pod in kubelet.pods.values()}
-        self.require(images == {"REGISTRY/ringleader:NEXT"}, f"the images are {images}")
+        self.compare("REGISTRY/ringleader:NEXT")
+
+    def differences(self, image: str, kinds: Collection[str] | None = None) -> list[str]:
+        """The pods that run another image, and the servers that differ from their StatefulSet or are missing."""
+        pods = [pod for pod in self.kubelet.ask("GET", "pods")["items"] if pod["status"]["phase"] != "Succeeded"]
+        pods = [pod for pod in pods if kinds is None or pod["metadata"]["labels"]["app.kubernetes.io/component"] in kinds]
+        wrong = [pod["metadata"]["name"] for pod in pods if pod["spec"]["containers"][0]["image"] != image]
+        revisions = {pod["metadata"]["name"]: pod["metadata"]["labels"].get("controller-revision-hash") for pod in pods}
+        for servers in self.plane.items("statefulsets --namespace store"):
+            names = [f"{servers['metadata']['name']}-{number}" for number in range(servers["spec"]["replicas"])]
+            wrong += [name for name in names if revisions.get(name) != servers["status"]["updateRevision"]]
+        return wrong
+
+    def compare(self, image: str) -> None:
+        """Just after Helm has waited. It doesn't wait until old pods of a Deployment have ended."""
+        outdated = self.differences(image, ("viewleader", "storaged"))
+        self.require(not outdated, f"{outdated} differ from the release with {image}")
+        self.until(f"all pods run {image}", lambda: not self.differences(image))
+
+    def log_of(self, name: str) -> str:
+        return "".join(log.read_text() for log in self.machine.work.glob(f"{name}*.log"))
+
+    def unpack_chart(self, release: str) -> Path:
+        directory = self.home / release
+        directory.mkdir(exist_ok=True)
+        self.shell(f"git -C {DEPLOY.parent} archive {release} deploy/helm | tar -x -C {directory}")
+        return directory
+
+    def install_small(self, image: str, directory: Path | None = None) -> None:
+        self.kubelet.machines = 1
+        self.shell(f"helm install store deploy/helm --namespace store --create-namespace {WAIT} --set image={image},{SMALL}", directory)
+        self.shell(f"{UPGRADE} {WAIT} --set founding=false", directory)
 
     def clear(self) -> None:
         self.shell("kubectl delete namespace store shop --ignore-not-found")
+        self.kubelet.machines = 3
         for log in self.machine.work.glob("*.log"):
             log.unlink()
 
@@ -189,9 +230,7 @@ def install(trial: Trial) -> None:
 
 
 def from_0_4(trial: Trial) -> None:
-    old = trial.home / "old"
-    old.mkdir()
-    trial.shell(f"git -C {DEPLOY.parent} archive {RELEASE_0_4} deploy/helm | tar -x -C {old}")
+    old = trial.unpack_chart(RELEASE_0_4)
     for block in blocks((old / "deploy/helm/README.md").read_text()):
         trial.shell(block.replace("REGISTRY/ringleader:VERSION", IMAGE_OF_0_4), old)
     trial.require(len(trial.secrets_with_the_authority()) == 2, "the check doesn't find the key")
@@ -201,6 +240,93 @@ def from_0_4(trial: Trial) -> None:
     trial.follow("Your own authority")
     trial.require(trial.secrets_with_the_authority() == [], "a secret has the authority's key")
     trial.require(trial.shell(f"{DHTCTL} getr kept").strip() == "1", "a key is lost")
+
+
+def back_to_0_4(trial: Trial) -> None:
+    """By way of the chart of 0.5, whose job stays an owner of a field."""
+    old = trial.unpack_chart(RELEASE_0_4)
+    small = SMALL.removeprefix("identity.generate=true,")
+    for block in blocks((old / "deploy/helm/README.md").read_text()):
+        trial.shell(block.replace("REGISTRY/ringleader:VERSION", f"{IMAGE_OF_0_4},{small}"), old)
+    revision = json.loads(trial.shell("helm history store --namespace store --output json"))[-1]["revision"]
+    trial.shell(f"{UPGRADE} {WAIT} --set image={IMAGE_OF_0_5}", trial.unpack_chart(RELEASE_0_5))
+    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
+    trial.compare("REGISTRY/ringleader:A")
+    # The data of a later version may be too new for that program.
+    trial.kubelet.programs.pop(IMAGE_OF_0_4)
+    trial.shell(f"helm rollback store {revision} --namespace store {WAIT}")
+    trial.until("Kubernetes has replaced the servers", lambda: not trial.differences(IMAGE_OF_0_4))
+
+
+def to_and_from_0_5(trial: Trial) -> None:
+    trial.install_small(IMAGE_OF_0_5, trial.unpack_chart(RELEASE_0_5))
+    trial.shell(f"{DHTCTL} setr kept 1")
+    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:A")
+    trial.compare("REGISTRY/ringleader:A")
+    # That chart needs a spare machine for its fronts.
+    trial.kubelet.machines = 2
+    trial.shell(f"helm rollback store --namespace store {WAIT}")
+    trial.compare(IMAGE_OF_0_5)
+    trial.shell(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:B,jobs.rollout=false")
+    trial.until("Kubernetes has replaced the servers", lambda: not trial.differences("REGISTRY/ringleader:B"))
+    trial.until("the key is there", lambda: trial.begin(f"{DHTCTL} getr kept").communicate()[0].strip() == "1")
+
+
+def rendered(trial: Trial) -> None:
+    """As a GitOps tool that deletes nothing."""
+    trial.kubelet.machines = 1
+    trial.shell("kubectl create namespace store")
+
+    def apply(tag: str, founding: str) -> None:
+        values = f"image=REGISTRY/ringleader:{tag},founding={founding},{SMALL}"
+        trial.shell(f"helm template store deploy/helm --namespace store --set {values} | kubectl apply --namespace store -f -")
+
+    for tag, founding in ("A", "true"), ("A", "false"), ("B", "false"), ("A", "false"):
+        apply(tag, founding)
+        trial.shell("kubectl wait --namespace store --for condition=complete job --all --timeout 5m")
+        trial.until(f"all pods run {tag}", lambda tag=tag: not trial.differences(f"REGISTRY/ringleader:{tag}"))
+        trial.require(bool(trial.secrets_with_the_authority()) == (founding == "true"), f"the authority, with founding={founding}")
+
+    trial.shell("kubectl delete --namespace store statefulsets,deployments,jobs,pvc --all")
+    apply("A", "true")
+    trial.until("the viewleader names what it lacks", lambda: "no authority.json" in trial.log_of("viewleader-0"))
+
+
+def cure(trial: Trial) -> None:
+    trial.install_small("REGISTRY/ringleader:A")
+    trial.shell(f"{UPGRADE} --set image={CRASHING_IMAGE},jobs.image=REGISTRY/ringleader:A")
+    trial.until("the viewleader crashes", lambda: any(pod.kind == "viewleader" and pod.starts > 2 for pod in trial.kubelet.pods.values()))
+    trial.kubelet.hanging.add("viewleader-0")
+    upgrade = trial.begin(f"{UPGRADE} {WAIT} --set image=REGISTRY/ringleader:B,jobs.image=")
+    trial.until("the pod that hangs is named", lambda: "waiting for viewleader-0 to end" in trial.log_of("ringleader-roll"))
+    trial.kubelet.hanging.clear()
+    trial.finish(upgrade)
+    trial.compare("REGISTRY/ringleader:B")
+
+
+def start_over(trial: Trial) -> None:
+    trial.install_small("REGISTRY/ringleader:A")
+    *steps, last_step = blocks(trial.readme, "Start over")[0].splitlines()
+    trial.shell("\n".join(steps))
+    errors = trial.begin(f"helm install store deploy/helm --namespace store --set {SMALL}").communicate()[1]
+    trial.require(last_step in errors, f"the second install says: {errors}")
+    trial.shell(last_step)
+    trial.install_small("REGISTRY/ringleader:A")
+    trial.compare("REGISTRY/ringleader:A")
+
+    print("-- a restore of more than fits into its memory", flush=True)
+    trial.shell(f"{UPGRADE} {WAIT} --set backup.target=prod,backup.claim=data-viewleader-0")
+    with (trial.home / "keys").open("w") as keys:
+        keys.writelines(json.dumps({"key": f"big/{number}", "value": os.urandom(250_000).hex()}) + "\n" for number in range(300))
+    trial.shell(f"{DHTCTL} import --timeout 60s < keys")
+    imported = time.monotonic()
+
+    def is_saved() -> bool:
+        ages_ms = [backup["age_ms"] for backup in json.loads(trial.begin(f"{DHTCTL} status --json").communicate()[0])["backups"]]
+        return any(age_ms is not None and age_ms / 1000 < time.monotonic() - imported - 1 for age_ms in ages_ms)
+
+    trial.until("the backup has the keys", is_saved)
+    trial.shell("kubectl exec --namespace store deploy/ringleader-backup -- /dhtctl restore /volume/prod --prefix big/ --yes")
 
 
 def ipv6(trial: Trial) -> None:
@@ -215,10 +341,17 @@ def ipv6(trial: Trial) -> None:
         "serviceAccount": {"create": True},
         "nodeSelector": {"pool": "state"},
         "tolerations": [{"key": "state", "operator": "Exists"}],
+        "podLabels": {"team": "data"},
+        "podAnnotations": {"mesh": "off"},
+        "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}},
+        "priorityClassName": "state",
+        "podSecurityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
+        "fronts": {"serviceAnnotations": {"balancer": "internal"}},
         "extraEnv": [{"name": "DHT_LOG_FORMAT", "value": "json"}],
         "backup": {"target": "prod", "claim": "data-viewleader-0", "nodeSelector": {"pool": "backup"}},
         "storage": {"extraVolumes": [{"name": "more", "emptyDir": {}}], "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}]},
     }
+    trial.shell("kubectl create priorityclass state --value 1000")
     (trial.home / "values.json").write_text(json.dumps(values))
     trial.shell("helm install store deploy/helm --namespace store --create-namespace --wait --wait-for-jobs --values values.json")
     for line in blocks(trial.readme, "Install")[0].replace("\\\n", "").splitlines()[2:]:
@@ -226,24 +359,33 @@ def ipv6(trial: Trial) -> None:
     trial.tenant("put a 1")
     trial.until("the backup is current", lambda: any(backup["age_ms"] is not None for backup in trial.status()["backups"]))
     for pod in trial.kubelet.pods.values():
-        spec, is_job = pod.spec["spec"], pod.kind in ("roll", "identity")
+        spec, is_job = pod.spec["spec"], pod.kind in ("control", "roll", "identity")
         trial.require(spec["nodeSelector"] == {"pool": "backup" if pod.kind == "backup" else "state"}, f"{pod.name} is misplaced")
         trial.require(spec["imagePullSecrets"] == [{"name": "registry"}] and spec["tolerations"][0]["key"] == "state", pod.name)
         trial.require(is_job or (spec["serviceAccountName"] == "ringleader" and "DHT_LOG_FORMAT" in pod.setting[0]), pod.name)
         trial.require(("/more" in pod.setting[1]) == (pod.kind == "storaged"), f"the volumes of {pod.name}")
+        trial.require(pod.spec["metadata"]["labels"]["team"] == "data" and pod.spec["metadata"]["annotations"]["mesh"] == "off", pod.name)
+        trial.require(spec["priority"] == 1000 and "runAsUser" not in spec["securityContext"], pod.name)
+        is_exclusive = pod.kind in ("viewleader", "storaged", "etcd")
+        trial.require("nodeAffinity" in spec["affinity"] and ("podAntiAffinity" in spec["affinity"]) == is_exclusive, pod.name)
+    services = trial.kubelet.ask("GET", "services")["items"]
+    annotated = [service["metadata"]["name"] for service in services if "balancer" in service["metadata"]["annotations"]]
+    trial.require(annotated == ["ringleader-etcd"], f"{annotated} have the annotation")
 
 
 def main() -> None:
-    stories = {story.__name__: story for story in (install, from_0_4, ipv6)}
+    stories = {story.__name__: story for story in (install, from_0_4, back_to_0_4, to_and_from_0_5, rendered, cure, start_over, ipv6)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("old", type=Path, nargs="?", help="the program in the image of 0.4; by default the same")
-    parser.add_argument("--only", choices=stories)
+    parser.add_argument("--program-of-0-5", type=Path, help="by default the same")
+    parser.add_argument("--only", choices=stories, nargs="+")
     arguments = parser.parse_args()
     machine = isolated_machine(arguments.program.resolve())
     with ExitStack() as stack:
         trial = Trial(machine, stack, (arguments.old or arguments.program).resolve())
-        for name in [arguments.only] if arguments.only else stories:
+        trial.kubelet.programs[IMAGE_OF_0_5] = (arguments.program_of_0_5 or arguments.program).resolve()
+        for name in arguments.only or stories:
             stories[name](trial)
             print(f"{name} holds", flush=True)
             trial.clear()

@@ -32,8 +32,12 @@ if command -v docker-compose > /dev/null; then docker-compose --file deploy/cont
 tests/deploy/containers.py "$directory/dhtctl" compose
 tests/deploy/containers.py "$directory/dhtctl" kubernetes
 
-say "the chart, by the commands of its README"
+say "the chart, with Helm 4 and Helm 3"
 tests/deploy/chart.py "$directory/dhtctl"
+helm_3=$PWD/target/long/helm-3
+[ -x "$helm_3/bin/helm" ] ||
+    micromamba create --quiet --yes --root-prefix "$PWD/target/long/mamba" --prefix "$helm_3" --channel conda-forge kubernetes-helm=3
+PATH=$helm_3/bin:$PATH tests/deploy/chart.py "$directory/dhtctl"
 
 static=target/x86_64-unknown-linux-musl/release/dhtctl
 if [ -x "$static" ]; then

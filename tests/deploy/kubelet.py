@@ -57,6 +57,10 @@ class Kubelet:
         self.has_ipv6 = False
         # The names of pods whose machine is down.
         self.down: set[str] = set()
+        # The names of pods whose machine doesn't even report that they have ended.
+        self.hanging: set[str] = set()
+        # Each has room for one pod of those kinds that never share a machine.
+        self.machines = 3
         # Each pod that was deleted, with the others of its kind that were ready then.
         self.deleted: list[tuple[str, int]] = []
         self.authority_key = ""
@@ -102,6 +106,11 @@ class Kubelet:
             traceback.print_exc()
             os._exit(1)
 
+    def has_room(self, spec: Json) -> bool:
+        kind = spec["metadata"]["labels"]["app.kubernetes.io/component"]
+        is_exclusive = "podAntiAffinity" in spec["spec"].get("affinity", {})
+        return not is_exclusive or sum(pod.kind == kind for pod in self.pods.values()) < self.machines
+
     def admit(self, spec: Json) -> Pod:
         name, uid = spec["metadata"]["name"], spec["metadata"]["uid"]
         self.ask("POST", f"pods/{name}/binding", {"metadata": {"name": name}, "target": {"name": "machine"}})
@@ -117,10 +126,12 @@ class Kubelet:
     def look_after(self, spec: Json) -> None:
         uid, is_deleted = spec["metadata"]["uid"], "deletionTimestamp" in spec["metadata"]
         if uid not in self.pods:
-            if not is_deleted and "nodeName" not in spec["spec"]:
+            if not is_deleted and "nodeName" not in spec["spec"] and self.has_room(spec):
                 self.admit(spec)
             return
         pod = self.pods[uid]
+        if is_deleted and pod.name in self.hanging:
+            return
         if is_deleted:
             others = [other for other in self.pods.values() if other.kind == pod.kind and other is not pod]
             self.deleted.append((pod.name, sum(other.is_ready for other in others)))

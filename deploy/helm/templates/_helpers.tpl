@@ -21,9 +21,18 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty if a job replaces the servers' pods. */}}
+{{/* Not empty if the chart's controller replaces the servers' pods. */}}
 {{- define "ringleader.rolls" -}}
 {{ if dig "rollout" true (.Values.jobs | default dict) }}true{{ end }}
+{{- end -}}
+
+{{- define "ringleader.updateStrategy" -}}
+{{- if include "ringleader.rolls" . -}}
+# The controller ringleader-roll replaces the pods.
+updateStrategy: { type: OnDelete, rollingUpdate: null }
+{{- else -}}
+updateStrategy: { type: RollingUpdate }
+{{- end -}}
 {{- end -}}
 
 {{/* The secret with the certificate of a host, if there is one. */}}
@@ -41,7 +50,64 @@
 {{ if include "ringleader.hostSecret" . }}/host{{ else }}/data/identity{{ end }}
 {{- end -}}
 
-{{/* The helpers below get "top", the chart's context, and "own", the values of one kind of pod. */}}
+{{/* The helpers below get "top", the chart's context, "own", the values of one kind of pod, and "component", its label. */}}
+
+{{/* The map that "key" names, as JSON: the entries of "base", then those for all pods, then those for this kind. */}}
+{{- define "ringleader.merged" -}}
+{{ mergeOverwrite (dict) (.base | default dict) (get .top.Values .key | default dict) (get .own .key | default dict) | toJson }}
+{{- end -}}
+
+{{/* The labels and annotations of a pod or a service, as "of" says. "annotations" has the chart's own. */}}
+{{- define "ringleader.metadata" -}}
+labels:
+  app.kubernetes.io/name: ringleader
+  app.kubernetes.io/component: {{ .component }}
+  {{- range $name, $value := include "ringleader.merged" (dict "top" .top "own" .own "key" (print .of "Labels")) | fromJson }}
+  {{- if has $name (list "app.kubernetes.io/name" "app.kubernetes.io/component") }}
+  {{- fail (printf "%sLabels must not have %s, because the chart finds its pods by that" $.of $name) }}
+  {{- end }}
+  {{ quote $name }}: {{ quote $value }}
+  {{- end }}
+{{- with include "ringleader.merged" (dict "top" .top "own" .own "key" (print .of "Annotations") "base" .annotations) | fromJson }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* With "isExclusive", two pods of this kind never share a machine, whatever the user's affinity says. */}}
+{{- define "ringleader.affinity" -}}
+{{- $affinity := .own.affinity | default .top.Values.affinity | default dict | deepCopy -}}
+{{- if .isExclusive -}}
+{{- $key := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $labels := dict "app.kubernetes.io/name" "ringleader" "app.kubernetes.io/component" .component -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) -}}
+{{- $rules := $affinity.podAntiAffinity | default dict -}}
+{{- $_ := set $affinity "podAntiAffinity" (set $rules $key (prepend (get $rules $key | default list) $term)) -}}
+{{- end -}}
+{{- with $affinity }}
+affinity:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* OpenShift refuses a pod that chooses its own user. */}}
+{{- define "ringleader.podSecurity" -}}
+securityContext:
+  {{- with .own.podSecurityContext | default .top.Values.podSecurityContext }}
+  {{- toYaml . | nindent 2 }}
+  {{- else }}
+  runAsNonRoot: true
+  {{- if not (.top.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  {{- end }}
+  {{- if has .component (list "viewleader" "storaged") }}
+  fsGroupChangePolicy: OnRootMismatch
+  {{- end }}
+  seccompProfile: { type: RuntimeDefault }
+  {{- end }}
+{{- end -}}
 
 {{- define "ringleader.placement" -}}
 {{- $values := .top.Values -}}
@@ -57,6 +123,11 @@ nodeSelector: {{ toJson . }}
 {{- with .own.tolerations | default $values.tolerations }}
 tolerations: {{ toJson . }}
 {{- end }}
+{{- with .own.priorityClassName | default $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- include "ringleader.affinity" . }}
+{{ include "ringleader.podSecurity" . }}
 {{- end -}}
 
 {{/* Empty for the namespace's default. */}}
@@ -75,10 +146,18 @@ serviceAccountName: {{ . | quote }}
 {{- end -}}
 
 {{- define "ringleader.container" -}}
-image: {{ include "ringleader.image" .top | quote }}
+image: {{ .own.image | default (include "ringleader.image" .top) | quote }}
 {{- with .top.Values.imagePullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
+securityContext:
+  {{- with .own.securityContext | default .top.Values.securityContext }}
+  {{- toYaml . | nindent 2 }}
+  {{- else }}
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+  {{- end }}
 {{- end -}}
 
 {{/* Items of the list that "key" names: those for all pods, and then those for this kind. */}}
@@ -88,39 +167,32 @@ imagePullPolicy: {{ . }}
 {{- end }}
 {{- end -}}
 
-{{/* The specification of a job that runs `dhtctl kubernetes ACTION` with a service account. */}}
+{{/* The template of a pod that runs `dhtctl kubernetes ACTION` with a service account. */}}
 {{- define "ringleader.job" -}}
-{{- $own := .top.Values.jobs | default dict -}}
+{{- $isController := eq .action "control" -}}
+{{- $kind := dict "top" .top "own" (.top.Values.jobs | default dict) "component" .action -}}
 template:
   metadata:
-    labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: {{ .action }} }
+    {{- include "ringleader.metadata" (set $kind "of" "pod") | nindent 4 }}
   spec:
     serviceAccountName: {{ .account }}
-    restartPolicy: OnFailure
+    restartPolicy: {{ ternary "Always" "OnFailure" $isController }}
     enableServiceLinks: false
-    {{- include "ringleader.placement" (dict "top" .top "own" $own) | indent 4 }}
-    securityContext:
-      runAsNonRoot: true
-      runAsUser: 10001
-      runAsGroup: 10001
-      fsGroup: 10001
-      seccompProfile: { type: RuntimeDefault }
+    {{- include "ringleader.placement" $kind | indent 4 }}
     containers:
       - name: {{ .action }}
-        image: {{ $own.image | default (include "ringleader.image" .top) | quote }}
-        {{- with .top.Values.imagePullPolicy }}
-        imagePullPolicy: {{ . }}
-        {{- end }}
+        {{- include "ringleader.container" $kind | nindent 8 }}
         args: [kubernetes, {{ .action }}]
         resources:
           requests: { cpu: 10m, memory: 64Mi }
           limits: { memory: 128Mi }
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: { drop: [ALL] }
         volumeMounts: [{ name: scratch, mountPath: /identity }]
     volumes: [{ name: scratch, emptyDir: { medium: Memory } }]
+{{- end -}}
+
+{{/* Not empty unless the user mounts a /tmp. A restore keeps there what doesn't fit into memory. */}}
+{{- define "ringleader.needsTmp" -}}
+{{ if not (include "ringleader.extra" (set . "key" "extraVolumeMounts") | regexMatch "\"mountPath\":\"/tmp/?\"") }}true{{ end }}
 {{- end -}}
 
 {{/* The number of bytes in a size such as 512Mi, 1.5GiB or 1e9. */}}

@@ -1,4 +1,5 @@
 {{- $own := .Values.backup }}
+{{- $kind := dict "top" $ "own" $own "component" "backup" }}
 {{- $userSecret := include "ringleader.userSecret" . }}
 {{- with .Values.backup }}{{ if .target }}
 {{- if eq (hasPrefix "s3://" .target) (not (empty .claim)) }}
@@ -17,18 +18,12 @@ spec:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: backup }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: backup }
+      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "backup" "of" "pod") | nindent 6 }}
     spec:
-      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: { type: RuntimeDefault }
+      {{- include "ringleader.pod" $kind | nindent 6 }}
       containers:
         - name: backup
-          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
+          {{- include "ringleader.container" $kind | nindent 10 }}
           args:
             - backup
             - --follow
@@ -36,9 +31,6 @@ spec:
             - --keep={{ .keep }}
             {{- with .readBackEvery }}
             - --read-back-every={{ . }}
-            {{- end }}
-            {{- if $userSecret }}
-            - --identity-dir=/user
             {{- end }}
             {{- if .keySecret }}
             - --key-file=/key/key
@@ -49,16 +41,19 @@ spec:
           {{- end }}
           env:
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            {{- if $userSecret }}
+            # As variables, so that they also count for `kubectl exec`.
+            - { name: DHT_IDENTITY_DIR, value: /user }
+            {{- end }}
             - name: DHT_LEADERS
               value: {{ include "ringleader.leaders" $ }}
             {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraEnv") | indent 12 }}
           resources:
             {{- toYaml .resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
+            {{- if include "ringleader.needsTmp" $kind }}
+            - { name: ringleader-tmp, mountPath: /tmp }
+            {{- end }}
             - { name: user, mountPath: /user, readOnly: true }
             {{- if .keySecret }}
             - { name: key, mountPath: /key, readOnly: true }
@@ -68,6 +63,7 @@ spec:
             {{- end }}
             {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
       volumes:
+        - { name: ringleader-tmp, emptyDir: {} }
         {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
         - name: user
           secret: { secretName: {{ $userSecret | default "ringleader-user" }}, {{ if $.Values.identity.generate }}items: [{ key: user.json, path: user.json }], {{ end }}optional: {{ empty $userSecret }}, defaultMode: 0440 }

@@ -12,6 +12,18 @@
 {{- end }}
 {{- end }}
 
+{{- /* The secret outlasts `helm uninstall`, and fits only the volumes of its own cluster. */}}
+{{- if and .Release.IsInstall .Values.identity.generate .Values.founding (lookup "v1" "Secret" .Release.Namespace "ringleader-identity") }}
+{{- $hasVolume := false }}
+{{- range $number := until (int .Values.viewleaders.replicas) }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-viewleader-%d" $number) }}
+{{- $hasVolume = or $hasVolume (eq (dig "status" "phase" "" $claim) "Bound") }}
+{{- end }}
+{{- if not (or $hasVolume (lookup "v1" "Secret" .Release.Namespace "ringleader-authority")) }}
+{{- fail (printf "the secret ringleader-identity is of a cluster whose volumes are gone; to start over: kubectl delete secret ringleader-identity --namespace %s" .Release.Namespace) }}
+{{- end }}
+{{- end }}
+
 {{- range $name, $own := dict "viewleader" .Values.viewleaders "storaged" .Values.storage }}
 {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
 {{- $volume := (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}

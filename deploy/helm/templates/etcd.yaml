@@ -1,4 +1,6 @@
 {{- $own := .Values.fronts }}
+{{- /* Two fronts on one machine would fail together. */}}
+{{- $kind := dict "top" $ "own" $own "component" "etcd" "isExclusive" true }}
 {{- $anyHost := include "ringleader.anyHost" . }}
 {{- $userSecret := include "ringleader.userSecret" . }}
 {{- if .Values.fronts.replicas }}
@@ -7,12 +9,12 @@ apiVersion: v1
 kind: Service
 metadata:
   name: ringleader-etcd
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
+  {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "etcd" "of" "service") | nindent 2 }}
 spec:
   type: {{ .Values.fronts.serviceType }}
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   ports:
-    - { name: client, port: 2379 }
+    - { name: tls-client, port: 2379 }
 {{- if not .Values.fronts.namespace }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -47,27 +49,16 @@ metadata:
 spec:
   replicas: {{ .Values.fronts.replicas }}
   minReadySeconds: 5
+  # Without a spare machine, a new front can start only when an old one has ended.
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 1, maxUnavailable: 1 } }
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
+      {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
+      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "etcd" "of" "pod" "annotations" $annotations) | nindent 6 }}
     spec:
-      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two fronts on one machine would fail together. A rollout needs a third machine.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
+      {{- include "ringleader.pod" $kind | nindent 6 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -76,7 +67,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: etcd }
       containers:
         - name: etcd
-          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
+          {{- include "ringleader.container" $kind | nindent 10 }}
           args:
             - etcd
             - --memory={{ kindIs "string" $own.memory | ternary $own.memory (int64 $own.memory) }}
@@ -125,17 +116,17 @@ spec:
             periodSeconds: 5
           resources:
             {{- toYaml .Values.fronts.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
+            {{- if include "ringleader.needsTmp" $kind }}
+            - { name: ringleader-tmp, mountPath: /tmp }
+            {{- end }}
             - { name: secret, mountPath: /secret, readOnly: true }
             {{- if $userSecret }}
             - { name: user, mountPath: /user, readOnly: true }
             {{- end }}
             {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumeMounts") | indent 12 }}
       volumes:
+        - { name: ringleader-tmp, emptyDir: {} }
         {{- include "ringleader.extra" (dict "top" $ "own" $own "key" "extraVolumes") | indent 8 }}
         - name: secret
           secret: { secretName: ringleader-etcd, optional: {{ and (not .Values.fronts.namespace) (not (empty $userSecret)) }}, defaultMode: 0440 }

@@ -1,6 +1,8 @@
 {{- $generates := and .Values.identity.generate .Values.founding }}
 {{- $rolls := include "ringleader.rolls" . }}
-{{- if or $generates $rolls }}
+{{- /* `helm template` always renders an install. Helm itself deletes the secret with the authority when the founding ends. */}}
+{{- $endsFounding := and .Release.IsInstall (not .Values.founding) (include "ringleader.hostSecret" .) }}
+{{- if or $generates $rolls $endsFounding }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,13 +15,16 @@ metadata:
 rules:
   {{- if $rolls }}
   - { apiGroups: [apps], resources: [statefulsets], resourceNames: [viewleader, storaged], verbs: [get] }
-  - { apiGroups: [""], resources: [pods], verbs: [list] }
+  - { apiGroups: [""], resources: [pods], verbs: [list, delete] }
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   {{- end }}
   {{- if $generates }}
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [ringleader-identity], verbs: [get] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [ringleader-authority], verbs: [patch] }
+  {{- end }}
+  {{- if $endsFounding }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [ringleader-authority], verbs: [delete] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -30,9 +35,22 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: ringleader-set
 subjects: [{ kind: ServiceAccount, name: ringleader-setup }]
 {{- end }}
 
+{{- if $rolls }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: ringleader-roll
+  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: control }
+spec:
+  selector:
+    matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: control }
+  {{- include "ringleader.job" (dict "top" $ "action" "control" "account" "ringleader-setup") | nindent 2 }}
+{{- end }}
+
 {{- /* A job can't be changed, so each revision has its own. Helm deletes that of the revision before. */}}
 {{- $suffix := printf "%d-%s" .Release.Revision (list .Values .Chart.Version | toJson | sha256sum | trunc 6) }}
-{{- range $action, $isWanted := dict "identity" $generates "roll" $rolls }}
+{{- range $action, $isWanted := dict "identity" $generates "founded" $endsFounding "roll" $rolls }}
 {{- if $isWanted }}
 ---
 apiVersion: batch/v1
@@ -45,15 +63,22 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* Before the pods' templates change, Kubernetes must stop replacing them. Earlier charts left that to it. */}}
-{{- $isRolledByKubernetes := false }}
-{{- range $name := ternary (list "viewleader" "storaged") (list) (not (empty $rolls)) }}
-{{- if lookup "apps/v1" "StatefulSet" $.Release.Namespace $name | dig "spec" "updateStrategy" "type" "" | eq "RollingUpdate" }}
-{{- $isRolledByKubernetes = true }}
+{{- /* Before the pods' templates change, Kubernetes must stop replacing them. The chart of 0.4 left that to it. */}}
+{{- $needsHold := false }}
+{{- range $name := list "viewleader" "storaged" }}
+{{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
+{{- if and $rolls (eq (dig "spec" "updateStrategy" "type" "" $set) "RollingUpdate") }}
+{{- $needsHold = true }}
+{{- end }}
+{{- /* This job of 0.5 has stayed an owner of the field, which would defeat Helm. */}}
+{{- range dig "metadata" "managedFields" list $set }}
+{{- if eq (dig "fieldsV1" "f:spec" dict . | keys | join ",") "f:updateStrategy" }}
+{{- $needsHold = true }}
 {{- end }}
 {{- end }}
-{{- if $isRolledByKubernetes }}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- end }}
+{{- if $needsHold }}
+{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -1,18 +1,20 @@
 {{- $own := .Values.storage }}
+{{- /* Two storage nodes on one machine could be the majority of a partition. */}}
+{{- $kind := dict "top" $ "own" $own "component" "storaged" "isExclusive" true }}
 {{- $anyHost := include "ringleader.anyHost" . }}
 {{- $hostSecret := include "ringleader.hostSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
   name: storaged
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
+  {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "storaged" "of" "service") | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
   ports:
-    - { name: grpc, port: 38000 }
-    - { name: http, port: 13800 }
+    - { name: tls-grpc, port: 38000 }
+    - { name: https, port: 13800 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -33,35 +35,18 @@ spec:
   serviceName: storaged
   replicas: {{ .Values.storage.replicas }}
   podManagementPolicy: Parallel
-  {{- if include "ringleader.rolls" . }}
-  # The job ringleader-roll replaces the pods.
-  updateStrategy: { type: OnDelete, rollingUpdate: null }
-  {{- end }}
+  {{- include "ringleader.updateStrategy" . | nindent 2 }}
   # Kubernetes before 1.35 ignores this with Parallel. The readiness probe makes a rollout wait until a node has caught up.
   minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "13800" }
+      {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/scheme" "https" "prometheus.io/port" "13800" }}
+      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "storaged" "of" "pod" "annotations" $annotations) | nindent 6 }}
     spec:
-      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
+      {{- include "ringleader.pod" $kind | nindent 6 }}
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two storage nodes on one machine could be the majority of a partition.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -70,7 +55,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: storaged }
       containers:
         - name: storaged
-          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
+          {{- include "ringleader.container" $kind | nindent 10 }}
           args: [storaged]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -105,10 +90,6 @@ spec:
             periodSeconds: 5
           resources:
             {{- toYaml .Values.storage.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
             {{- if $hostSecret }}

@@ -1,19 +1,21 @@
 {{- $own := .Values.viewleaders }}
+{{- /* Two viewleaders on one machine would fail together. */}}
+{{- $kind := dict "top" $ "own" $own "component" "viewleader" "isExclusive" true }}
 {{- $anyHost := include "ringleader.anyHost" . }}
 {{- $hostSecret := include "ringleader.hostSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
   name: viewleader
-  labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+  {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "viewleader" "of" "service") | nindent 2 }}
 spec:
   clusterIP: None
   # They have to find each other before they are ready.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
   ports:
-    - { name: grpc, port: 39000 }
-    - { name: http, port: 39080 }
+    - { name: tls-grpc, port: 39000 }
+    - { name: https, port: 39080 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -33,33 +35,16 @@ spec:
   serviceName: viewleader
   replicas: {{ .Values.viewleaders.replicas }}
   podManagementPolicy: Parallel
-  {{- if include "ringleader.rolls" . }}
-  # The job ringleader-roll replaces the pods.
-  updateStrategy: { type: OnDelete, rollingUpdate: null }
-  {{- end }}
+  {{- include "ringleader.updateStrategy" . | nindent 2 }}
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "39080" }
+      {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/scheme" "https" "prometheus.io/port" "39080" }}
+      {{- include "ringleader.metadata" (dict "top" $ "own" $own "component" "viewleader" "of" "pod" "annotations" $annotations) | nindent 6 }}
     spec:
-      {{- include "ringleader.pod" (dict "top" $ "own" $own) | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          # Two viewleaders on one machine would fail together.
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
+      {{- include "ringleader.pod" $kind | nindent 6 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -68,7 +53,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: ringleader, app.kubernetes.io/component: viewleader }
       containers:
         - name: viewleader
-          {{- include "ringleader.container" (dict "top" $ "own" $own) | nindent 10 }}
+          {{- include "ringleader.container" $kind | nindent 10 }}
           args:
             - viewleader
             # START is peers or join.
@@ -104,10 +89,6 @@ spec:
             periodSeconds: 5
           resources:
             {{- toYaml .Values.viewleaders.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: authority, mountPath: /authority, readOnly: true }

@@ -55,8 +55,17 @@ impl Api {
         self.call(Method::POST, path, Some(("application/json", object))).await.map(drop)
     }
 
-    pub(super) async fn patch(&self, path: &str, changes: &Value) -> Result<(), Failure> {
-        self.call(Method::PATCH, path, Some(("application/merge-patch+json", changes))).await.map(drop)
+    /// Returns the changed object.
+    pub(super) async fn patch(&self, path: &str, changes: &Value) -> Result<Value, Failure> {
+        self.call(Method::PATCH, path, Some(("application/merge-patch+json", changes))).await
+    }
+
+    /// Returns whether the object existed.
+    pub(super) async fn delete(&self, path: &str, options: &Value) -> Result<bool, Failure> {
+        match self.call(Method::DELETE, path, Some(("application/json", options))).await {
+            Err(failure) if failure.exit == Exit::NotFound => Ok(false),
+            answer => answer.map(|_| true),
+        }
     }
 
     async fn call(&self, method: Method, path: &str, body: Option<(&str, &Value)>) -> Result<Value, Failure> {

@@ -1,4 +1,4 @@
-//! `kubernetes …`: the jobs of the Helm chart. They run in a pod, and act in its namespace with its service account.
+//! `kubernetes …`: the jobs and the controller of the Helm chart. They run in a pod, and act in its namespace with its service account.
 
 mod api;
 mod rollout;
@@ -22,10 +22,14 @@ const AUTHORITY_SECRET: &str = "ringleader-authority";
 pub(crate) enum KubernetesAction {
     /// Create the authority and the first certificates of a new cluster as secrets, unless they exist.
     Identity,
+    /// Delete the secret with the authority's key, after the founding.
+    Founded,
     /// Keep Kubernetes from replacing the pods of the servers by itself.
     Hold,
     /// Replace outdated pods: first the viewleaders, then the storage nodes, and each only while all others of its kind are ready.
     Roll,
+    /// Do the same as `roll` whenever a pod is outdated, until stopped.
+    Control,
 }
 
 pub(crate) async fn run(globals: &GlobalFlags, action: KubernetesAction) -> Result<Exit, Failure> {
@@ -33,8 +37,10 @@ pub(crate) async fn run(globals: &GlobalFlags, action: KubernetesAction) -> Resu
     let api = Api::of_this_pod()?;
     match action {
         KubernetesAction::Identity => create_identity(&api, &globals.identity_directory()?).await?,
+        KubernetesAction::Founded => delete_authority(&api).await?,
         KubernetesAction::Hold => rollout::hold(&api).await?,
         KubernetesAction::Roll => rollout::roll(&api).await?,
+        KubernetesAction::Control => rollout::control(&api).await?,
     }
     Ok(Exit::Done)
 }
@@ -43,7 +49,9 @@ pub(crate) async fn run(globals: &GlobalFlags, action: KubernetesAction) -> Resu
 async fn create_identity(api: &Api, scratch: &IdentityDirectory) -> Result<(), Failure> {
     let secrets = api.path("api/v1", "secrets");
     if api.get(&format!("{secrets}/{IDENTITY_SECRET}")).await?.is_some() {
-        return output::text(&format!("the secret {IDENTITY_SECRET} exists already"));
+        return output::text(&format!(
+            "the secret {IDENTITY_SECRET} exists already; if its cluster is gone, delete it and install again"
+        ));
     }
     let unusable = |error: std::io::Error| Failure::usage(format!("can't use {}: {error}", scratch.path().display()));
     let temporary = tempfile::tempdir_in(scratch.path()).map_err(unusable)?;
@@ -61,4 +69,11 @@ async fn create_identity(api: &Api, scratch: &IdentityDirectory) -> Result<(), F
     });
     api.create(&secrets, &identity).await?;
     output::text(&format!("created the secret {IDENTITY_SECRET}"))
+}
+
+/// Helm deletes that secret by itself, but `kubectl apply` doesn't.
+async fn delete_authority(api: &Api) -> Result<(), Failure> {
+    let path = format!("{}/{AUTHORITY_SECRET}", api.path("api/v1", "secrets"));
+    let what = if api.delete(&path, &json!({})).await? { "deleted the" } else { "there is no" };
+    output::text(&format!("{what} secret {AUTHORITY_SECRET}"))
 }

@@ -1,17 +1,21 @@
 //! Replaces the pods of the servers after an upgrade.
 //!
 //! The servers need each other to become ready, so their StatefulSets start pods in parallel. With that policy, Kubernetes would
-//! replace the last pod while the first is down, and take the majority away. So the chart leaves the replacing to this job.
+//! replace the last pod while the first is down, and take the majority away. So the chart leaves the replacing to a controller. A job does
+//! the same once for each revision, so that Helm can wait for it. Both choose the same pod, and name it by its UID, so they can't take two.
 
 use super::api::Api;
 use crate::terminal::output;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// In the order of an upgrade.
 const STATEFUL_SETS: [&str; 2] = ["viewleader", "storaged"];
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The controller's pause while all pods are current. It also pauses after that, because an upgrade changes one StatefulSet after the other.
+const IDLE_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 struct Servers {
@@ -21,6 +25,8 @@ struct Servers {
     available: u64,
     /// Without those that are ending.
     pods: Vec<Pod>,
+    /// The names of the pods that are ending.
+    ending: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -45,10 +51,9 @@ fn read_servers(name: &'static str, set: &Value, pods: &Value) -> Option<Servers
     if status["observedGeneration"] != set["metadata"]["generation"] {
         return None;
     }
-    let is_lasting = |pod: &&Value| {
-        let metadata = &pod["metadata"];
-        metadata["ownerReferences"][0]["uid"] == set["metadata"]["uid"] && metadata["deletionTimestamp"].is_null()
-    };
+    let is_own = |pod: &&Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
+    let (lasting, ending): (Vec<&Value>, Vec<&Value>) =
+        pods["items"].as_array()?.iter().filter(is_own).partition(|pod| pod["metadata"]["deletionTimestamp"].is_null());
     let read_pod = |pod: &Value| {
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         Some(Pod {
@@ -62,7 +67,8 @@ fn read_servers(name: &'static str, set: &Value, pods: &Value) -> Option<Servers
         name,
         replicas: set["spec"]["replicas"].as_u64()?,
         available: status["availableReplicas"].as_u64().unwrap_or(0),
-        pods: pods["items"].as_array()?.iter().filter(is_lasting).map(read_pod).collect::<Option<_>>()?,
+        pods: lasting.into_iter().map(read_pod).collect::<Option<_>>()?,
+        ending: ending.into_iter().filter_map(read_pod).map(|pod| pod.name).collect(),
     })
 }
 
@@ -74,11 +80,24 @@ fn next_step(servers: &Servers) -> Step<'_> {
         [] if is_settled => servers.pods.iter().rfind(|pod| !pod.is_current).map_or(Step::Done, Step::Replace),
         // It is down anyway, and the upgrade may be its cure.
         [down] if is_settled && !down.is_current => Step::Replace(down),
-        [] => Step::Wait(format!("waiting until all pods of {} have been ready for a while", servers.name)),
-        _ => {
-            let names: Vec<&str> = unready.iter().map(|pod| pod.name.as_str()).collect();
-            Step::Wait(format!("waiting for {}", names.join(", ")))
+        _ => Step::Wait(describe_wait(servers)),
+    }
+}
+
+fn describe_wait(servers: &Servers) -> String {
+    let describe = |number| {
+        let name = format!("{}-{number}", servers.name);
+        match servers.pods.iter().find(|pod| pod.name == name) {
+            Some(pod) => (!pod.is_ready).then_some(name),
+            None if servers.ending.contains(&name) => {
+                Some(format!("{name} to end (if its machine is off for good: kubectl delete pod {name} --force)"))
+            }
+            None => Some(format!("{name} to be created")),
         }
+    };
+    match Vec::from_iter((0..servers.replicas).filter_map(describe))[..] {
+        [] => format!("waiting until all pods of {} have been ready for a while", servers.name),
+        ref awaited => format!("waiting for {}", awaited.join(", ")),
     }
 }
 
@@ -90,7 +109,16 @@ fn path_of(api: &Api, name: &str) -> String {
 pub(super) async fn hold(api: &Api) -> Result<(), Failure> {
     let on_delete = json!({ "spec": { "updateStrategy": { "type": "OnDelete", "rollingUpdate": null } } });
     for name in STATEFUL_SETS {
-        api.patch(&path_of(api, name), &on_delete).await?;
+        let set = api.patch(&path_of(api, name), &on_delete).await?;
+        // As an owner of that field, this job would keep it from changing when Helm goes back to an earlier chart.
+        let is_this_job = |owner: &&Value| {
+            let fields = owner["fieldsV1"]["f:spec"].as_object();
+            fields.is_some_and(|fields| fields.keys().eq(["f:updateStrategy"]))
+        };
+        let Value::Array(owners) = &set["metadata"]["managedFields"] else { continue };
+        let others = Vec::from_iter(owners.iter().filter(|owner| !is_this_job(owner)));
+        let metadata = json!({ "managedFields": others, "resourceVersion": set["metadata"]["resourceVersion"] });
+        api.patch(&path_of(api, name), &json!({ "metadata": metadata })).await?;
     }
     Ok(())
 }
@@ -113,32 +141,68 @@ pub(super) async fn roll(api: &Api) -> Result<(), Failure> {
     }
 }
 
-/// Returns what it has done or waits for, or `None` if nothing is left.
-async fn take_step(api: &Api) -> Result<Option<String>, Failure> {
-    let pods_path = api.path("api/v1", "pods");
+/// It acts on the state, so it misses no change, however that was made.
+pub(super) async fn control(api: &Api) -> Result<(), Failure> {
+    let work = async {
+        loop {
+            while matches!(first_unfinished(api).await, Ok(None)) {
+                tokio::time::sleep(IDLE_PAUSE).await;
+            }
+            tokio::time::sleep(IDLE_PAUSE).await;
+            roll(api).await?;
+        }
+    };
+    // As the first process of a container, it gets no default action for that signal.
+    let mut terminated = signal(SignalKind::terminate()).map_err(|error| Failure::bug(error.to_string()))?;
+    tokio::select! {
+        failed = work => failed,
+        _ = terminated.recv() => Ok(()),
+    }
+}
+
+/// The first kind of servers that is not all current and ready.
+async fn first_unfinished(api: &Api) -> Result<Option<Servers>, Failure> {
     for name in STATEFUL_SETS {
         let set = api.get(&path_of(api, name)).await?;
-        let pods = api.get(&format!("{pods_path}?labelSelector=app.kubernetes.io/component={name}")).await?;
-        let Some(servers) = set.zip(pods).and_then(|(set, pods)| read_servers(name, &set, &pods)) else {
-            return Ok(Some(format!("waiting for the StatefulSet {name}")));
-        };
-        match next_step(&servers) {
-            Step::Done => {}
-            Step::Wait(why) => return Ok(Some(why)),
-            Step::Replace(pod) => {
-                // An eviction obeys the disruption budget, so it can't coincide with the drain of a machine.
-                let eviction = json!({
-                    "apiVersion": "policy/v1",
-                    "kind": "Eviction",
-                    "metadata": { "name": pod.name },
-                    "deleteOptions": { "preconditions": { "uid": pod.uid } },
-                });
-                api.create(&format!("{pods_path}/{}/eviction", pod.name), &eviction).await?;
-                return Ok(Some(format!("replacing {}", pod.name)));
-            }
+        let pods = format!("{}?labelSelector=app.kubernetes.io/component={name}", api.path("api/v1", "pods"));
+        let servers = set.zip(api.get(&pods).await?).and_then(|(set, pods)| read_servers(name, &set, &pods));
+        let unseen = || Failure::new(Exit::Unavailable, format!("waiting for the StatefulSet {name}"));
+        let servers = servers.ok_or_else(unseen)?;
+        if next_step(&servers) != Step::Done {
+            return Ok(Some(servers));
         }
     }
     Ok(None)
+}
+
+/// Returns what it has done or waits for, or `None` if nothing is left.
+async fn take_step(api: &Api) -> Result<Option<String>, Failure> {
+    let Some(servers) = first_unfinished(api).await? else { return Ok(None) };
+    Ok(match next_step(&servers) {
+        Step::Done => None,
+        Step::Wait(why) => Some(why),
+        Step::Replace(pod) => {
+            replace(api, pod).await?;
+            Some(format!("replacing {}", pod.name))
+        }
+    })
+}
+
+async fn replace(api: &Api, pod: &Pod) -> Result<(), Failure> {
+    let path = format!("{}/{}", api.path("api/v1", "pods"), pod.name);
+    let options = json!({ "preconditions": { "uid": pod.uid } });
+    // Kubernetes refuses to evict a pod that is down if it is the only one.
+    if !pod.is_ready {
+        return api.delete(&path, &options).await.map(drop);
+    }
+    // An eviction obeys the disruption budget, so it can't coincide with the drain of a machine.
+    let eviction = json!({
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": { "name": pod.name },
+        "deleteOptions": options,
+    });
+    api.create(&format!("{path}/eviction"), &eviction).await
 }
 
 #[cfg(test)]
@@ -155,7 +219,8 @@ mod tests {
         let mut all = Vec::new();
         for state in 0..125 {
             let pods: Vec<Pod> = (0..3).filter_map(|number| pod(state, number)).collect();
-            all.extend((0..=3).map(|available| Servers { name: "pod", replicas: 3, available, pods: pods.clone() }));
+            let servers = Servers { name: "pod", replicas: 3, available: 0, pods, ending: vec!["pod-0".to_owned()] };
+            all.extend((0..=3).map(|available| Servers { available, ..servers.clone() }));
         }
         all
     }
@@ -173,7 +238,13 @@ mod tests {
                     replaced += 1;
                 }
                 Step::Done => assert!(is_whole && servers.pods.iter().all(|pod| pod.is_current), "{servers:?}"),
-                Step::Wait(_) => assert!(!is_whole, "{servers:?}"),
+                Step::Wait(why) => {
+                    assert!(!is_whole, "{servers:?}");
+                    for name in ["pod-0", "pod-1", "pod-2"] {
+                        let is_ready = servers.pods.iter().any(|pod| pod.name == name && pod.is_ready);
+                        assert_eq!(why.contains(name), !is_ready, "{why}");
+                    }
+                }
             }
         }
         assert_eq!(replaced, 7 + 3 * 4, "all are ready and some outdated, or one outdated pod is down");
