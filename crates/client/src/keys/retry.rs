@@ -14,7 +14,10 @@ use crate::transport::view_cache::ViewCache;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use types::{Epoch, ErrorCode, FencingToken, NodeId, OperationResult, Page, PartitionId, Seq, Stamp, Term};
+use types::{
+    Condition, Epoch, ErrorCode, FencingToken, NodeId, OperationResult, Page, PartitionId, Seq, Stamp, Term,
+    Transaction, TransactionOperation,
+};
 use wire::requests::ClientOperation;
 use wire::{Backoff, Malformed, v1};
 
@@ -47,6 +50,13 @@ impl Answer {
     pub(crate) fn mismatch(&self) -> Error {
         Error::Unknown { message: format!("a node gave an answer that does not fit the request: {self:?}") }
     }
+}
+
+/// P29 (honest outcomes): whether an attempt that arrives after a failed one must fail, too, and change nothing. A key never
+/// returns to an earlier version.
+fn is_failure_final(transaction: &Transaction) -> bool {
+    transaction.conditions.iter().all(|(_, condition)| matches!(condition, Condition::Version(_)))
+        && transaction.otherwise.iter().all(|step| matches!(step, TransactionOperation::Get { .. }))
 }
 
 /// A request that is repeated until it is settled.
@@ -247,7 +257,8 @@ impl<'a> RetriedRequest<'a> {
             self.failure(ErrorCode::Internal, format!("a node gave a malformed answer: {malformed}"))
         })?;
         let transacted = Transacted { succeeded, results, durable_on, term: Term(term), node };
-        if transacted.has_changed_something() {
+        let fails_for_good = matches!(&self.operation, ClientOperation::Transact(asked, ..) if is_failure_final(asked));
+        if transacted.has_changed_something() || (!succeeded && fails_for_good) {
             Ok(Next::Return(Answer::Transacted(transacted)))
         } else {
             self.nothing_changed(Answer::Transacted(transacted), "there was nothing to change")

@@ -114,6 +114,23 @@ async fn a_failed_condition_after_a_lost_answer_settles_nothing() {
     assert!(matches!(outcome, DeleteOutcome::ConditionFailed(_)));
 }
 
+/// Guards against "unknown" for each transaction that loses against another during a failover, and against "failed" for one that may
+/// yet succeed.
+#[tokio::test]
+async fn only_a_version_that_has_passed_settles_a_transaction_after_a_lost_answer() {
+    let failed = || {
+        let result = Some(v1::response::Result::Transacted(v1::Transacted::default()));
+        Act::Answer(v1::Response { result, ..v1::Response::default() })
+    };
+    let node = storage_node(1, in_turn(vec![|| Act::Break, failed, || Act::Break, failed]));
+    let (views, _) = watch::channel(view(1, &[(1, node.address())]));
+    let (client, _leader) = client(&views, LONG).await;
+    let transfer = client.transaction().if_version("a", types::Seq(3)).put("a", "v");
+    assert!(!transfer.clone().commit().await.unwrap().succeeded);
+    let error = transfer.if_absent("b").commit().await.unwrap_err();
+    assert!(matches!(error, Error::Unknown { .. }), "{error}");
+}
+
 /// Guards against a client with a slow clock that can never write, and against a new timestamp for a request that may
 /// have taken effect.
 #[tokio::test]
