@@ -44,8 +44,8 @@ struct Names {
 #[derive(Default)]
 struct Name {
     last: Option<Vec<SocketAddr>>,
-    /// All callers share one look-up.
-    running: Option<watch::Receiver<Option<Answer>>>,
+    /// All callers share one look-up. It has the ID of its process, because a forked one lacks its thread.
+    running: Option<(u32, watch::Receiver<Option<Answer>>)>,
 }
 
 impl Names {
@@ -64,8 +64,12 @@ impl Names {
                 known.clear();
             }
             let name = known.entry(address.to_owned()).or_default();
-            let running = name.running.clone().map_or_else(|| self.begin(address), Ok)?;
-            (name.last.clone(), name.running.insert(running).clone())
+            let running = match name.running.take() {
+                Some((process, running)) if process == std::process::id() => running,
+                _ => self.begin(address)?,
+            };
+            name.running = Some((std::process::id(), running.clone()));
+            (name.last.clone(), running)
         };
         let patience = if last.is_some() { FRESH_ANSWER_MAX } else { LOOK_UP_MAX };
         let answer = timeout(patience, running.wait_for(Option::is_some)).await;

@@ -31,6 +31,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("restore", &["types", "tls", "wire", "client", "store", "daemon", "archive", "etcd-front"]),
     ("client", &["types", "tls", "wire"]),
     ("ringleader", &["types", "tls", "client"]),
+    ("ringleader-python", &["types", "tls", "client"]),
     (
         "dhtctl",
         &[

@@ -1,0 +1,49 @@
+"""The client for Ringleader: transactions over any keys, fenced locks and watches, which survive failovers.
+
+    db = ringleader.Client()
+    db.put("hello", "world")
+
+`ringleader.asyncio` has the same client for asyncio.
+"""
+
+from ._blocking import Client, Lease, Lock, Transaction, Watch
+from ._errors import (
+    CompactedError,
+    ConditionFailedError,
+    ConflictError,
+    DeniedError,
+    Error,
+    FencedError,
+    ForkError,
+    InvalidError,
+    LockHeldError,
+    LostError,
+    NotDoneError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
+from ._values import Event, Fence, Item
+
+__all__ = [
+    "Client",
+    "CompactedError",
+    "ConditionFailedError",
+    "ConflictError",
+    "DeniedError",
+    "Error",
+    "Event",
+    "Fence",
+    "FencedError",
+    "ForkError",
+    "InvalidError",
+    "Item",
+    "Lease",
+    "Lock",
+    "LockHeldError",
+    "LostError",
+    "NotDoneError",
+    "Transaction",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "Watch",
+]

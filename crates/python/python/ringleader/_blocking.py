@@ -1,0 +1,227 @@
+"""The client for threads. `ringleader.asyncio` has the same names."""
+
+import inspect
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from . import _native
+from ._errors import Error
+from ._settings import BaseClient
+from ._shared import (
+    Attempts,
+    BaseLease,
+    BaseLock,
+    BaseTransaction,
+    BaseWatch,
+    Renewed,
+    as_fence,
+    as_lifetime,
+)
+from ._values import (
+    Data,
+    Event,
+    Fence,
+    Item,
+    Seconds,
+    as_bytes,
+    as_condition,
+    as_integer,
+    as_keys,
+    as_milliseconds,
+)
+
+if TYPE_CHECKING:
+    from typing import Self
+
+T = TypeVar("T")
+
+
+def finish(call: _native.Call[T]) -> T:
+    try:
+        call.wait(None)
+    except BaseException:
+        call.cancel()
+        raise
+    return call.result()
+
+
+class Held(Renewed):
+    def __enter__(self) -> "Self":
+        connection = self._begin()
+        self._held = finish(self._request(connection)), connection
+        return self
+
+    def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        was_held = False
+        # If the cluster doesn't answer, it ends with its TTL.
+        with suppress(Error):
+            was_held = self.is_held
+            finish(self._lease().revoke())
+        self._check_end(was_held=was_held, has_failed=failure is not None)
+
+    def wait_lost(self, timeout: Seconds | None = None) -> bool:
+        """Waits until it is lost or released. Returns False if it is still held after `timeout`."""
+        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        return not self.is_held or self._lease().lost().wait(seconds)
+
+
+class Lease(BaseLease, Held):
+    """Keys that are put with it are deleted when it ends."""
+
+
+class Lock(BaseLock, Held):
+    """A lock, or the leadership of an election."""
+
+
+class Watch(BaseWatch):
+    """Each change once, and in order for each key. It begins with its `with` block, or else with the iteration."""
+
+    def __enter__(self) -> "Self":
+        if self._open is None and not self._is_closed:
+            connection = self._client._connection()
+            self._open = finish(connection.watch(*self._arguments)), connection
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> "Watch":
+        return self
+
+    def __next__(self) -> Event:
+        if event := self.next():
+            return event
+        raise StopIteration
+
+    def next(self, timeout: Seconds | None = None) -> Event | None:
+        """The next event. None after `timeout`, or if the watch is closed."""
+        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        if self.__enter__()._is_closed:
+            return None
+        polled = self._poll()
+        if isinstance(polled, Event):
+            return polled
+        return self._take(polled) if polled.wait(seconds) else None
+
+
+class Transaction(BaseTransaction):
+    """What the function of `Client.transact` gets. Its reads see its own writes."""
+
+    def get(self, key: Data) -> bytes | None:
+        return self.get_many([key])[0]
+
+    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        wanted = as_keys(keys)
+        if unread := self._unread(wanted):
+            self._note(unread, finish(self._connection.get_many(unread)))
+        return [self._value(key) for key in wanted]
+
+
+class Client(BaseClient):
+    """A client of one cluster. Threads can share it, and it works after a fork."""
+
+    def __enter__(self) -> "Self":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Ends its connections and watches, and the renewals of its leases. A later call connects again."""
+        self._close()
+
+    def get(self, key: Data) -> bytes | None:
+        """The value, or None if the key doesn't exist."""
+        found = finish(self._connection().get(as_bytes(key)))
+        return found[0] if found else None
+
+    def get_item(self, key: Data) -> Item | None:
+        """As `get`, with the version."""
+        key = as_bytes(key)
+        found = finish(self._connection().get(key))
+        return Item(key, *found) if found else None
+
+    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        """The values at one instant."""
+        return [found[0] if found else None for found in finish(self._connection().get_many(as_keys(keys)))]
+
+    def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        lease: Lease | None = None,
+        if_exists: bool | None = None,
+        if_value: Data | None = None,
+        if_version: int | None = None,
+        fence: Lock | Fence | None = None,
+    ) -> int:
+        """Returns the key's new version. Raises ConditionFailedError if an `if_…` doesn't hold."""
+        condition = as_condition(if_exists, if_value, if_version)
+        return finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+
+    def delete(
+        self, key: Data, *, if_value: Data | None = None, if_version: int | None = None, fence: Lock | Fence | None = None
+    ) -> bool:
+        """Returns whether the key existed. Raises ConditionFailedError if an `if_…` doesn't hold."""
+        return finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
+
+    def incr(self, key: Data, by: int = 1) -> int:
+        """Adds to a decimal integer, and returns the sum. A missing key counts as 0."""
+        return finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
+
+    def ttl(self, key: Data) -> float | None:
+        """The seconds that the key has left: `math.inf` if it has no TTL, and None if it doesn't exist."""
+        return finish(self._connection().ttl(as_bytes(key)))
+
+    def expire(self, key: Data, ttl: Seconds | None) -> bool:
+        """Lets the key live for `ttl` from now, or with None for ever. Returns whether it exists."""
+        return finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
+
+    def transact(self, function: Callable[[Transaction], T], *, fence: Lock | Fence | None = None) -> T:
+        """Calls the function, and makes its writes together. If a key that it has read has changed, it is called again."""
+        attempts = Attempts(self._timeout_ms)
+        while True:
+            transaction = Transaction(self._connection())
+            try:
+                result = function(transaction)
+            except Exception:
+                if finish(transaction._validate()):
+                    raise
+            else:
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise TypeError("the function is a coroutine function; use ringleader.asyncio")
+                if finish(transaction._commit(fence)):
+                    return result
+            time.sleep(attempts.next_pause())
+
+    def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> Iterator[Item]:
+        """The keys with a prefix, in byte order. It shows no single instant. With `keys_only`, the values are empty."""
+        connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
+        scan = finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
+        while batch := finish(scan.next_batch()):
+            yield from map(Item._make, batch)
+
+    def watch(self, key: Data | None = None, *, prefix: Data | None = None, after: str | None = None, initial: bool = False) -> Watch:
+        """The changes from now on, or `after` a cursor. With `initial`, the current values come first."""
+        return Watch(self, key, prefix, after, initial=initial)
+
+    def lease(self, ttl: Seconds = 10) -> Lease:
+        """It is renewed during its `with` block. If this process dies, it ends after `ttl`."""
+        return Lease(self, ttl, "the lease")
+
+    def lock(self, name: str, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Lock:
+        """It is held during its `with` block. Entering raises LockHeldError after `wait`, and leaving LostError if it was lost."""
+        return Lock(self, name, b"", ttl, wait)
+
+    def election(self, name: str, value: Data, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Lock:
+        """As `lock`. The leader publishes a value, such as its address."""
+        return Lock(self, name, value, ttl, wait)
+
+    def leader(self, name: str) -> bytes | None:
+        """The value of an election's leader, if it has one."""
+        return finish(self._connection().leader(name))

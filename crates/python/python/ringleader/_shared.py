@@ -1,0 +1,229 @@
+"""The parts of leases, locks, watches and transactions that never wait, and so are the same with and without asyncio."""
+
+import os
+import random
+import re
+import socket
+import time
+from typing import TypeAlias
+
+from . import _native
+from ._errors import ConflictError, Error, InvalidError, LostError
+from ._settings import BaseClient
+from ._values import Data, Event, Fence, Seconds, as_bytes, as_integer, as_milliseconds
+
+Lifetime: TypeAlias = tuple[int | None, int | None]
+Write: TypeAlias = int | tuple[bytes, Lifetime] | None
+"""A number to add, a value to put, or None to delete."""
+
+
+class Renewed:
+    """What is held from the beginning of a `with` block to its end."""
+
+    def __init__(self, client: BaseClient, ttl: Seconds, what: str) -> None:
+        self._client, self._ttl_ms, self._what = client, as_milliseconds(ttl, "ttl"), what
+        self._held: tuple[_native.Lease, _native.Connection] | None = None
+        self._is_entered = False
+
+    def _request(self, connection: _native.Connection) -> _native.Call[_native.Lease]:
+        return connection.lease(self._ttl_ms)
+
+    def _begin(self) -> _native.Connection:
+        if self._is_entered:
+            raise RuntimeError(f"{self._what} was entered before; ask the client for a new one")
+        self._is_entered = True
+        return self._client._connection()
+
+    def _lease(self) -> _native.Lease:
+        if self._held is None:
+            raise RuntimeError(f"{self._what} can only be used in its `with` block")
+        return self._held[0]
+
+    def _check_end(self, *, was_held: bool, has_failed: bool) -> None:
+        self._held = None
+        if not was_held and not has_failed:
+            raise LostError(f"{self._what} was lost before the end of its block")
+
+    @property
+    def is_held(self) -> bool:
+        """Whether it is still valid. Once this is false, it stays so."""
+        return self._held is not None and self._lease().is_held()
+
+
+class BaseLease(Renewed):
+    @property
+    def id(self) -> int:
+        return self._lease().id()
+
+
+class BaseLock(Renewed):
+    def __init__(self, client: BaseClient, name: str, value: Data, ttl: Seconds, wait: Seconds | None) -> None:
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a lock is a str, not {type(name).__name__}")
+        super().__init__(client, ttl, f"the lock {name}")
+        self.name, self._value = name, as_bytes(value)
+        self._wait_ms = None if wait is None else as_milliseconds(wait, "wait", may_be_zero=True)
+
+    def _request(self, connection: _native.Connection) -> _native.Call[_native.Lease]:
+        # Two holders with one name would count as the same.
+        holder = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(8).hex()}"
+        return connection.lock(self.name, holder, self._value, self._ttl_ms, self._wait_ms)
+
+    @property
+    def token(self) -> int:
+        """Greater than the token of each earlier holder."""
+        return self._lease().token()
+
+    @property
+    def fence(self) -> Fence:
+        return Fence(self.name, self.token)
+
+
+def as_fence(fence: BaseLock | Fence | None) -> Fence | None:
+    if not isinstance(fence, BaseLock):
+        return fence
+    if not fence.is_held:
+        raise LostError(f"not done: the lock {fence.name} is not held")
+    return fence.fence
+
+
+def as_lifetime(ttl: Seconds | None, lease: BaseLease | None) -> Lifetime:
+    if lease is None:
+        return None if ttl is None else as_milliseconds(ttl, "ttl"), None
+    if not isinstance(lease, BaseLease):
+        raise TypeError(f"lease must be a Lease, not {type(lease).__name__}")
+    if ttl is not None:
+        raise InvalidError("give ttl or lease, not both")
+    if not lease.is_held:
+        raise LostError("not done: the lease is not held")
+    return None, lease.id
+
+
+class BaseWatch:
+    def __init__(self, client: BaseClient, key: Data | None, prefix: Data | None, after: str | None, *, initial: bool) -> None:
+        target = prefix if key is None else key
+        if target is None or (key is not None and prefix is not None):
+            raise InvalidError("give either a key or a prefix")
+        if after is not None and initial:
+            raise InvalidError("give after or initial, not both")
+        self._client, self._arguments = client, (as_bytes(target), key is None, after, initial)
+        self._open: tuple[_native.Watch, _native.Connection] | None = None
+        self._is_closed = False
+        # A wait that is interrupted goes on here, so that its event isn't lost.
+        self._pending: _native.Call[tuple[bytes, bytes | None, int, bool]] | None = None
+        # While an event is pending, and after the end.
+        self._cursor = after
+
+    def _poll(self) -> Event | _native.Call[tuple[bytes, bytes | None, int, bool]]:
+        assert self._open is not None
+        if self._pending is None:
+            watch = self._open[0]
+            if arrived := watch.poll():
+                return Event(*arrived)
+            self._cursor = watch.cursor()
+            self._pending = watch.next()
+        return self._pending
+
+    def _take(self, pending: _native.Call[tuple[bytes, bytes | None, int, bool]]) -> Event | None:
+        """None if it was closed meanwhile."""
+        if self._is_closed:
+            return None
+        self._pending = None
+        return Event(*pending.result())
+
+    @property
+    def cursor(self) -> str | None:
+        """The place after the last event. None before the watch is open, and while it still reports the initial values."""
+        return self._cursor if self._open is None or self._pending else self._open[0].cursor()
+
+    def close(self) -> None:
+        """Ends the iteration, also in another thread or task."""
+        try:
+            self._cursor = self.cursor
+        except (Error, RuntimeError):
+            self._cursor = None
+        self._is_closed, self._open = True, None
+        if self._pending:
+            self._pending.cancel()
+
+
+def add(value: bytes | None, by: int) -> bytes:
+    """As the store does it."""
+    if value is not None and not (re.fullmatch(rb"0|-?[1-9][0-9]{0,18}", value) and -(2**63) <= int(value) < 2**63):
+        raise InvalidError("the value is not an integer from -2^63 to 2^63 - 1")
+    return b"%d" % as_integer(int(value or 0) + by, "the sum", -(2**63))
+
+
+class BaseTransaction:
+    """Notes what was read, and keeps the writes until the end."""
+
+    def __init__(self, connection: _native.Connection) -> None:
+        self._connection = connection
+        self._reads: dict[bytes, tuple[bytes, int] | None] = {}
+        self._writes: dict[bytes, Write] = {}
+        self._is_over = False
+
+    def put(self, key: Data, value: Data, *, ttl: Seconds | None = None, lease: BaseLease | None = None) -> None:
+        self._write(as_bytes(key), (as_bytes(value), as_lifetime(ttl, lease)))
+
+    def delete(self, key: Data) -> None:
+        self._write(as_bytes(key), None)
+
+    def incr(self, key: Data, by: int = 1) -> None:
+        """Adds without reading, so it never conflicts."""
+        key, by = as_bytes(key), as_integer(by, "by", -(2**63))
+        earlier = self._writes.get(key, 0)
+        if isinstance(earlier, int):
+            self._write(key, as_integer(earlier + by, "the sum", -(2**63)))
+        else:
+            value, lifetime = earlier or (None, (None, None))
+            self._write(key, (add(value, by), lifetime))
+
+    def _write(self, key: bytes, write: Write) -> None:
+        self._check_open()
+        self._writes[key] = write
+
+    def _check_open(self) -> None:
+        if self._is_over:
+            raise RuntimeError("the transaction is over; use it only in its function")
+
+    def _unread(self, keys: list[bytes]) -> list[bytes]:
+        self._check_open()
+        return [key for key in dict.fromkeys(keys) if key not in self._reads and isinstance(self._writes.get(key, 0), int)]
+
+    def _note(self, keys: list[bytes], found: list[tuple[bytes, int] | None]) -> None:
+        # Of two tasks that read a key at the same time, the first counts.
+        self._reads = dict(zip(keys, found, strict=True)) | self._reads
+
+    def _value(self, key: bytes) -> bytes | None:
+        write = self._writes.get(key, 0)
+        if not isinstance(write, int):
+            return write[0] if write else None
+        read = self._reads[key]
+        value = read[0] if read else None
+        return add(value, write) if key in self._writes else value
+
+    def _commit(self, fence: BaseLock | Fence | None) -> _native.Call[bool]:
+        """The call returns whether all that was read is unchanged. Only then are the writes made."""
+        self._is_over = True
+        conditions: list[tuple[bytes, bool | int | bytes]] = [(key, read[1] if read else False) for key, read in self._reads.items()]
+        return self._connection.commit(conditions, list(self._writes.items()), as_fence(fence))
+
+    def _validate(self) -> _native.Call[bool]:
+        """After an exception. It may come from values that never existed together."""
+        self._writes.clear()
+        return self._commit(None)
+
+
+class Attempts:
+    """The pauses between the attempts of a transaction."""
+
+    def __init__(self, timeout_ms: int) -> None:
+        self._end, self._count = time.monotonic() + timeout_ms / 1000, 0
+
+    def next_pause(self) -> float:
+        self._count += 1
+        pause = random.random() * min(0.001 * 2.0 ** min(self._count, 10), 0.1)
+        if time.monotonic() + pause >= self._end:
+            raise ConflictError(f"not done: other writes changed the keys during each of {self._count} attempts")
+        return pause

@@ -1,0 +1,199 @@
+"""The client for asyncio. It has the same names as the blocking one, which documents them."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from ._errors import Error
+from ._event_loop import finish, wait
+from ._settings import BaseClient
+from ._shared import (
+    Attempts,
+    BaseLease,
+    BaseLock,
+    BaseTransaction,
+    BaseWatch,
+    Renewed,
+    as_fence,
+    as_lifetime,
+)
+from ._values import (
+    Data,
+    Event,
+    Fence,
+    Item,
+    Seconds,
+    as_bytes,
+    as_condition,
+    as_integer,
+    as_keys,
+    as_milliseconds,
+)
+
+if TYPE_CHECKING:
+    from typing import Self
+
+__all__ = ["Client", "Lease", "Lock", "Transaction", "Watch"]
+
+T = TypeVar("T")
+
+
+class Held(Renewed):
+    async def __aenter__(self) -> "Self":
+        connection = self._begin()
+        self._held = await finish(self._request(connection)), connection
+        return self
+
+    async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        was_held = False
+        # If the cluster doesn't answer, it ends with its TTL.
+        with suppress(Error):
+            was_held = self.is_held
+            await finish(self._lease().revoke())
+        self._check_end(was_held=was_held, has_failed=failure is not None)
+
+    async def wait_lost(self, timeout: Seconds | None = None) -> bool:
+        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        return not self.is_held or await wait(self._lease().lost(), seconds)
+
+
+class Lease(BaseLease, Held):
+    """Keys that are put with it are deleted when it ends."""
+
+
+class Lock(BaseLock, Held):
+    """A lock, or the leadership of an election."""
+
+
+class Watch(BaseWatch):
+    """Each change once, and in order for each key. It begins with its `with` block, or else with the iteration."""
+
+    async def __aenter__(self) -> "Self":
+        if self._open is None and not self._is_closed:
+            connection = self._client._connection()
+            self._open = await finish(connection.watch(*self._arguments)), connection
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> "Watch":
+        return self
+
+    async def __anext__(self) -> Event:
+        if event := await self.next():
+            return event
+        raise StopAsyncIteration
+
+    async def next(self, timeout: Seconds | None = None) -> Event | None:
+        seconds = None if timeout is None else as_milliseconds(timeout, "timeout", may_be_zero=True) / 1000
+        if (await self.__aenter__())._is_closed:
+            return None
+        polled = self._poll()
+        if isinstance(polled, Event):
+            return polled
+        return self._take(polled) if await wait(polled, seconds) else None
+
+
+class Transaction(BaseTransaction):
+    """What the function of `Client.transact` gets. Its reads see its own writes."""
+
+    async def get(self, key: Data) -> bytes | None:
+        return (await self.get_many([key]))[0]
+
+    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        wanted = as_keys(keys)
+        if unread := self._unread(wanted):
+            self._note(unread, await finish(self._connection.get_many(unread)))
+        return [self._value(key) for key in wanted]
+
+
+class Client(BaseClient):
+    """A client of one cluster. Tasks and event loops can share it, and it works after a fork."""
+
+    async def __aenter__(self) -> "Self":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        self._close()
+
+    async def get(self, key: Data) -> bytes | None:
+        found = await finish(self._connection().get(as_bytes(key)))
+        return found[0] if found else None
+
+    async def get_item(self, key: Data) -> Item | None:
+        key = as_bytes(key)
+        found = await finish(self._connection().get(key))
+        return Item(key, *found) if found else None
+
+    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        return [found[0] if found else None for found in await finish(self._connection().get_many(as_keys(keys)))]
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Seconds | None = None,
+        lease: Lease | None = None,
+        if_exists: bool | None = None,
+        if_value: Data | None = None,
+        if_version: int | None = None,
+        fence: Lock | Fence | None = None,
+    ) -> int:
+        condition = as_condition(if_exists, if_value, if_version)
+        return await finish(self._connection().put(as_bytes(key), as_bytes(value), as_lifetime(ttl, lease), condition, as_fence(fence)))
+
+    async def delete(
+        self, key: Data, *, if_value: Data | None = None, if_version: int | None = None, fence: Lock | Fence | None = None
+    ) -> bool:
+        return await finish(self._connection().delete(as_bytes(key), as_condition(None, if_value, if_version), as_fence(fence)))
+
+    async def incr(self, key: Data, by: int = 1) -> int:
+        return await finish(self._connection().increment(as_bytes(key), as_integer(by, "by", -(2**63))))
+
+    async def ttl(self, key: Data) -> float | None:
+        return await finish(self._connection().ttl(as_bytes(key)))
+
+    async def expire(self, key: Data, ttl: Seconds | None) -> bool:
+        return await finish(self._connection().set_ttl(as_bytes(key), as_lifetime(ttl, None)[0]))
+
+    async def transact(self, function: Callable[[Transaction], Awaitable[T]], *, fence: Lock | Fence | None = None) -> T:
+        attempts = Attempts(self._timeout_ms)
+        while True:
+            transaction = Transaction(self._connection())
+            try:
+                result = await function(transaction)
+            except Exception:
+                if await finish(transaction._validate()):
+                    raise
+            else:
+                if await finish(transaction._commit(fence)):
+                    return result
+            await asyncio.sleep(attempts.next_pause())
+
+    async def scan(self, prefix: Data = b"", *, after: Data = b"", limit: int | None = None, keys_only: bool = False) -> AsyncIterator[Item]:
+        connection, most = self._connection(), None if limit is None else as_integer(limit, "limit", 0)
+        scan = await finish(connection.scan(as_bytes(prefix), as_bytes(after), most, keys_only))
+        while batch := await finish(scan.next_batch()):
+            for item in batch:
+                yield Item(*item)
+
+    def watch(self, key: Data | None = None, *, prefix: Data | None = None, after: str | None = None, initial: bool = False) -> Watch:
+        return Watch(self, key, prefix, after, initial=initial)
+
+    def lease(self, ttl: Seconds = 10) -> Lease:
+        return Lease(self, ttl, "the lease")
+
+    def lock(self, name: str, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Lock:
+        return Lock(self, name, b"", ttl, wait)
+
+    def election(self, name: str, value: Data, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Lock:
+        return Lock(self, name, value, ttl, wait)
+
+    async def leader(self, name: str) -> bytes | None:
+        return await finish(self._connection().leader(name))

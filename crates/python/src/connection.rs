@@ -1,0 +1,314 @@
+//! One client of one process, with its runtime.
+
+use crate::call::{Call, lock};
+use crate::errors::{ConditionFailedError, InvalidError, exception};
+use crate::lease::Lease;
+use crate::streams::{Scan, Watch};
+use crate::unforked::Unforked;
+use bytes::Bytes;
+use client::{
+    Client, Connector, Coordination, DeleteOutcome, Error, Found, Leaders, LockRequest, Options, PutOutcome,
+    ScanOptions, Sender, Token, Ttl, WatchTarget,
+};
+use pyo3::prelude::*;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tls::Credentials;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::OnceCell;
+use types::{
+    Condition, Edit, Fence, FencingToken, LeaseId, Lifetime, NewLifetime, Seq, Transaction, TransactionOperation,
+};
+
+/// As Python has them. A `Vec<u8>` is `bytes` there.
+type Versioned = Option<(Vec<u8>, u64)>;
+type FenceArgument = Option<(String, u64)>;
+/// A TTL in milliseconds, and a lease.
+type LifetimeArgument = (Option<u64>, Option<u64>);
+
+#[derive(FromPyObject)]
+enum ConditionArgument {
+    /// Whether the key exists.
+    Exists(bool),
+    Version(u64),
+    Value(Vec<u8>),
+}
+
+#[derive(FromPyObject)]
+enum WriteArgument {
+    Add(i64),
+    Put(Vec<u8>, LifetimeArgument),
+}
+
+fn condition(given: Option<ConditionArgument>) -> Condition {
+    match given {
+        None => Condition::None,
+        Some(ConditionArgument::Exists(true)) => Condition::Present,
+        Some(ConditionArgument::Exists(false)) => Condition::Absent,
+        Some(ConditionArgument::Version(version)) => Condition::Version(Seq(version)),
+        Some(ConditionArgument::Value(value)) => Condition::Value(value.into()),
+    }
+}
+
+fn fence(given: FenceArgument) -> Option<Fence> {
+    given.map(|(name, token)| Fence { name: name.into(), token: FencingToken(token) })
+}
+
+/// `None` deletes.
+fn step((key, write): (Vec<u8>, Option<WriteArgument>)) -> TransactionOperation {
+    let key = Bytes::from(key);
+    let edit = match write {
+        None => return TransactionOperation::Delete { key },
+        Some(WriteArgument::Add(by)) => Edit::Add(by),
+        Some(WriteArgument::Put(value, (ttl_ms, lease))) => {
+            match ttl_ms.map(Lifetime::Milliseconds).or(lease.map(|lease| Lifetime::Lease(LeaseId(lease)))) {
+                Some(lifetime) => Edit::Set { value: value.into(), lifetime: NewLifetime::Begins(lifetime) },
+                None => return TransactionOperation::Put { key, value: value.into() },
+            }
+        }
+    };
+    TransactionOperation::Edit { key, condition: Condition::None, edit }
+}
+
+fn versioned(found: Option<Found>) -> Versioned {
+    found.map(|found| (found.value.into(), found.version.0))
+}
+
+fn condition_failed(version: Option<Seq>) -> PyErr {
+    ConditionFailedError::new_err(match version {
+        Some(Seq(version)) => format!("not done: the condition doesn't hold; the key has the version {version}"),
+        None => "not done: the condition doesn't hold; the key doesn't exist".to_owned(),
+    })
+}
+
+/// As in `dhtctl`, the token of an encrypted cluster tells whom to trust.
+fn credentials(token: Option<&Token>, identity: Option<&str>) -> Result<Credentials, String> {
+    if let Some(authority) = token.and_then(Token::authority) {
+        return Credentials::pinned(authority).map_err(|error| error.to_string());
+    }
+    let credentials = Credentials::default();
+    if let Some(identity) = identity {
+        let unusable = |why: String| format!("can't use user.json of the identity directory: {why}");
+        let file = serde_json::from_str(identity).map_err(|error| unusable(error.to_string()))?;
+        credentials.install_file(&file).map_err(|error| unusable(error.to_string()))?;
+    }
+    Ok(credentials)
+}
+
+/// Each part connects when it is first used.
+struct Cluster {
+    leaders: Leaders,
+    timeout: Duration,
+    client: OnceCell<Client>,
+    coordination: OnceCell<Coordination>,
+}
+
+impl Cluster {
+    async fn client(&self) -> PyResult<&Client> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        // Callers that wait behind a failing attempt must not try one after the other.
+        let connect = || Box::pin(Client::connect_through(self.leaders.clone(), Options { timeout: self.timeout }));
+        let connect = self.client.get_or_try_init(async || connect().await.map(Client::hiding_namespaces));
+        let why = format!("no answer within {} s", self.timeout.as_secs_f64());
+        let late = Error::NoViewleader { addresses: self.leaders.viewleaders().join(","), why };
+        let patience = self.timeout.saturating_add(Duration::from_secs(1));
+        tokio::time::timeout(patience, connect).await.unwrap_or(Err(late)).map_err(exception)
+    }
+
+    async fn coordination(&self) -> PyResult<&Coordination> {
+        // The client renews the certificate that both use.
+        self.client().await?;
+        let connect = async || Coordination::through(self.leaders.clone(), self.timeout);
+        self.coordination.get_or_try_init(connect).await.map_err(exception)
+    }
+}
+
+struct Running {
+    cluster: Arc<Cluster>,
+    handle: Handle,
+    runtime: Mutex<Option<Runtime>>,
+}
+
+impl Running {
+    fn stop(&self) {
+        if let Some(runtime) = lock(&self.runtime).take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[pyclass(frozen, module = "ringleader._native")]
+pub(crate) struct Connection(Unforked<Running>);
+
+impl Connection {
+    fn start<T, F>(&self, work: impl FnOnce(Arc<Cluster>) -> F) -> PyResult<Call>
+    where
+        F: Future<Output = PyResult<T>> + Send + 'static,
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let Running { cluster, handle, .. } = self.0.get()?;
+        Ok(Call::start(handle, work(cluster.clone())))
+    }
+}
+
+#[pymethods]
+impl Connection {
+    #[new]
+    #[expect(clippy::needless_pass_by_value, reason = "a list can't be borrowed from Python")]
+    fn new(leaders: Vec<String>, token: Option<&str>, identity: Option<&str>, timeout_ms: u64) -> PyResult<Connection> {
+        let token =
+            token.map(Token::parse).transpose().map_err(|why| InvalidError::new_err(format!("token: {why}")))?;
+        let connector = Connector::new(None, credentials(token.as_ref(), identity).map_err(InvalidError::new_err)?);
+        // Python's one interpreter lock can't keep a second thread busy.
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("ringleader").enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let leaders = {
+            let _entered = handle.enter();
+            Leaders::through(connector, &leaders).map_err(exception)?
+        };
+        let cluster = Cluster {
+            leaders: leaders.on_behalf_of(token.map_or(Sender::Unnamed, Sender::Token)),
+            timeout: Duration::from_millis(timeout_ms),
+            client: OnceCell::new(),
+            coordination: OnceCell::new(),
+        };
+        Ok(Connection(Unforked::new(Running { cluster: cluster.into(), handle, runtime: Some(runtime).into() })))
+    }
+
+    fn close(&self) {
+        if let Ok(running) = self.0.get() {
+            running.stop();
+        }
+    }
+
+    fn get(&self, key: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| cluster.client().await?.get(key).await.map(versioned).map_err(exception))
+    }
+
+    fn get_many(&self, keys: Vec<Vec<u8>>) -> PyResult<Call> {
+        self.start(async |cluster| {
+            if keys.is_empty() {
+                return Ok(Vec::new());
+            }
+            let keys = Vec::from_iter(keys.into_iter().map(Bytes::from));
+            let found = cluster.client().await?.read_together(&keys).await.map_err(exception)?;
+            Ok(Vec::from_iter(found.into_iter().map(versioned)))
+        })
+    }
+
+    fn put(
+        &self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        lifetime: LifetimeArgument,
+        only_if: Option<ConditionArgument>,
+        fenced_by: FenceArgument,
+    ) -> PyResult<Call> {
+        let (only_if, fence) = (condition(only_if), fence(fenced_by));
+        self.start(async move |cluster| {
+            let client = cluster.client().await?;
+            let outcome = match lifetime {
+                (Some(ttl_ms), _) => {
+                    client.put_with_ttl(key, value, Duration::from_millis(ttl_ms), only_if, fence).await
+                }
+                (None, Some(lease)) => client.put_with_lease(key, value, LeaseId(lease), only_if, fence).await,
+                (None, None) => client.put_fenced(key, value, only_if, fence).await,
+            };
+            match outcome.map_err(exception)? {
+                PutOutcome::Done(written) => Ok(written.version.0),
+                PutOutcome::ConditionFailed(version) => Err(condition_failed(version)),
+            }
+        })
+    }
+
+    fn delete(&self, key: Vec<u8>, only_if: Option<ConditionArgument>, fenced_by: FenceArgument) -> PyResult<Call> {
+        let (only_if, fence) = (condition(only_if), fence(fenced_by));
+        let has_condition = only_if != Condition::None;
+        self.start(async move |cluster| {
+            match cluster.client().await?.delete_fenced(key, only_if, fence).await.map_err(exception)? {
+                DeleteOutcome::Done(_) => Ok(true),
+                DeleteOutcome::NotFound if has_condition => Err(condition_failed(None)),
+                DeleteOutcome::NotFound => Ok(false),
+                DeleteOutcome::ConditionFailed(version) => Err(condition_failed(version)),
+            }
+        })
+    }
+
+    fn increment(&self, key: Vec<u8>, by: i64) -> PyResult<Call> {
+        self.start(async move |cluster| cluster.client().await?.increment(key, by).await.map_err(exception))
+    }
+
+    fn ttl(&self, key: Vec<u8>) -> PyResult<Call> {
+        self.start(async |cluster| {
+            Ok(cluster.client().await?.ttl(key).await.map_err(exception)?.map(|ttl| match ttl {
+                Ttl::Left(left) => left.as_secs_f64(),
+                Ttl::Forever | Ttl::Lease(_) => f64::INFINITY,
+            }))
+        })
+    }
+
+    fn set_ttl(&self, key: Vec<u8>, ttl_ms: Option<u64>) -> PyResult<Call> {
+        let ttl = ttl_ms.map(Duration::from_millis);
+        self.start(async move |cluster| cluster.client().await?.set_ttl(key, ttl).await.map_err(exception))
+    }
+
+    /// The call returns whether the conditions have held.
+    fn commit(
+        &self,
+        conditions: Vec<(Vec<u8>, ConditionArgument)>,
+        writes: Vec<(Vec<u8>, Option<WriteArgument>)>,
+        fenced_by: FenceArgument,
+    ) -> PyResult<Call> {
+        let transaction = Transaction {
+            conditions: conditions.into_iter().map(|(key, given)| (key.into(), condition(Some(given)))).collect(),
+            then: writes.into_iter().map(step).collect(),
+            otherwise: Vec::new(),
+            fence: fence(fenced_by),
+        };
+        self.start(async |cluster| {
+            if transaction.first_key().is_none() {
+                return Ok(true);
+            }
+            let outcome = cluster.client().await?.transact_all_or_nothing(transaction).await;
+            outcome.map(|outcome| outcome.succeeded).map_err(exception)
+        })
+    }
+
+    fn scan(&self, prefix: Vec<u8>, after: Vec<u8>, limit: Option<u64>, keys_only: bool) -> PyResult<Call> {
+        let options =
+            ScanOptions { prefix: prefix.into(), after: after.into(), limit, keys_only, ..Default::default() };
+        self.start(async |cluster| Ok(Scan::new(cluster.client().await?.scan(options))))
+    }
+
+    fn watch(&self, key: Vec<u8>, is_prefix: bool, after: Option<String>, initial: bool) -> PyResult<Call> {
+        let target = if is_prefix { WatchTarget::Prefix(key.into()) } else { WatchTarget::Key(key.into()) };
+        self.start(async move |cluster| Watch::open(cluster.client().await?, target, after.as_deref(), initial).await)
+    }
+
+    fn lease(&self, ttl_ms: u64) -> PyResult<Call> {
+        self.start(async move |cluster| Lease::grant(cluster.coordination().await?, ttl_ms, None).await)
+    }
+
+    fn lock(&self, name: String, holder: String, value: Vec<u8>, ttl_ms: u64, wait_ms: Option<u64>) -> PyResult<Call> {
+        let wait = wait_ms.map(Duration::from_millis);
+        let request = LockRequest { client: holder, ends_with_lease: true, value: value.into(), wait };
+        self.start(async move |cluster| {
+            Lease::grant(cluster.coordination().await?, ttl_ms, Some((name, request))).await
+        })
+    }
+
+    fn leader(&self, name: String) -> PyResult<Call> {
+        self.start(async move |cluster| {
+            let status = cluster.coordination().await?.lock_status(&name).await.map_err(exception)?;
+            Ok(status.map(|status| Vec::from(status.value)))
+        })
+    }
+}

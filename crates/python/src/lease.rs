@@ -1,0 +1,97 @@
+//! A lease that renews itself, and the lock that it may hold.
+
+use crate::call::{Call, lock};
+use crate::errors::exception;
+use crate::unforked::Unforked;
+use client::{Coordination, HeldLock, LockRequest};
+use pyo3::prelude::*;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use types::LeaseId;
+
+/// Dropping it revokes the lease.
+struct Held {
+    /// The task in `guard` owns it.
+    lease: Weak<client::Lease>,
+    id: LeaseId,
+    coordination: Coordination,
+    token: u64,
+    /// Its channel closes when the lease or the lock is lost.
+    holds: watch::Receiver<()>,
+    guard: Mutex<JoinSet<()>>,
+    runtime: Handle,
+}
+
+#[pyclass(frozen, module = "ringleader._native")]
+pub(crate) struct Lease(Unforked<Held>);
+
+impl Lease {
+    /// If the future is dropped, so is the lease, and with it the place in the lock's queue.
+    pub(crate) async fn grant(
+        coordination: &Coordination,
+        ttl_ms: u64,
+        lock: Option<(String, LockRequest)>,
+    ) -> PyResult<Lease> {
+        let lease = Arc::new(coordination.grant(Duration::from_millis(ttl_ms)).await.map_err(exception)?);
+        let held = match lock {
+            Some((name, request)) => Some(coordination.lock(&name, &lease, request).await.map_err(exception)?),
+            None => None,
+        };
+        let token = held.as_ref().map_or(0, |held| held.token.0);
+        let (holding, holds) = watch::channel(());
+        let mut guard = JoinSet::new();
+        let (id, observer) = (lease.id(), coordination.clone());
+        let (lease, guarded) = (Arc::downgrade(&lease), lease);
+        guard.spawn(async move {
+            tokio::select! {
+                () = guarded.lost() => {}
+                Some(()) = taken_away(&observer, held) => {}
+            }
+            drop(holding);
+        });
+        let (coordination, runtime) = (coordination.clone(), Handle::current());
+        Ok(Lease(Unforked::new(Held { lease, id, coordination, token, holds, guard: guard.into(), runtime })))
+    }
+}
+
+/// An operator can release a lock whose lease lives. `None` if that can't be observed.
+async fn taken_away(coordination: &Coordination, held: Option<HeldLock>) -> Option<()> {
+    let HeldLock { name, token, .. } = held?;
+    let mut observer = coordination.observe(&name).await.ok()?;
+    while observer.next().await.ok()?.is_some_and(|holder| holder.token <= token) {}
+    Some(())
+}
+
+#[pymethods]
+impl Lease {
+    fn id(&self) -> PyResult<u64> {
+        Ok(self.0.get()?.id.0)
+    }
+
+    fn token(&self) -> PyResult<u64> {
+        Ok(self.0.get()?.token)
+    }
+
+    /// It asks the clock itself, so it is right even just after the process was paused.
+    fn is_held(&self) -> PyResult<bool> {
+        let Held { lease, holds, .. } = self.0.get()?;
+        Ok(lease.upgrade().is_some_and(|lease| lease.is_held()) && holds.has_changed().is_ok())
+    }
+
+    fn lost(&self) -> PyResult<Call> {
+        let Held { holds, runtime, .. } = self.0.get()?;
+        let mut holds = holds.clone();
+        Ok(Call::start(runtime, async move { Ok(holds.changed().await.is_err()) }))
+    }
+
+    /// The renewals end even if the call fails.
+    fn revoke(&self) -> PyResult<Call> {
+        let Held { id, coordination, guard, runtime, .. } = self.0.get()?;
+        lock(guard).abort_all();
+        let (coordination, id) = (coordination.clone(), *id);
+        Ok(Call::start(runtime, async move { coordination.revoke(id).await.map_err(exception) }))
+    }
+}

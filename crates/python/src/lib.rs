@@ -1,0 +1,28 @@
+//! `ringleader._native`: the Rust client for the Python package in `python/`. Routing, retries and outcomes stay in the crate `client`.
+//!
+//! Each method starts a task and returns its [`call::Call`]. Python waits for that, with a thread or with an event loop. No thread of
+//! the runtime ever enters the interpreter, so the interpreter can exit at any time.
+
+#![cfg(feature = "extension")]
+
+#[cfg(panic = "abort")]
+compile_error!("a panic would end the interpreter; build with maturin, or with --profile python");
+
+mod call;
+mod connection;
+mod errors;
+mod lease;
+mod streams;
+mod unforked;
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use crate::call::{Call, Inbox};
+    #[pymodule_export]
+    use crate::connection::Connection;
+    #[pymodule_export]
+    use crate::lease::Lease;
+    #[pymodule_export]
+    use crate::streams::{Scan, Watch};
+}
