@@ -14,8 +14,10 @@ use tokio::signal::unix::{SignalKind, signal};
 /// In the order of an upgrade.
 const STATEFUL_SETS: [&str; 2] = ["viewleader", "storaged"];
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The controller's pause while all pods are current. It also pauses after that, because an upgrade changes one StatefulSet after the other.
+/// The controller's pause while all pods are current.
 const IDLE_PAUSE: Duration = Duration::from_secs(3);
+/// An upgrade changes one StatefulSet after the other. So a pod is replaced only if it is still the next one after this time.
+const SECOND_LOOK_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 struct Servers {
@@ -148,7 +150,6 @@ pub(super) async fn control(api: &Api) -> Result<(), Failure> {
             while matches!(first_unfinished(api).await, Ok(None)) {
                 tokio::time::sleep(IDLE_PAUSE).await;
             }
-            tokio::time::sleep(IDLE_PAUSE).await;
             roll(api).await?;
         }
     };
@@ -182,8 +183,13 @@ async fn take_step(api: &Api) -> Result<Option<String>, Failure> {
         Step::Done => None,
         Step::Wait(why) => Some(why),
         Step::Replace(pod) => {
-            replace(api, pod).await?;
-            Some(format!("replacing {}", pod.name))
+            tokio::time::sleep(SECOND_LOOK_AFTER).await;
+            if first_unfinished(api).await?.is_some_and(|servers| next_step(&servers) == Step::Replace(pod)) {
+                replace(api, pod).await?;
+                Some(format!("replacing {}", pod.name))
+            } else {
+                Some(format!("{} is no longer the next to be replaced", pod.name))
+            }
         }
     })
 }

@@ -17,6 +17,8 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::time::Instant;
 use types::access::Permission;
 
 /// As in etcd, a message may be somewhat larger than a write.
@@ -240,6 +242,8 @@ pub(crate) struct Call {
     pub(crate) host: Option<uri::Authority>,
     /// The client wants to be refused, and its stream to end, if the front is cut off from the store.
     pub(crate) requires_leader: bool,
+    /// When the call arrived, and how long its client waits.
+    pub(crate) timeout: Option<(Instant, Duration)>,
     pub(crate) connection: Arc<Connection>,
     encoding: Encoding,
 }
@@ -247,7 +251,7 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn new(method: Method, encoding: Encoding, token: Option<&str>, connection: Arc<Connection>) -> Call {
         let sender = Arc::new(connection.sender.with_token(token));
-        Call { method, sender, host: None, requires_leader: false, connection, encoding }
+        Call { method, sender, host: None, requires_leader: false, timeout: None, connection, encoding }
     }
 
     /// Where this client reaches the front.

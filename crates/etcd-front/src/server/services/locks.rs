@@ -32,6 +32,8 @@ const UNSAFE_ATTEMPTS: usize = 30;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long other calls with the same lease have to secure a key that is offered to them.
 const OFFER_LASTS: Duration = Duration::from_secs(1);
+/// The time that an answer may need to reach its client.
+const ANSWER_TIME: Duration = Duration::from_millis(50);
 /// What a waiting call takes, with its stream and its task. It counts toward the memory for watchers.
 const WAITER_BYTES: usize = 12 << 10;
 
@@ -202,9 +204,24 @@ impl Waiter {
         }
     }
 
+    /// An answer just before the client's deadline would leave a lock that nobody knows of. So the call waits until the client has
+    /// cancelled it. Returns whether it has waited.
+    async fn outwait_near_deadline(&self) -> bool {
+        let Some((arrived, timeout)) = self.call.timeout else { return false };
+        let doubtful = timeout - ANSWER_TIME.min(timeout / 10)..timeout.saturating_add(ANSWER_TIME);
+        let elapsed = arrived.elapsed();
+        if doubtful.contains(&elapsed) {
+            sleep(doubtful.end - elapsed).await;
+        }
+        doubtful.contains(&elapsed)
+    }
+
     /// If it is the call's turn: the revision, and the namespace's ID. Otherwise it waits until that may have changed.
     async fn advance(&self, place: &Place) -> Result<Option<(i64, u64)>, Refusal> {
         let (next, revision, namespace_id) = self.next(place).await?;
+        if !matches!(next, Next::WaitBehind(_)) && self.outwait_near_deadline().await {
+            return Ok(None);
+        }
         let ahead = match next {
             Next::TakeTurn => return Ok(Some((revision, namespace_id))),
             Next::Secure => return Box::pin(self.secure(place)).await,
