@@ -1,6 +1,6 @@
 //! Scans and watches.
 
-use crate::call::Call;
+use crate::call::{Call, lock};
 use crate::errors::{CompactedError, InvalidError, exception};
 use crate::unforked::Unforked;
 use client::{Client, Cursor, ScanItem, WatchEvent, WatchFrom, WatchTarget};
@@ -8,13 +8,17 @@ use futures::FutureExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 use types::{PartitionId, Seq};
 
 /// A batch of a scan ends with the item that makes it this long.
 const BATCH_ITEMS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
+/// A cursor also moves without events. An old one could be compacted although nothing was missed.
+const CURSOR_EVERY: Duration = Duration::from_millis(100);
 
 /// A key, its value, its version, and whether it has expired.
 type Event = (Vec<u8>, Option<Vec<u8>>, u64, bool);
@@ -48,6 +52,8 @@ impl Scan {
 
 struct Watching {
     watch: Arc<Mutex<client::Watch>>,
+    /// The cursor without the event that [`Watch::next`] returns.
+    before_wait: Arc<std::sync::Mutex<Cursor>>,
     partitions: usize,
     runtime: Handle,
 }
@@ -104,7 +110,12 @@ impl Watch {
         // Changes up to here precede the call's end, so the caller doesn't expect them.
         while is_from_now && watch.next().await.map_err(exception)? != WatchEvent::Watching {}
         let (watch, partitions) = (Arc::new(watch.into()), partitions.len());
-        Ok(Watch(Unforked::new(Watching { watch, partitions, runtime: Handle::current() })))
+        Ok(Watch(Unforked::new(Watching {
+            watch,
+            before_wait: Arc::default(),
+            partitions,
+            runtime: Handle::current(),
+        })))
     }
 
     fn unused(&self) -> PyResult<tokio::sync::MutexGuard<'_, client::Watch>> {
@@ -120,16 +131,25 @@ impl Watch {
     }
 
     fn next(&self) -> PyResult<Call> {
-        let Watching { watch, runtime, .. } = self.0.get()?;
-        let watch = watch.clone();
-        Ok(Call::start(runtime, async move { next_event(&mut *watch.lock().await).await }))
+        let Watching { watch, before_wait, runtime, .. } = self.0.get()?;
+        lock(before_wait).clone_from(self.unused()?.cursor());
+        let (watch, before_wait) = (watch.clone(), before_wait.clone());
+        Ok(Call::start(runtime, async move {
+            let mut watch = watch.lock().await;
+            loop {
+                if let Ok(event) = timeout(CURSOR_EVERY, next_event(&mut watch)).await {
+                    return event;
+                }
+                lock(&before_wait).clone_from(watch.cursor());
+            }
+        }))
     }
 
-    /// `None` while current values are being reported.
-    fn cursor(&self) -> PyResult<Option<String>> {
-        let watch = self.unused()?;
-        let positions = &watch.cursor().positions;
+    /// `None` while current values are being reported. `is_waiting`: the caller hasn't taken the result of [`Watch::next`] yet.
+    fn cursor(&self, is_waiting: bool) -> PyResult<Option<String>> {
+        let Watching { before_wait, partitions, .. } = self.0.get()?;
+        let Cursor { positions } = if is_waiting { lock(before_wait).clone() } else { self.unused()?.cursor().clone() };
         let parts = positions.iter().map(|(partition, position)| format!("{}:{}", partition.0, position.0));
-        Ok((positions.len() == self.0.get()?.partitions).then(|| Vec::from_iter(parts).join(",")))
+        Ok((positions.len() == *partitions).then(|| Vec::from_iter(parts).join(",")))
     }
 }

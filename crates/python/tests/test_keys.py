@@ -2,6 +2,7 @@ import math
 import os
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -142,12 +143,29 @@ def test_a_watch_resumes_after_its_last_event(db, key):
         assert [next(resumed).value for _ in range(3)] == [b"b", b"c", None]
 
 
+def test_the_cursor_moves_without_events(db, key):
+    db.put(key, "old")
+    with db.watch(prefix=key, initial=True) as watch:
+        assert next(watch).value == b"old"
+        until(lambda: watch.next(0.05) is None and watch.cursor, 10)
+        db.put(key, "new")
+        time.sleep(0.3)
+    assert db.watch(prefix=key, after=watch.cursor).next(10).value == b"new"
+
+
 def test_a_watch_can_begin_with_the_values_and_end_in_another_thread(db, key):
     db.put(key, "old")
     watch = db.watch(key, initial=True)
     assert next(watch).value == b"old"
     threading.Timer(0.1, watch.close).start()
     assert list(watch) == []
+
+
+@pytest.mark.parametrize(("name", "value"), [("DHT_TIMEOUT", "soon"), ("DHT_CONTEXT", "prod"), ("DHT_TOKEN_FILE", "absent")])
+def test_a_variable_that_cannot_be_used_is_not_ignored(monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    with pytest.raises(ringleader.InvalidError, match=f"{name}|{value}"):
+        ringleader.Client()
 
 
 def test_outcomes_are_honest(tmp_path):

@@ -2,6 +2,7 @@
 
 import ipaddress
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -33,6 +34,14 @@ def find_token() -> str | None:
     return os.environ.get("DHT_TOKEN") or None
 
 
+def find_timeout() -> float:
+    text = os.environ.get("DHT_TIMEOUT") or "10s"
+    parts = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h)", text)
+    if parts is None:
+        raise InvalidError(f"DHT_TIMEOUT is {text}; give a number with ms, s, m or h")
+    return float(parts[1]) * {"ms": 0.001, "s": 1, "m": 60, "h": 3600}[parts[2]]
+
+
 def find_identity(directory: str | os.PathLike[str] | None, leaders: list[str], *, has_token: bool) -> str | None:
     """The text of user.json. Clusters that only this machine can reach are usually not encrypted."""
     if directory := directory or os.environ.get("DHT_IDENTITY_DIR"):
@@ -51,7 +60,7 @@ class BaseClient:
         *,
         token: str | None = None,
         identity_dir: str | os.PathLike[str] | None = None,
-        timeout: Seconds = 10,
+        timeout: Seconds | None = None,
     ) -> None:
         """`leaders` are `HOST:PORT` of viewleaders or storage nodes. `timeout` is how long each call is retried."""
         if leaders is None:
@@ -61,7 +70,7 @@ class BaseClient:
         self._leaders = [address.strip() for address in (leaders.split(",") if isinstance(leaders, str) else leaders)]
         self._token = find_token() if token is None else token
         self._identity = find_identity(identity_dir, self._leaders, has_token=self._token is not None)
-        self._timeout_ms = as_milliseconds(timeout, "timeout")
+        self._timeout_ms = as_milliseconds(find_timeout() if timeout is None else timeout, "timeout")
         # By process ID. A lock around it could be inherited while it is held.
         self._connections: dict[int, _native.Connection] = {}
 

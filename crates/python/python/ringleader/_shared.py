@@ -111,7 +111,7 @@ class BaseWatch:
         self._is_closed = False
         # A wait that is interrupted goes on here, so that its event isn't lost.
         self._pending: _native.Call[tuple[bytes, bytes | None, int, bool]] | None = None
-        # While an event is pending, and after the end.
+        # Before it is open, and after its end.
         self._cursor = after
 
     def _poll(self) -> Event | _native.Call[tuple[bytes, bytes | None, int, bool]]:
@@ -120,7 +120,6 @@ class BaseWatch:
             watch = self._open[0]
             if arrived := watch.poll():
                 return Event(*arrived)
-            self._cursor = watch.cursor()
             self._pending = watch.next()
         return self._pending
 
@@ -134,7 +133,7 @@ class BaseWatch:
     @property
     def cursor(self) -> str | None:
         """The place after the last event. None before the watch is open, and while it still reports the initial values."""
-        return self._cursor if self._open is None or self._pending else self._open[0].cursor()
+        return self._cursor if self._open is None else self._open[0].cursor(self._pending is not None)
 
     def close(self) -> None:
         """Ends the iteration, also in another thread or task."""
