@@ -8,13 +8,14 @@ const UNWANTED: &[(&str, &str)] = &[
     ("cfg(feature", "choose at run time, so that no crate is compiled twice"),
 ];
 
-/// Chooses whether traces are compiled in. That is an option for users, and `cargo test` never sets it.
-const OPTIONAL_TRACES: &str = "crates/daemon/src/observation/traces/mod.rs";
+/// They choose whether traces are compiled in, and whether Python's extension is. Those are options for users, and `cargo test` never
+/// sets them.
+const OPTIONS: [&str; 2] = ["crates/daemon/src/observation/traces/mod.rs", "crates/python/src/lib.rs"];
 
 #[test]
 fn the_product_has_no_switches_for_tests() {
     let mut problems = Vec::new();
-    for (file, text) in read_all("crates", ".rs").into_iter().filter(|(file, _)| file != OPTIONAL_TRACES) {
+    for (file, text) in read_all("crates", ".rs").into_iter().filter(|(file, _)| !OPTIONS.contains(&file.as_str())) {
         for (line, content) in (1..).zip(text.lines()) {
             let unwanted = UNWANTED.iter().filter(|(text, _)| content.contains(text));
             problems.extend(unwanted.map(|(text, instead)| format!("{file}:{line}: `{text}`: {instead}")));
