@@ -29,8 +29,32 @@ fn credentials(authority: &Authority, identity: &Identity) -> Credentials {
     credentials
 }
 
+fn start_with_certificate(cluster: &mut Cluster, authority: &Authority) {
+    let member = &mut cluster.members[0];
+    member.config.environment.credentials = credentials(authority, &Identity::Viewleader(1));
+    member.config.environment.host_identity.directory = Some(cluster.directory.path().join("identity"));
+    member.start();
+}
+
+/// It is founded without encryption, so it goes on accepting plain connections.
+async fn with_certificate_of(authority: &Authority) -> Cluster {
+    let mut cluster = Cluster::started(1);
+    cluster.leader().await;
+    cluster.members[0].stop().await.unwrap();
+    start_with_certificate(&mut cluster, authority);
+    cluster
+}
+
 async fn connect(address: &str, credentials: &Credentials) -> Channel {
     Connector::new(None, credentials.clone()).connect(&endpoint(address).unwrap()).await.unwrap()
+}
+
+/// Guards against a new cluster that none of the existing certificates fits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_cluster_is_not_founded_without_its_authority() {
+    let mut cluster = Cluster::new(1);
+    start_with_certificate(&mut cluster, &Authority::create(ClusterId(7), now_s()).unwrap());
+    assert!(matches!(cluster.members[0].ended().await, viewleader::Error::NoAuthority));
 }
 
 /// Guards against a storage node, or somebody with its certificate, who takes the place of another node, and against
@@ -38,12 +62,8 @@ async fn connect(address: &str, credentials: &Credentials) -> Channel {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_registers_only_as_itself() {
     let authority = Authority::create(ClusterId(7), now_s()).unwrap();
-    let mut cluster = Cluster::new(1);
-    let member = &mut cluster.members[0];
-    member.config.environment.credentials = credentials(&authority, &Identity::Viewleader(1));
-    member.config.environment.host_identity.directory = Some(cluster.directory.path().join("identity"));
-    member.start();
-    let address = member.config.advertise.clone();
+    let cluster = with_certificate_of(&authority).await;
+    let address = cluster.members[0].config.advertise.clone();
 
     let (mut other, mut victim) = (Node::new(1).await, Node::new(2).await);
     let (_other, _victim) = (other.join(&cluster).await, victim.join(&cluster).await);
@@ -204,11 +224,7 @@ fn add_operator(name: &str, secret: u8) -> v1::OperateRequest {
 /// Starts an encrypted viewleader whose only user is the operator root, and connects with a certificate for `identity`.
 async fn closed_cluster(identity: Identity) -> (Cluster, Channel) {
     let authority = Authority::create(ClusterId(7), now_s()).unwrap();
-    let mut cluster = Cluster::new(1);
-    let member = &mut cluster.members[0];
-    member.config.environment.credentials = credentials(&authority, &Identity::Viewleader(1));
-    member.config.environment.host_identity.directory = Some(cluster.directory.path().join("identity"));
-    member.start();
+    let cluster = with_certificate_of(&authority).await;
     let member = &cluster.members[cluster.leader().await];
     assert_eq!(member.client().operate(add_operator("root", 1)).await.unwrap().into_inner().error, None);
     let channel = connect(&member.config.advertise, &credentials(&authority, &identity)).await;
