@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
+const PROBES: u32 = 6;
 
 /// Listens on `address` (`host:port`; with port 0 the system chooses a port). `flag` is the command-line flag with the
 /// address, for error messages.
@@ -34,8 +34,10 @@ pub async fn bind(address: &str, flag: &'static str, open_to_all: bool) -> Resul
     Ok((listener, bound))
 }
 
-/// A connection ends when its client has acknowledged neither probes nor data for 25 s. Data that is sent just before then starts the
-/// count again, so it takes at most 50 s. Connections inherit these options from their listener.
+/// A connection ends when its client has acknowledged neither probes nor data for 40 s. The first unacknowledged data starts that count
+/// again. Connections inherit these options from their listener.
+///
+/// Linux applies the same limit to a client that reads nothing. So it is above the servers' own limit for those, which they log.
 fn end_vanished_clients(listener: &TcpListener) -> io::Result<()> {
     let socket = SockRef::from(listener);
     socket.set_tcp_keepalive(
@@ -90,7 +92,7 @@ mod tests {
         let (accepted, _) = listener.accept().await.unwrap();
         let socket = SockRef::from(&accepted);
         assert!(socket.keepalive().unwrap() && socket.tcp_keepalive_time().unwrap() == PROBE_AFTER);
-        assert!(socket.tcp_user_timeout().unwrap().is_some_and(|silence| silence < Duration::from_secs(30)));
+        assert!(socket.tcp_user_timeout().unwrap().is_some_and(|silence| silence < Duration::from_secs(60)));
     }
 
     /// Guards against a server that is accidentally open to the network.
