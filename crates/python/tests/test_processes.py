@@ -32,9 +32,11 @@ def test_a_child_has_its_own_client_and_leaves_the_parents_lock_alone(cluster, k
 
 def test_ctrl_c_interrupts_each_wait(cluster, db, key):
     name = key.decode()
+    # A program that a shell has started in the background ignores that signal.
+    as_on_a_terminal = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
     with db.lock(name):
         for wait in f"next(db.watch({name!r}))", f"db.lock({name!r}, ttl=600).__enter__()":
-            script = cluster.script(f"print(flush=True); {wait}")
+            script = cluster.script(f"{as_on_a_terminal}; print(flush=True); {wait}")
             script.stdout.readline()
             time.sleep(0.5)
             script.send_signal(signal.SIGINT)
