@@ -132,7 +132,7 @@ impl Call {
         outcome.ok_or_else(|| PyRuntimeError::new_err("another thread or task has taken this result"))?(python)
     }
 
-    /// Also drops a result that has arrived, so that a lock which nobody gets is released.
+    /// Also drops a result that has arrived, which releases a lock that the caller will never get.
     fn cancel(&self) {
         let Ok(Task { slot, handle }) = self.0.get() else { return };
         handle.abort();

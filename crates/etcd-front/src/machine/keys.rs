@@ -193,7 +193,7 @@ impl Keys {
         self.events.insert_mut(place, Event { version, previous, garbage_bytes: self.garbage_bytes });
     }
 
-    /// 0 is nobody.
+    /// With 0, no call owns the key.
     pub(super) fn set_caller(&mut self, key: &Bytes, caller: i64) {
         let Some(key) = self.get(key).map(|version| version.key.clone()) else { return };
         if caller == 0 {

@@ -37,7 +37,7 @@ pub(crate) struct Ticket {
 pub(crate) struct Joined {
     pub(crate) place: Place,
     pub(crate) revision: i64,
-    /// The key was first already, and nobody can withdraw it any more.
+    /// The key was first already, and no call can withdraw it any more.
     pub(crate) has_turn: bool,
 }
 
@@ -188,7 +188,7 @@ impl Place {
         Place { key: version.key.clone(), create_revision: version.create_revision }
     }
 
-    /// 0 is nobody.
+    /// 0 if no call owns the key.
     fn owner(&self, draft: &Draft) -> i64 {
         draft.state.keys.callers.get(&self.key).copied().unwrap_or(0)
     }

@@ -204,8 +204,8 @@ impl Waiter {
         }
     }
 
-    /// An answer just before the client's deadline would leave a lock that nobody knows of. So the call waits until the client has
-    /// cancelled it. Returns whether it has waited.
+    /// A client can miss an answer just before its deadline, and then holds the lock unknowingly. So the call waits until the client
+    /// has cancelled it. Returns whether it has waited.
     async fn outwait_near_deadline(&self) -> bool {
         let Some((arrived, timeout)) = self.call.timeout else { return false };
         let doubtful = timeout - ANSWER_TIME.min(timeout / 10)..timeout.saturating_add(ANSWER_TIME);
