@@ -5,12 +5,12 @@
 //! - [`reports`]: what the viewleaders should know. [`standing`], [`fencing_tokens`]: what they have said.
 //! - [`promise_counter`], [`voucher`]: what shards tell the streams, so that those can confirm reads.
 
+pub(crate) mod apply_scope;
 pub(crate) mod client_request;
 pub(crate) mod codec;
 pub(crate) mod fencing_tokens;
 pub(crate) mod log_position;
 pub(crate) mod outbox;
-pub(crate) mod portion;
 pub(crate) mod promise_counter;
 pub(crate) mod reply_to;
 pub(crate) mod reports;

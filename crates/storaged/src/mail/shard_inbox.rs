@@ -1,9 +1,9 @@
 //! What reaches a shard, and the handles that others use to reach it.
 
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::outbox::client::ClientOutbox;
 use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
-use crate::mail::portion::Portion;
 use door::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
@@ -46,7 +46,7 @@ pub(crate) enum ShardInput {
     /// The viewleaders have issued more fencing tokens. Writes may wait for that.
     TokensIssued,
     /// Hand the entries that these partitions have committed so far to the engine, and answer when the engine has them.
-    ApplyCommitted(Portion, oneshot::Sender<AppliedPositions>),
+    ApplyCommitted(ApplyScope, oneshot::Sender<AppliedPositions>),
     /// Everything up to `checkpointed` is durable in the engine: trim the logs in memory and write the replicas' metadata
     /// again. Answered, once those are on disk, with the oldest segment of the write-ahead log that the shard still needs.
     TrimLog {
@@ -209,8 +209,8 @@ impl Shards {
 
     /// Hands the entries that these partitions have committed so far to the engine, and waits until the engine has them. Returns
     /// the positions of all partitions, or `None` if the node ends.
-    pub(crate) async fn apply_committed(&self, portion: Portion) -> Option<AppliedPositions> {
-        let positions = self.ask_all(|done| ShardInput::ApplyCommitted(portion, done)).await?;
+    pub(crate) async fn apply_committed(&self, scope: ApplyScope) -> Option<AppliedPositions> {
+        let positions = self.ask_all(|done| ShardInput::ApplyCommitted(scope, done)).await?;
         Some(positions.into_iter().flatten().collect())
     }
 }

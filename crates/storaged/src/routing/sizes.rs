@@ -5,8 +5,8 @@
 //! asks the primaries of the partitions that it does not serve itself.
 
 use crate::control::storage_report::stored_sizes;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::client_request::ClientRequest;
-use crate::mail::portion::Portion;
 use crate::mail::reports::request_counts::RequestCounts;
 use crate::mail::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
@@ -76,7 +76,7 @@ async fn apply_acknowledged(node: &AcceptedNode) -> Option<()> {
     while !hiding().await?.is_disjoint(&awaited) {
         tokio::time::sleep(LOOK_AGAIN).await;
     }
-    node.shards.apply_committed(Portion::All).await.map(drop)
+    node.shards.apply_committed(ApplyScope::All).await.map(drop)
 }
 
 fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>) -> Vec<v1::PartitionSize> {

@@ -5,7 +5,7 @@
 //! for it, to trim the log or to count keys.
 
 use crate::basics::clock::Moment;
-use crate::mail::portion::Portion;
+use crate::mail::apply_scope::ApplyScope;
 
 /// Changes wait no longer than this.
 const AGE_MAX_MS: u64 = 5_000;
@@ -25,7 +25,7 @@ pub(crate) struct ApplyBacklog<W> {
     applying: bool,
     /// Each with the submission to the write-ahead log that must be durable first. P9 (commit by majority): a primary may
     /// acknowledge an entry before it is on its own disk, but must not apply it earlier.
-    asked: Vec<(u64, Portion, W)>,
+    asked: Vec<(u64, ApplyScope, W)>,
     /// These wait for the batch that the engine works on.
     handed_over: Vec<W>,
 }
@@ -68,14 +68,14 @@ impl<W> ApplyBacklog<W> {
 
     /// `waiter` wants the engine to have everything that these partitions have committed so far, all of which is durable after
     /// this submission to the write-ahead log.
-    pub(crate) fn ask(&mut self, submission: u64, portion: Portion, waiter: W) {
-        self.asked.push((submission, portion, waiter));
+    pub(crate) fn ask(&mut self, submission: u64, scope: ApplyScope, waiter: W) {
+        self.asked.push((submission, scope, waiter));
     }
 
     /// The partitions for which somebody waits, if they can be handed over now.
-    pub(crate) fn asked_for(&self, durable_submissions: u64) -> Option<Portion> {
+    pub(crate) fn asked_for(&self, durable_submissions: u64) -> Option<ApplyScope> {
         let ready = self.asked.iter().filter(|(submission, ..)| *submission <= durable_submissions);
-        ready.map(|(_, portion, _)| *portion).reduce(Portion::with)
+        ready.map(|(_, scope, _)| *scope).reduce(ApplyScope::with)
     }
 
     /// Whether there is anything to hand over, and the engine has time.
@@ -123,7 +123,7 @@ mod tests {
         assert!(backlog.is_due(Moment(0), 0));
         assert!(backlog.handed_over(true, Moment(0), 0).is_empty());
         backlog.count(0, 10, Moment(1));
-        backlog.ask(0, Portion::All, "trimmer");
+        backlog.ask(0, ApplyScope::All, "trimmer");
         assert!(!backlog.is_due(Moment(1), 0), "one batch at a time");
         assert!(backlog.applied().is_empty(), "the first batch lacks what came after it");
         backlog.count(150, 0, Moment(2));
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_waiter_waits_for_the_own_disk() {
         let mut backlog = ApplyBacklog::new(100);
-        backlog.ask(7, Portion::All, "counter");
+        backlog.ask(7, ApplyScope::All, "counter");
         assert!(!backlog.is_due(Moment(0), 6));
         assert!(backlog.handed_over(false, Moment(0), 6).is_empty());
         assert!(backlog.is_due(Moment(0), 7));
@@ -151,10 +151,10 @@ mod tests {
     #[test]
     fn a_batch_includes_what_every_waiter_wants() {
         let mut backlog = ApplyBacklog::new(100);
-        backlog.ask(1, Portion::Group(2), "trimmer");
-        backlog.ask(2, Portion::All, "counter");
+        backlog.ask(1, ApplyScope::Group(2), "trimmer");
+        backlog.ask(2, ApplyScope::All, "counter");
         let asked_for = [0, 1, 2].map(|durable| backlog.asked_for(durable));
-        assert_eq!(asked_for, [None, Some(Portion::Group(2)), Some(Portion::All)]);
+        assert_eq!(asked_for, [None, Some(ApplyScope::Group(2)), Some(ApplyScope::All)]);
         assert_eq!(backlog.handed_over(false, Moment(0), 1), ["trimmer"]);
     }
 

@@ -3,7 +3,7 @@
 //! Deletions take memory until the engine has them, and a million keys may end together. So they wait while the engine is busy.
 //! But they must not fall behind for good under a steady load. Each lifetime that begins pays for two deletions.
 //!
-//! An exact count of the keys waits until the engine has all deletions. So it gets those that nothing has paid for in small portions.
+//! An exact count of the keys waits until the engine has all deletions. So it gets those that nothing has paid for in small batches.
 //! They also wait while a count reads pages: with thousands of partitions, it would queue behind them thousands of times.
 
 use crate::basics::clock::Moment;
@@ -15,7 +15,7 @@ const WAIT_MAX_MS: u64 = 250;
 /// A count is taken to go on for this long after it has asked for a page.
 const COUNT_PAUSE_MAX_MS: u64 = 200;
 const CREDIT_MAX: usize = 4096;
-const PORTION_KEYS: usize = 2048;
+const BATCH_KEYS: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(super) struct ExpiryPace {
@@ -44,7 +44,7 @@ impl ExpiryPace {
 
     /// Whether a batch may begin now.
     pub(super) fn allows(&mut self, now: Moment, is_busy: bool) -> bool {
-        let must_wait = is_busy || self.has_portion() || now < self.counts_until;
+        let must_wait = is_busy || self.has_full_batch() || now < self.counts_until;
         let allows = !must_wait || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
         self.waits_until = if allows { now } else { now.after_ms(LOOK_EVERY_MS) };
         allows
@@ -56,8 +56,8 @@ impl ExpiryPace {
     }
 
     /// Whether the engine should get the deletions so far.
-    pub(super) fn has_portion(&self) -> bool {
-        self.unpaid >= PORTION_KEYS
+    pub(super) fn has_full_batch(&self) -> bool {
+        self.unpaid >= BATCH_KEYS
     }
 
     pub(super) fn handed_over(&mut self) {
@@ -74,7 +74,7 @@ mod tests {
         let mut pace = ExpiryPace::default();
         let batch = |now: &Moment| {
             (0..beginning).for_each(|_| pace.lifetime_begins());
-            if pace.has_portion() {
+            if pace.has_full_batch() {
                 pace.handed_over();
             }
             pace.allows(*now, is_busy).then(|| pace.deleted(*now, 100)).is_some()
@@ -102,7 +102,7 @@ mod tests {
     /// Guards against a count that waits for all the keys that have expired together, and against a steady load whose rewrites no
     /// longer merge.
     #[test]
-    fn keys_that_end_together_reach_the_engine_in_portions() {
+    fn keys_that_end_together_reach_the_engine_in_batches() {
         let (mut together, mut steady) = (ExpiryPace::default(), ExpiryPace::default());
         let mut deleted = 0;
         for now in (1..100).map(Moment) {
@@ -113,7 +113,7 @@ mod tests {
             (0..256).for_each(|_| steady.lifetime_begins());
             steady.deleted(now, 256);
         }
-        assert_eq!((deleted, together.has_portion(), steady.has_portion()), (PORTION_KEYS, true, false));
+        assert_eq!((deleted, together.has_full_batch(), steady.has_full_batch()), (BATCH_KEYS, true, false));
         together.handed_over();
         assert!(together.allows(Moment(100), false));
     }

@@ -4,9 +4,9 @@ use super::{Shard, ShardContext};
 use crate::basics::clock::{Clock, Moment};
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::outbox::client::ClientOutbox;
-use crate::mail::portion::Portion;
 use crate::mail::promise_counter::PromiseCounter;
 use crate::mail::reports::Reports;
 use crate::mail::shard_inbox::{AppliedPositions, ShardHandle, ShardInput, Shards};
@@ -246,12 +246,12 @@ impl Bench {
     }
 
     pub(super) async fn apply_committed(&self) -> AppliedPositions {
-        self.apply(Portion::All).await
+        self.apply(ApplyScope::All).await
     }
 
-    pub(super) async fn apply(&self, portion: Portion) -> AppliedPositions {
+    pub(super) async fn apply(&self, scope: ApplyScope) -> AppliedPositions {
         let (done, applied) = oneshot::channel();
-        self.shard.send(ShardInput::ApplyCommitted(portion, done)).await;
+        self.shard.send(ShardInput::ApplyCommitted(scope, done)).await;
         applied.await.unwrap()
     }
 

@@ -2,9 +2,9 @@
 
 use super::test_bench::{Bench, FAR, ME, get};
 use crate::basics::clock::Moment;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::client_request::ClientRequest;
 use crate::mail::outbox::watcher::{Filter, Subscription, WatcherOutbox};
-use crate::mail::portion::Portion;
 use crate::mail::shard_inbox::{AppliedPositions, ShardInput};
 use crate::store::disk_space::Room;
 use bytes::Bytes;
@@ -80,7 +80,7 @@ async fn writes_are_refused_while_the_memory_is_full() {
 async fn writes_wait_while_they_outrun_a_trim() {
     let bench = Bench::serving().await;
     let nearly_all = MemoryUse { log: bench.memory.budget().replicas() - (1 << 20), ..MemoryUse::default() };
-    bench.memory.trim_begins(Portion::All);
+    bench.memory.trim_begins(ApplyScope::All);
     bench.memory.change(MemoryUse::default(), nearly_all);
     bench.log.let_through(false);
     bench.send(vec![put(1, 0, "key", "value"), get(1, "other")]).await;
@@ -88,7 +88,7 @@ async fn writes_wait_while_they_outrun_a_trim() {
     assert!(bench.log.held.lock().unwrap().waiting.is_empty(), "the write has reached the log");
     bench.log.let_through(true);
     assert!(matches!(bench.answers().await[0], Answer::NotFound));
-    bench.memory.log_trimmed(Portion::All);
+    bench.memory.log_trimmed(ApplyScope::All);
     assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
 }
 
@@ -228,7 +228,7 @@ async fn a_segment_stays_until_every_partition_has_had_its_turn() {
     let mut needed = Vec::new();
     // The first partition comes last.
     for group in 17..=32 {
-        needed.push(bench.trim_to(bench.apply(Portion::Group(group)).await).await);
+        needed.push(bench.trim_to(bench.apply(ApplyScope::Group(group)).await).await);
     }
     assert_eq!(needed.pop(), Some(None));
     assert_eq!(needed, [Some(SegmentNumber(1)); 15]);
@@ -271,7 +271,7 @@ async fn a_failed_apply_ends_the_node() {
     bench.engine.fail(Call::Apply, 0, EngineFault::IoAfter(ErrorKind::StorageFull));
     bench.ask(put(1, 1, "key", "value")).await;
     let (done, applied) = oneshot::channel();
-    bench.shard.send(ShardInput::ApplyCommitted(Portion::All, done)).await;
+    bench.shard.send(ShardInput::ApplyCommitted(ApplyScope::All, done)).await;
     assert!(matches!(bench.failure.reported().await, crate::Error::Engine(_)));
     drop(applied);
 }

@@ -253,7 +253,7 @@ impl Shard {
             }
             // Each burst looks for the writes that wait for them.
             ShardInput::TokensIssued => {}
-            ShardInput::ApplyCommitted(portion, done) => self.apply_committed(portion, done),
+            ShardInput::ApplyCommitted(scope, done) => self.apply_committed(scope, done),
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {
                 let reply = self.hold_writes(hold, release);

@@ -4,7 +4,7 @@
 //! What the engine can give back without a copy, it gives at once.
 
 use crate::basics::failure::NodeFailure;
-use crate::mail::portion::Portion;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::shard_inbox::Shards;
 use crate::store::disk_space::volumes::{Volume, fresh_bytes};
 use crate::store::disk_space::{DiskSpace, Room};
@@ -133,7 +133,7 @@ impl Store {
 
     async fn compact(&self, ended: CancellationToken) -> Result<(), String> {
         // Otherwise the copy would contain keys whose deletion is only in the log.
-        self.shards.apply_committed(Portion::All).await;
+        self.shards.apply_committed(ApplyScope::All).await;
         self.check_room()?;
         tracing::info!("copying the store to compact it");
         let (engine, disk, memory) = (self.engine.clone(), self.disk.clone(), self.memory.clone());

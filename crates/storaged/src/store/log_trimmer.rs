@@ -5,10 +5,10 @@
 //! 2. the replicas trim their logs in memory, and write their metadata again; the view is written again too;
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.
 //!
-//! The same happens when the log takes much memory, and then one group of partitions at a time: see [`Portion`]. It also happens
+//! The same happens when the log takes much memory, and then one group of partitions at a time: see [`ApplyScope`]. It also happens
 //! when the disk is nearly full or a segment is damaged, and then nothing is kept for other nodes.
 
-use crate::mail::portion::Portion;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::shard_inbox::{ShardInput, Shards};
 use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::disk_space::{DiskSpace, Room};
@@ -55,7 +55,7 @@ impl LogTrimmer {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let (mut portion, mut keeps_nothing) = (Portion::All, false);
+            let (mut scope, mut keeps_nothing) = (ApplyScope::All, false);
             // From how many segments on it is worth it.
             let segments_min = tokio::select! {
                 changed = reached.changed() => match changed {
@@ -75,7 +75,7 @@ impl LogTrimmer {
                 () = self.memory.log_is_long() => {
                     if had_room && self.memory.budget().allows_groups(self.memory.used()) {
                         group = group.wrapping_add(1);
-                        portion = Portion::Group(group);
+                        scope = ApplyScope::Group(group);
                     }
                     1
                 }
@@ -84,7 +84,7 @@ impl LogTrimmer {
             let segments = counters.current_segment.0 - counters.first_segment.0 + 1;
             if segments >= segments_min {
                 let before = *reached.borrow_and_update();
-                match self.trim(before, portion, keeps_nothing).await {
+                match self.trim(before, scope, keeps_nothing).await {
                     Some(first) => tracing::debug!(%first, current = %before, "trimmed the write-ahead log"),
                     // The log or the engine failed, which ends the node.
                     None => return std::future::pending().await,
@@ -94,9 +94,9 @@ impl LogTrimmer {
     }
 
     /// Returns the first segment that is still needed, or `None` if the node is ending.
-    async fn trim(&self, reached: SegmentNumber, portion: Portion, keeps_nothing: bool) -> Option<SegmentNumber> {
-        self.memory.trim_begins(portion);
-        let checkpointed = self.shards.apply_committed(portion).await?;
+    async fn trim(&self, reached: SegmentNumber, scope: ApplyScope, keeps_nothing: bool) -> Option<SegmentNumber> {
+        self.memory.trim_begins(scope);
+        let checkpointed = self.shards.apply_committed(scope).await?;
         if !self.applier.checkpoint().await {
             return None;
         }
@@ -107,7 +107,7 @@ impl LogTrimmer {
         };
         let trim = |done| ShardInput::TrimLog { checkpointed: checkpointed.clone(), room_before, done };
         let needed = self.shards.ask_all(trim).await?;
-        self.memory.log_trimmed(portion);
+        self.memory.log_trimmed(scope);
         let (ask, written) = oneshot::channel();
         self.rewrites.send(ask).await.ok()?;
         let view_segment = written.await.ok()?;

@@ -3,7 +3,7 @@
 //! [`MemoryBudget`] decides what they may keep. Shards report what they use after each burst, and the log trimmer works when
 //! the log has grown too much.
 
-use crate::mail::portion::Portion;
+use crate::mail::apply_scope::ApplyScope;
 use crate::store::write_pace::WritePace;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -107,16 +107,16 @@ impl MemoryAccount {
         self.free() == 0
     }
 
-    pub(crate) fn trim_begins(&self, portion: Portion) {
-        self.pace().trim_begins(Instant::now(), portion.share_of(self.used().log), self.free());
+    pub(crate) fn trim_begins(&self, scope: ApplyScope) {
+        self.pace().trim_begins(Instant::now(), scope.share_of(self.used().log), self.free());
     }
 
     /// The log was trimmed.
-    pub(crate) fn log_trimmed(&self, portion: Portion) {
+    pub(crate) fn log_trimmed(&self, scope: ApplyScope) {
         self.pace().trim_ends(Instant::now());
-        let trims_at = match portion {
-            Portion::All => self.budget().trims_at(self.used().log),
-            Portion::Group(_) => self.budget().trims_group_at(self.used().log),
+        let trims_at = match scope {
+            ApplyScope::All => self.budget().trims_at(self.used().log),
+            ApplyScope::Group(_) => self.budget().trims_group_at(self.used().log),
         };
         self.trims_at.store(trims_at, Ordering::Relaxed);
     }
@@ -139,12 +139,12 @@ mod tests {
         account.change(log(21), log(22));
         assert!(account.log_is_long().now_or_never().is_none(), "it is at work already");
         account.change(log(22), log(5));
-        account.log_trimmed(Portion::All);
+        account.log_trimmed(ApplyScope::All);
         account.change(log(5), log(24));
         assert!(account.log_is_long().now_or_never().is_none());
         account.change(log(24), log(95));
         account.log_is_long().await;
-        account.log_trimmed(Portion::All);
+        account.log_trimmed(ApplyScope::All);
         assert!(account.log_is_long().now_or_never().is_none(), "not at once");
         account.log_is_long().await;
         assert_eq!(account.used(), log(95));

@@ -3,7 +3,7 @@
 pub(super) mod state;
 
 use super::worker::Shard;
-use crate::mail::portion::Portion;
+use crate::mail::apply_scope::ApplyScope;
 use crate::mail::shard_inbox::{AppliedPositions, PersistedRecords};
 use crate::shard::hosted_replica::HostedReplica;
 use crate::store::disk::segment_index::SegmentIndex;
@@ -19,10 +19,10 @@ use wal::SegmentNumber;
 const RECORDS_PER_RUN: usize = 4 * engine::CHANGES_PER_CALL;
 
 impl Shard {
-    pub(super) fn apply_committed(&mut self, portion: Portion, done: Waiter) {
+    pub(super) fn apply_committed(&mut self, scope: ApplyScope, done: Waiter) {
         // Records that wait belong to the next submission, and their entries may be committed already.
         let submission = self.checkpoints.submitted + u64::from(self.output.has_records());
-        self.checkpoints.backlog.ask(submission, portion, done);
+        self.checkpoints.backlog.ask(submission, scope, done);
     }
 
     pub(super) fn on_persisted(&mut self, segment: SegmentNumber, records: Vec<PersistedRecords>) {
@@ -54,7 +54,7 @@ impl Shard {
     pub(super) fn is_hand_over_due(&self) -> bool {
         let is_due = self.checkpoints.backlog.is_due(self.now, self.checkpoints.durable);
         match self.disk.here() {
-            Room::Enough => is_due || (self.expiry.pace.has_portion() && self.checkpoints.backlog.is_ready()),
+            Room::Enough => is_due || (self.expiry.pace.has_full_batch() && self.checkpoints.backlog.is_ready()),
             // At once: what waits here can't be measured, and even deletes make the engine's file longer at first.
             Room::Low => is_due || self.checkpoints.backlog.is_ready(),
             // P63 (honest repairs): the log can be trimmed only after a hand-over.
@@ -65,12 +65,12 @@ impl Shard {
     /// Gives the engine what is committed: everything, unless only one group of partitions is asked for.
     pub(super) fn hand_over(&mut self) {
         let asked_for = self.checkpoints.backlog.asked_for(self.checkpoints.durable);
-        let portion = asked_for.unwrap_or(Portion::All);
+        let scope = asked_for.unwrap_or(ApplyScope::All);
         let mut batches = Vec::new();
         let replicas = &mut self.replicas;
         let mut take = |hosted: &mut HostedReplica| {
             let partition = hosted.replica.partition();
-            if portion.includes(partition) {
+            if scope.includes(partition) {
                 let runs = hosted.replica.take_apply_in_runs(RECORDS_PER_RUN);
                 batches.extend(runs.into_iter().map(|apply| (partition, apply)));
             }

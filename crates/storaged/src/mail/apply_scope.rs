@@ -9,30 +9,30 @@ use types::PartitionId;
 const GROUPS: u32 = replcore::MemoryBudget::GROUPS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Portion {
+pub(crate) enum ApplyScope {
     All,
     /// One group. The numbers go on counting, and wrap around the groups.
     Group(u32),
 }
 
-impl Portion {
+impl ApplyScope {
     pub(crate) fn includes(self, partition: PartitionId) -> bool {
         match self {
-            Portion::All => true,
-            Portion::Group(group) => partition.0 % GROUPS == group % GROUPS,
+            ApplyScope::All => true,
+            ApplyScope::Group(group) => partition.0 % GROUPS == group % GROUPS,
         }
     }
 
-    /// A portion that includes both.
-    pub(crate) fn with(self, other: Portion) -> Portion {
-        if self == other { self } else { Portion::All }
+    /// A scope that includes both.
+    pub(crate) fn with(self, other: ApplyScope) -> ApplyScope {
+        if self == other { self } else { ApplyScope::All }
     }
 
     /// About how much of a log belongs to it. The next group has waited longest, so it has more than the others.
     pub(crate) fn share_of(self, log_bytes: usize) -> usize {
         match self {
-            Portion::All => log_bytes,
-            Portion::Group(_) => 2 * log_bytes / (GROUPS as usize + 1),
+            ApplyScope::All => log_bytes,
+            ApplyScope::Group(_) => 2 * log_bytes / (GROUPS as usize + 1),
         }
     }
 }
