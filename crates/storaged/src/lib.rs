@@ -25,7 +25,7 @@
 //! | `peers` | the connections between storage nodes |
 //! | `control` | the session with the viewleader: views, users and certificates down, heartbeats and reports up |
 //! | `store` | the data directory, the write-ahead log, and the engine's threads |
-//! | `mail` | what these parts send each other |
+//! | `messaging` | what these parts send each other |
 //! | `basics` | settings, identity, clocks, errors and metrics |
 //!
 //! # The path of a write
@@ -36,7 +36,7 @@
 //!    go on, wait in `shard/waiting_room.rs`, or refuses it.
 //! 4. The replica appends an entry. `shard/effects.rs` collects what the replicas ask for: one submission to the log, one batch
 //!    per peer, one wake-up per client.
-//! 5. When enough replicas have the entry on disk, the primary's replica answers, and `mail/reply_to.rs` knows where to.
+//! 5. When enough replicas have the entry on disk, the primary's replica answers, and `messaging/reply_to.rs` knows where to.
 //!
 //! # Invariants
 //!
@@ -51,7 +51,7 @@
 mod basics;
 mod control;
 mod grpc;
-mod mail;
+mod messaging;
 mod peers;
 mod process;
 mod routing;

@@ -17,7 +17,7 @@ mod targets;
 #[expect(dead_code, reason = "only the decoders are used here")]
 #[path = "../../../crates/client/src/transport/address_cache.rs"]
 mod address_cache;
-#[path = "../../../crates/storaged/src/mail/codec/mod.rs"]
+#[path = "../../../crates/storaged/src/messaging/codec/mod.rs"]
 mod codec;
 /// What the viewleaders' messages need of `crates/viewleader/src/identity.rs`.
 mod identity {

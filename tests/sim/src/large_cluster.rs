@@ -64,7 +64,7 @@ impl State for NoRecords {
     }
 }
 
-struct Mail {
+struct Envelope {
     from: NodeId,
     to: NodeId,
     partition: PartitionId,
@@ -84,7 +84,7 @@ struct StorageNode {
 }
 
 impl StorageNode {
-    fn learn(&mut self, delta: &ViewDelta, mail: &mut VecDeque<Mail>) {
+    fn learn(&mut self, delta: &ViewDelta, in_flight: &mut VecDeque<Envelope>) {
         let mut view = View::clone(&self.view);
         view.apply(delta).expect("each node gets the difference to its own view");
         self.view = Arc::new(view);
@@ -99,11 +99,11 @@ impl StorageNode {
                 self.replicas.insert(*partition, replica.expect("there is nothing to decode"));
             }
             let event = replcore::Event::View { epoch: delta.to, configuration: configuration.clone() };
-            self.step(*partition, event, mail);
+            self.step(*partition, event, in_flight);
         }
     }
 
-    fn step(&mut self, partition: PartitionId, event: replcore::Event, mail: &mut VecDeque<Mail>) {
+    fn step(&mut self, partition: PartitionId, event: replcore::Event, in_flight: &mut VecDeque<Envelope>) {
         use replcore::{Effect, Event};
         let Some(replica) = self.replicas.get_mut(&partition) else { return };
         let mut events = VecDeque::from([event, Event::Flush]);
@@ -114,7 +114,9 @@ impl StorageNode {
             for effect in effects {
                 match effect {
                     Effect::Persist { index, .. } => persisted = Some(index),
-                    Effect::Send { to, message } => mail.push_back(Mail { from: self.id, to, partition, message }),
+                    Effect::Send { to, message } => {
+                        in_flight.push_back(Envelope { from: self.id, to, partition, message });
+                    }
                     Effect::Serving { term } => {
                         let term = term.unwrap_or_default();
                         self.serving.push(Serving { partition, term, ..Serving::default() });
@@ -151,7 +153,7 @@ pub struct LargeCluster {
     /// Nodes that the leader wants to have probed.
     probes: Vec<NodeId>,
     nodes: BTreeMap<NodeId, StorageNode>,
-    mail: VecDeque<Mail>,
+    in_flight: VecDeque<Envelope>,
     costs: ViewleaderCosts,
 }
 
@@ -173,7 +175,7 @@ impl LargeCluster {
             leader: Leader::new(settings, 0),
             probes: Vec::new(),
             nodes: BTreeMap::new(),
-            mail: VecDeque::new(),
+            in_flight: VecDeque::new(),
             costs: ViewleaderCosts::default(),
         };
         cluster.viewleaders[0].1.begin_leading();
@@ -267,20 +269,20 @@ impl LargeCluster {
             let delta = self.timed(|it| view.delta_from(&it.nodes[&id].sent));
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.sent = view.clone();
-                node.learn(&delta, &mut self.mail);
+                node.learn(&delta, &mut self.in_flight);
             }
         }
         self.deliver();
     }
 
     fn deliver(&mut self) {
-        while let Some(Mail { from, to, partition, message }) = self.mail.pop_front() {
+        while let Some(Envelope { from, to, partition, message }) = self.in_flight.pop_front() {
             if let Some(sender) = self.nodes.get_mut(&from) {
                 sender.costs.messages += 1;
             }
             if let Some(receiver) = self.nodes.get_mut(&to) {
                 receiver.costs.messages += 1;
-                receiver.step(partition, replcore::Event::Message { from, message }, &mut self.mail);
+                receiver.step(partition, replcore::Event::Message { from, message }, &mut self.in_flight);
             }
         }
     }
@@ -327,7 +329,7 @@ impl LargeCluster {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.costs.reports += 1;
                 for partition in node.replicas.keys().copied().collect::<Vec<_>>() {
-                    node.step(partition, replcore::Event::PeerDown { peer: dead }, &mut self.mail);
+                    node.step(partition, replcore::Event::PeerDown { peer: dead }, &mut self.in_flight);
                 }
             }
             self.lead(Event::Suspect(dead));

@@ -31,7 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) replicas: BTreeMap<NodeId, Replica>,
     states: BTreeMap<NodeId, Memory>,
     pub(crate) recoveries: BTreeMap<NodeId, Recovery>,
-    mail: VecDeque<(NodeId, NodeId, crate::Message)>,
+    in_flight: VecDeque<(NodeId, NodeId, crate::Message)>,
     answers: BTreeMap<Token, Answer>,
     dead: Vec<NodeId>,
     tokens: u64,
@@ -48,7 +48,7 @@ impl Cluster {
             replicas: ids.clone().map(|n| (n, start(n))).collect(),
             states: ids.clone().map(|n| (n, Memory::default())).collect(),
             recoveries: ids.map(|n| (n, Recovery::default())).collect(),
-            mail: VecDeque::new(),
+            in_flight: VecDeque::new(),
             answers: BTreeMap::new(),
             dead: Vec::new(),
             tokens: 0,
@@ -72,7 +72,7 @@ impl Cluster {
                         self.recoveries.get_mut(&node).unwrap().replay(record).unwrap();
                         persisted = index;
                     }
-                    Effect::Send { to, message } => self.mail.push_back((node, to, message)),
+                    Effect::Send { to, message } => self.in_flight.push_back((node, to, message)),
                     Effect::Reply { token, answer } => assert_eq!(self.answers.insert(token, answer), None),
                     _ => {}
                 }
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     pub(crate) fn deliver(&mut self) {
-        while let Some((from, to, message)) = self.mail.pop_front() {
+        while let Some((from, to, message)) = self.in_flight.pop_front() {
             if !self.dead.contains(&to) && !self.dead.contains(&from) {
                 self.step(to, Event::Message { from, message });
             }

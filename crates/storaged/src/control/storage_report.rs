@@ -1,8 +1,8 @@
 //! What heartbeats tell of the data on this node, brought up to date by a task.
 
 use crate::basics::node_metrics;
-use crate::mail::reports::Reports;
-use crate::mail::shard_inbox::Shards;
+use crate::messaging::reports::Reports;
+use crate::messaging::shard_inbox::Shards;
 use crate::store::compaction::Compactor;
 use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;

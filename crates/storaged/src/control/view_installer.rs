@@ -8,7 +8,7 @@ use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
 use crate::basics::identity::AcceptedIdentity;
 use crate::control::ViewleaderEvent;
-use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::messaging::shard_inbox::{ShardInput, Shards};
 use crate::store::disk::shared_log::{self, SharedLog};
 use crate::store::engine_threads::snapshot_reader::SnapshotReader;
 use crate::store::log_trimmer::RewriteView;

@@ -1,9 +1,9 @@
 //! The `Kv` service: one stream per client, and single calls for other people's clients.
 
 use crate::grpc::{requests, watch};
-use crate::mail::outbox::client::ClientOutbox;
-use crate::mail::outbox::responses;
-use crate::mail::shard_inbox::ShardInput;
+use crate::messaging::outbox::client::ClientOutbox;
+use crate::messaging::outbox::responses;
+use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::Admission;
 use crate::routing::sizes;
 use daemon::connections::ConnectionHandle;

@@ -1,10 +1,10 @@
 //! Decodes clients' requests, and hands them out: in batches from a stream, or one at a time.
 
-use crate::mail::client_request::ClientRequest;
-use crate::mail::outbox::client::{ClientOutbox, PENDING_MAX};
-use crate::mail::outbox::responses;
-use crate::mail::reply_to::{ReplyTo, refusal};
-use crate::mail::shard_inbox::ShardInput;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::outbox::client::{ClientOutbox, PENDING_MAX};
+use crate::messaging::outbox::responses;
+use crate::messaging::reply_to::{ReplyTo, refusal};
+use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};

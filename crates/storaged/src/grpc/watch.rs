@@ -1,7 +1,7 @@
 //! The stream behind `Kv.Watch`: hands a client's subscriptions to the shards, and sends what they report.
 
-use crate::mail::outbox::watcher::{Filter, Subscription, WatcherOutbox};
-use crate::mail::shard_inbox::ShardInput;
+use crate::messaging::outbox::watcher::{Filter, Subscription, WatcherOutbox};
+use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::{AcceptedNode, Admission};
 use bytes::Bytes;
 use daemon::gate::Visitor;

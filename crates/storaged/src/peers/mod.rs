@@ -3,7 +3,7 @@
 //! [`stream`] runs one gRPC stream. [`supervisor`] keeps a stream to every peer up, and tells
 //! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer,
 //! [`probes`] those that clients can't reach, and [`detours`] goes around cuts. What the streams send
-//! waits in [`crate::mail::outbox::peer`].
+//! waits in [`crate::messaging::outbox::peer`].
 //!
 //! Invariants:
 //! - P6 (addressed messages): every batch names the cluster, both nodes, and which start of them is meant. What does not

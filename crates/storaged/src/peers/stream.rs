@@ -1,9 +1,9 @@
 //! One stream with one peer. Both sides greet, then they exchange batches until the stream ends.
 
-use crate::mail::codec::{replication, transactions};
-use crate::mail::outbox::peer::{PeerOutbox, StreamNumber};
-use crate::mail::promise_counter::PromiseCounter;
-use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::messaging::codec::{replication, transactions};
+use crate::messaging::outbox::peer::{PeerOutbox, StreamNumber};
+use crate::messaging::promise_counter::PromiseCounter;
+use crate::messaging::shard_inbox::{ShardInput, Shards};
 use futures::Stream;
 use metrics::counter;
 use replcore::{Body, Message};

@@ -4,11 +4,11 @@
 //! evidence for the viewleader that the peer's process has ended. A slow peer is no evidence.
 
 use crate::basics::identity::AcceptedIdentity;
-use crate::mail::outbox::peer::PeerOutboxes;
-use crate::mail::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
-use crate::mail::promise_counter::PromiseCounter;
-use crate::mail::reports::Reports;
-use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::messaging::outbox::peer::PeerOutboxes;
+use crate::messaging::outbox::peer::{PeerOutbox, SenderIdentity, StreamNumber};
+use crate::messaging::promise_counter::PromiseCounter;
+use crate::messaging::reports::Reports;
+use crate::messaging::shard_inbox::{ShardInput, Shards};
 use crate::peers::stream::{self, Inbound, Outbound};
 use crate::store::disk::own_history::OwnHistory;
 use daemon::{Calendar, KnownMarks};

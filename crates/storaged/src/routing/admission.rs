@@ -4,11 +4,11 @@
 
 use crate::basics::clock::Clock;
 use crate::basics::identity::AcceptedIdentity;
-use crate::mail::reply_to::refusal;
-use crate::mail::reports::Reports;
-use crate::mail::shard_inbox::Shards;
-use crate::mail::standing::Standing;
-use crate::mail::voucher::Voucher;
+use crate::messaging::reply_to::refusal;
+use crate::messaging::reports::Reports;
+use crate::messaging::shard_inbox::Shards;
+use crate::messaging::standing::Standing;
+use crate::messaging::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::store::compaction::Compactor;
 use crate::store::scrub::Scrub;

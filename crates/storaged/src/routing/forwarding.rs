@@ -1,7 +1,7 @@
 //! Sends requests on to their primary's node, and the answers back. No request has a task or a timer of its own.
 
-use crate::mail::outbox::responses;
-use crate::mail::reply_to::{ReplyTo, refusal};
+use crate::messaging::outbox::responses;
+use crate::messaging::reply_to::{ReplyTo, refusal};
 use crate::routing::admission::AcceptedNode;
 use client::{NodeStreams, Unanswered};
 use metrics::{Counter, counter};

@@ -3,9 +3,9 @@
 //! All requests for keys pass here, by every protocol, so their permissions are checked here.
 
 use crate::basics::clock::Moment;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::reply_to::refusal;
-use crate::mail::voucher::ViewOnArrival;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reply_to::refusal;
+use crate::messaging::voucher::ViewOnArrival;
 use crate::routing::admission::AcceptedNode;
 use crate::routing::forwarding::Forwarded;
 use daemon::gate::Visitor;

@@ -1,7 +1,7 @@
 //! Requests that arrive one at a time: this is the node that the door sees.
 
-use crate::mail::reply_to::ReplyTo;
-use crate::mail::shard_inbox::ShardInput;
+use crate::messaging::reply_to::ReplyTo;
+use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::Admission;
 use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};

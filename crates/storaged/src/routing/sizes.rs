@@ -5,10 +5,10 @@
 //! asks the primaries of the partitions that it does not serve itself.
 
 use crate::control::storage_report::stored_sizes;
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::reports::request_counts::RequestCounts;
-use crate::mail::shard_inbox::ShardInput;
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reports::request_counts::RequestCounts;
+use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
 use bytes::Bytes;
 use door::{Answer, Database, KeyCount, ResponseSlot};
@@ -174,7 +174,7 @@ async fn ask(node: &AcceptedNode, address: &str) -> Option<v1::SizesReply> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mail::reports::request_counts::Answered;
+    use crate::messaging::reports::request_counts::Answered;
 
     /// Guards against old counts after an import has ended, and against `dhtctl top` slowing down a busy node.
     #[tokio::test(start_paused = true)]

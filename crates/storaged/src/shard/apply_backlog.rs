@@ -5,7 +5,7 @@
 //! for it, to trim the log or to count keys.
 
 use crate::basics::clock::Moment;
-use crate::mail::apply_scope::ApplyScope;
+use crate::messaging::apply_scope::ApplyScope;
 
 /// Changes wait no longer than this.
 const AGE_MAX_MS: u64 = 5_000;

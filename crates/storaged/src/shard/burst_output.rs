@@ -1,12 +1,12 @@
 //! Collects what a burst sends out: one submission to the write-ahead log, one batch per peer, one wake-up per client.
 
 use crate::basics::node_metrics::BurstCounts;
-use crate::mail::outbox::client::ClientOutbox;
-use crate::mail::outbox::peer::PeerOutbox;
-use crate::mail::outbox::peer_batch::PeerBatch;
-use crate::mail::reply_to::ReplyTo;
-use crate::mail::reports::request_counts::Answered;
-use crate::mail::shard_inbox::{Completion, PersistedRecords};
+use crate::messaging::outbox::client::ClientOutbox;
+use crate::messaging::outbox::peer::PeerOutbox;
+use crate::messaging::outbox::peer_batch::PeerBatch;
+use crate::messaging::reply_to::ReplyTo;
+use crate::messaging::reports::request_counts::Answered;
+use crate::messaging::shard_inbox::{Completion, PersistedRecords};
 use crate::store::disk::shared_log::{self, SharedLog};
 use door::Response;
 use replcore::{Message, PersistIndex, PersistRecord, TransactionMessage};

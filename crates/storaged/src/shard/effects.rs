@@ -3,9 +3,9 @@
 use super::ticks::state::TICK_MS;
 use super::watch_feeds::LogReader;
 use super::worker::Shard;
-use crate::mail::reports::incidents::Stuck;
-use crate::mail::reports::serving::Followers;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::reports::incidents::Stuck;
+use crate::messaging::reports::serving::Followers;
+use crate::messaging::shard_inbox::Completion;
 use crate::store::engine_threads::applier::SnapshotPart;
 use crate::store::engine_threads::scan_reader::ScanPage;
 use crate::store::engine_threads::snapshot_reader::SnapshotPage;

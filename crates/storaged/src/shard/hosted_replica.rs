@@ -1,7 +1,7 @@
 //! One partition's replica in its shard, and what the shard remembers of it between bursts.
 
 use crate::basics::clock::{Clock, Moment};
-use crate::mail::reports::serving::Followers;
+use crate::messaging::reports::serving::Followers;
 use crate::store::disk::segment_index::SegmentIndex;
 use replcore::{MemoryUse, Replica, StampClock, StampWindow};
 use types::{ErrorCode, Stamp, Term, Time};

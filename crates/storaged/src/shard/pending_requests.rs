@@ -4,9 +4,9 @@
 //! nothing, even if another request has the place by now.
 
 use crate::basics::clock::Moment;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::reply_to::ReplyTo;
-use crate::mail::reports::request_counts::Answered;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reply_to::ReplyTo;
+use crate::messaging::reports::request_counts::Answered;
 use bytes::Bytes;
 use replcore::Token;
 use std::cell::Cell;

@@ -1,7 +1,7 @@
 //! Reports requests that took long, and where their time went: waiting for this node's disk, for a busy shard, or for other
 //! nodes.
 
-use crate::mail::reports::request_counts::Answered;
+use crate::messaging::reports::request_counts::Answered;
 use std::time::{Duration, Instant};
 
 /// There is at most one line in this time. It says how many others there were.

@@ -2,10 +2,10 @@
 
 use super::test_bench::{Bench, FAR, ME, get};
 use crate::basics::clock::Moment;
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::outbox::watcher::{Filter, Subscription, WatcherOutbox};
-use crate::mail::shard_inbox::{AppliedPositions, ShardInput};
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::outbox::watcher::{Filter, Subscription, WatcherOutbox};
+use crate::messaging::shard_inbox::{AppliedPositions, ShardInput};
 use crate::store::disk_space::Room;
 use bytes::Bytes;
 use daemon::Environment;
@@ -244,7 +244,7 @@ async fn a_damaged_partition_goes_out_of_service_alone() {
     bench.engine.corrupt(Keyspace { partition: PartitionId(1), generation: Generation(1) });
     assert_eq!(bench.ask(get(1, "other")).await, Answer::Error(ErrorCode::Damaged));
     assert!(matches!(bench.ask(get(2, "key")).await, Answer::Found(_)));
-    let expected = crate::mail::reports::Reports::new();
+    let expected = crate::messaging::reports::Reports::new();
     expected.incidents.damaged(PartitionId(1), types::Term(5));
     let told = bench.reports.incidents.take(usize::MAX);
     assert_eq!(told, expected.incidents.take(usize::MAX));

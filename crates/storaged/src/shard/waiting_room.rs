@@ -4,8 +4,8 @@
 //! pending for their clients, which bounds their memory.
 
 use crate::basics::clock::Moment;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::reply_to::ReplyTo;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::reply_to::ReplyTo;
 use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use std::collections::BTreeMap;
 use wire::timing::HOLD_MAX_MS;

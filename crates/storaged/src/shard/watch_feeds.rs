@@ -8,7 +8,7 @@
 //! ends with a reason.
 
 use crate::basics::clock::Clock;
-use crate::mail::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox};
+use crate::messaging::outbox::watcher::{Filter, Push, Subscription, WatcherOutbox};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges, FeedError, Replica, VersionOffset};
 use rustc_hash::FxHashMap;

@@ -4,8 +4,8 @@
 //! What the engine can give back without a copy, it gives at once.
 
 use crate::basics::failure::NodeFailure;
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::shard_inbox::Shards;
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::shard_inbox::Shards;
 use crate::store::disk_space::volumes::{Volume, fresh_bytes};
 use crate::store::disk_space::{DiskSpace, Room};
 use crate::store::engine_threads::applier::Applier;

@@ -8,8 +8,8 @@
 //! The same happens when the log takes much memory, and then one group of partitions at a time: see [`ApplyScope`]. It also happens
 //! when the disk is nearly full or a segment is damaged, and then nothing is kept for other nodes.
 
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::shard_inbox::{ShardInput, Shards};
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::shard_inbox::{ShardInput, Shards};
 use crate::store::disk::shared_log::WalSharedLog;
 use crate::store::disk_space::{DiskSpace, Room};
 use crate::store::engine_threads::applier::Applier;

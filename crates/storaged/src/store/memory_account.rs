@@ -3,7 +3,7 @@
 //! [`MemoryBudget`] decides what they may keep. Shards report what they use after each burst, and the log trimmer works when
 //! the log has grown too much.
 
-use crate::mail::apply_scope::ApplyScope;
+use crate::messaging::apply_scope::ApplyScope;
 use crate::store::write_pace::WritePace;
 use replcore::{MemoryBudget, MemoryUse};
 use std::sync::atomic::{AtomicUsize, Ordering};

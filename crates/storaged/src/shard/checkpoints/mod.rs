@@ -3,8 +3,8 @@
 pub(super) mod state;
 
 use super::worker::Shard;
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::shard_inbox::{AppliedPositions, PersistedRecords};
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::shard_inbox::{AppliedPositions, PersistedRecords};
 use crate::shard::hosted_replica::HostedReplica;
 use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk_space::Room;

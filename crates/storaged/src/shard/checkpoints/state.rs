@@ -1,7 +1,7 @@
 //! How far a shard's changes are in the log and in the engine.
 
 use crate::basics::clock::Moment;
-use crate::mail::shard_inbox::AppliedPositions;
+use crate::messaging::shard_inbox::AppliedPositions;
 use crate::shard::apply_backlog::ApplyBacklog;
 use crate::shard::hosted_replica::HostedReplica;
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 pub(super) mod state;
 
 use super::worker::Shard;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use crate::shard::withheld_data::without_entries;
 use replcore::{Body, CountAnswer, Event, Message, PromiseCount, TransactionMessage, Verdict, check_message};
 use types::{NodeId, PartitionId};

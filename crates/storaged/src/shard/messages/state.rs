@@ -1,6 +1,6 @@
 //! What a shard knows of its peers.
 
-use crate::mail::outbox::peer::DeliveryPeriod;
+use crate::messaging::outbox::peer::DeliveryPeriod;
 use replcore::NodeRounds;
 use std::collections::BTreeMap;
 use types::NodeId;

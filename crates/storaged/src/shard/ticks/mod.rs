@@ -5,8 +5,8 @@
 pub(super) mod state;
 
 use super::worker::Shard;
-use crate::mail::reports::doubts::DOUBTS_MAX;
-use crate::mail::reports::serving::Followers;
+use crate::messaging::reports::doubts::DOUBTS_MAX;
+use crate::messaging::reports::serving::Followers;
 use replcore::{DoubtStage, Event, InDoubt};
 use state::TICK_MS;
 use types::PartitionId;

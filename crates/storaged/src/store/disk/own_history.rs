@@ -3,7 +3,7 @@
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::log_position::LogPosition;
+use crate::messaging::log_position::LogPosition;
 use daemon::DataDirectory;
 use replcore::Starts;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::log_position::LogPosition;
+use crate::messaging::log_position::LogPosition;
 use crate::store::disk::replayed_view::ReplayedView;
 use crate::store::disk::segment_index::SegmentIndex;
 use crate::store::disk::shared_log::{TAG_PARTITION, TAG_VIEW, TAG_VIEW_DELTA};

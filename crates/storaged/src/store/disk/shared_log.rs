@@ -3,7 +3,7 @@
 //! A record begins with a tag that says what it holds: something of one partition ([`PersistRecord`]), a whole view, or what
 //! has changed since the view before it.
 
-use crate::mail::log_position::LogPosition;
+use crate::messaging::log_position::LogPosition;
 use prost::Message as _;
 use replcore::PersistRecord;
 use tokio::sync::{oneshot, watch};

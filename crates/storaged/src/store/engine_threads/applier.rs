@@ -7,7 +7,7 @@ use super::read_ahead::read_ahead;
 use super::{ReplyTo, reply, report_damage, spawn, store_progress::StoreProgress};
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use engine::{
     ApplyBatch, BYTES_PER_CALL, CHANGES_PER_CALL, Engine, EngineError, Keyspace, VersionedChange, call_bytes,
 };

@@ -17,7 +17,7 @@ pub(crate) mod store_progress;
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use engine::{EngineError, Keyspace};
 use replcore::Event;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! goes from one job to the next by itself, and the shard is woken only when half of its jobs are done.
 
 use super::{ReplyTo, reply};
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use engine::{Engine, Keyspace};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -9,7 +9,7 @@
 use super::{ReplyTo, reply, report_damage, spawn};
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
 use replcore::{Event, ITEM_BYTES, Token};

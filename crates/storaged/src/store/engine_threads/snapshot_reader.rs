@@ -5,7 +5,7 @@
 use super::{ReplyTo, reply, report_damage, spawn};
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
-use crate::mail::shard_inbox::Completion;
+use crate::messaging::shard_inbox::Completion;
 use engine::{Engine, EngineError, Keyspace};
 use replcore::{Event, NextPage, SnapshotId, SnapshotQueue};
 use std::sync::atomic::{AtomicU64, Ordering};

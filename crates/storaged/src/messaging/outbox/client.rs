@@ -11,7 +11,7 @@
 //! - Where an answer can't be given back, because another thread or node makes it, the router reserves room for the largest
 //!   possible answer before.
 
-use crate::mail::client_request::ClientRequest;
+use crate::messaging::client_request::ClientRequest;
 use door::Response;
 use door::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;

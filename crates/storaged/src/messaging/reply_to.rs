@@ -1,6 +1,6 @@
 //! Where the answer to a request goes, and the words for a request that has failed.
 
-use crate::mail::outbox::client::ClientOutbox;
+use crate::messaging::outbox::client::ClientOutbox;
 use door::{Failure, Response, ResponseSlot};
 use std::sync::Arc;
 use types::{ErrorCode, NodeId, PartitionId, View};

@@ -2,8 +2,8 @@
 //!
 //! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat what is not answered. A new [`DeliveryPeriod`] tells them to do so at once.
 
-use crate::mail::codec::replication::wire_bytes;
-use crate::mail::log_position::LogPosition;
+use crate::messaging::codec::replication::wire_bytes;
+use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
 use door::memory::{Held, PEERS};

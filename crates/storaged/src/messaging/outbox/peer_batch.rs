@@ -1,7 +1,7 @@
 //! The messages that one shard collects for one peer during a burst.
 
-use crate::mail::codec::{replication, transactions};
-use crate::mail::outbox::peer::PeerOutbox;
+use crate::messaging::codec::{replication, transactions};
+use crate::messaging::outbox::peer::PeerOutbox;
 use replcore::{Message, TransactionMessage};
 use types::PartitionId;
 use wire::v1;

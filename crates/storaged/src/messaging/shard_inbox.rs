@@ -1,9 +1,9 @@
 //! What reaches a shard, and the handles that others use to reach it.
 
-use crate::mail::apply_scope::ApplyScope;
-use crate::mail::client_request::ClientRequest;
-use crate::mail::outbox::client::ClientOutbox;
-use crate::mail::outbox::watcher::{Subscription, WatcherOutbox};
+use crate::messaging::apply_scope::ApplyScope;
+use crate::messaging::client_request::ClientRequest;
+use crate::messaging::outbox::client::ClientOutbox;
+use crate::messaging::outbox::watcher::{Subscription, WatcherOutbox};
 use door::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
