@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::Client;
 use daemon::gate::Visitor;
-use door::{Answer, Answered, Door, Operation, Patience, Status};
+use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const VIEW_CHANGES_MAX: usize = 8;
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Gateway {
-    pub(super) door: Arc<Door>,
+    pub(super) dispatcher: Arc<Dispatcher>,
     /// Lists of keys take much memory while they are made.
     pub(super) listings: Semaphore,
     /// Each waits until all data has moved.
@@ -38,9 +38,9 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    pub(super) fn new(door: Arc<Door>) -> Gateway {
+    pub(super) fn new(dispatcher: Arc<Dispatcher>) -> Gateway {
         Gateway {
-            door,
+            dispatcher,
             listings: Semaphore::new(LISTINGS_MAX),
             view_changes: Arc::new(Semaphore::new(VIEW_CHANGES_MAX)),
         }
@@ -49,11 +49,11 @@ impl Gateway {
     /// # Errors
     /// [`NotAccepted`].
     pub(super) fn status(&self) -> Result<Status, NotAccepted> {
-        self.door.node.status().ok_or(NotAccepted)
+        self.dispatcher.node.status().ok_or(NotAccepted)
     }
 
     pub(super) async fn call(&self, visitor: &Visitor, operation: Operation) -> Answered {
-        self.door.call(visitor, operation, PATIENCE).await
+        self.dispatcher.call(visitor, operation, PATIENCE).await
     }
 
     /// A client for a visitor who may do all of these. It may have this node's permissions, so use it for nothing else.
@@ -64,7 +64,7 @@ impl Gateway {
         actions: &[Action<'_>],
     ) -> axum::response::Result<Client> {
         actions.iter().try_for_each(|action| visitor.check_shared(action)).map_err(|denied| denial(method, &denied))?;
-        Ok(self.door.cluster.client(visitor.sender()).await.map_err(|error| client_failure(method, &error))?)
+        Ok(self.dispatcher.cluster.client(visitor.sender()).await.map_err(|error| client_failure(method, &error))?)
     }
 
     /// Adds the address of the node that answered, if that is another one.

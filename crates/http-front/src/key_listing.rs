@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use daemon::gate::Visitor;
-use door::{Answer, Answered, Operation};
+use dispatcher::{Answer, Answered, Operation};
 use futures::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use client::json::{encoded_bytes, from_base64, to_bytes};
 use client::{Coordination, Error};
 use daemon::gate::Visitor;
-use door::{Answer, Operation};
+use dispatcher::{Answer, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use types::limits::KEY_BYTES_MAX;
@@ -81,7 +81,7 @@ pub(super) async fn write(
 /// A partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
 async fn check_lease(gateway: &Gateway, visitor: &Visitor, lease: LeaseId) -> Result<(), Error> {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-    let leaders = gateway.door.cluster.leaders(visitor.sender()).await?;
+    let leaders = gateway.dispatcher.cluster.leaders(visitor.sender()).await?;
     match Coordination::through(leaders, PATIENCE)?.lease(lease).await {
         Ok(None) => Err(Error::Invalid(format!("lease {} has ended or never existed; grant a new one", lease.0))),
         // It exists, and belongs to another user.

@@ -1,4 +1,4 @@
-//! The HTTP front of a storage node: keys as JSON, for scripts and people with curl. Requests go through the node's door.
+//! The HTTP front of a storage node: keys as JSON, for scripts and people with curl. Requests go through the node's dispatcher.
 //!
 //! | request | what it does |
 //! | --- | --- |
@@ -42,14 +42,14 @@ use axum::http::header;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{get, post, put};
 use daemon::gate::Gate;
-use door::Door;
+use dispatcher::Dispatcher;
 use gateway::Gateway;
 use std::sync::Arc;
 
 /// The routes, for the HTTP port that the node serves.
-pub fn router(door: Arc<Door>, gate: Gate) -> Router {
-    let watches = Arc::new(watch::Watches::new(door.cluster.clone()));
-    let gateway = Arc::new(Gateway::new(door));
+pub fn router(dispatcher: Arc<Dispatcher>, gate: Gate) -> Router {
+    let watches = Arc::new(watch::Watches::new(dispatcher.cluster.clone()));
+    let gateway = Arc::new(Gateway::new(dispatcher));
     let description = ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"));
     Router::new()
         .route("/kvs/ttl/{*key}", get(ttls::serve).put(ttls::serve).delete(ttls::serve))

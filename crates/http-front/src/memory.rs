@@ -6,8 +6,8 @@ use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use door::HeldBody;
-use door::memory::{CALLS, SMALL_BYTES, UPLOADS};
+use dispatcher::HeldBody;
+use dispatcher::memory::{CALLS, SMALL_BYTES, UPLOADS};
 use std::time::Duration;
 use types::limits::TRANSACTION_BYTES_MAX;
 

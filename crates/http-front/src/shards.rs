@@ -5,7 +5,7 @@ use super::gateway::{Gateway, NotAccepted};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use door::{KeyCount, Status};
+use dispatcher::{KeyCount, Status};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) async fn key_count(State(gateway): State<Arc<Gateway>>) -> Result<Res
         view.configuration(*partition).is_some_and(|configuration| configuration.replicas.contains(&node))
     };
     let partitions: BTreeSet<PartitionId> = view.partition_count.ids().filter(is_here).collect();
-    let count = gateway.door.node.count_keys(partitions).await;
+    let count = gateway.dispatcher.node.count_keys(partitions).await;
     let body = json!({ "message": "Key count retrieved successfully" });
     Ok(with_count(body, &count))
 }
@@ -48,7 +48,7 @@ pub(super) async fn describe(
     };
     let address = |node: &NodeId| view.nodes.get(node).map(|node| node.http_address.clone());
     let replicas: Vec<String> = configuration.replicas.iter().filter_map(address).collect();
-    let count = gateway.door.node.count_keys(BTreeSet::from([partition])).await;
+    let count = gateway.dispatcher.node.count_keys(BTreeSet::from([partition])).await;
     let body = json!({
         "message": "Shard information retrieved successfully",
         "shard-id": partition.0,

@@ -6,7 +6,7 @@ use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use daemon::gate::Visitor;
-use door::{Answer, Operation};
+use dispatcher::{Answer, Operation};
 use serde_json::json;
 use std::sync::Arc;
 use types::{OnFailure, OperationResult};

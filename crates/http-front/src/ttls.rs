@@ -10,7 +10,7 @@ use axum::response::{Response, Result};
 use bytes::Bytes;
 use client::Ttl;
 use daemon::gate::Visitor;
-use door::{Answer, Answered, Operation};
+use dispatcher::{Answer, Answered, Operation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
@@ -56,6 +56,6 @@ pub(super) async fn serve(
     let Some(OperationResult::Inspected { lifetime, .. }) = outcome.results.last() else {
         return Ok(gateway.failure(name, &Answered { result: Ok(Answer::NotFound), ..response }));
     };
-    let left = lifetime.map(|lifetime| lifetime.left_at(gateway.door.node.now_ms()));
+    let left = lifetime.map(|lifetime| lifetime.left_at(gateway.dispatcher.node.now_ms()));
     Ok(answer(StatusCode::OK, client::json::ttl(Ttl::of_remaining(left))))
 }

@@ -16,7 +16,7 @@ use crate::glob;
 use crate::plan::{edit, read_header, type_of};
 use crate::reply::Reply;
 use bytes::Bytes;
-use door::{Answer, Database, Operation};
+use dispatcher::{Answer, Database, Operation};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use types::limits::{PAGE_RECORDS_MAX, SMALL_TRANSACTION_KEYS_MAX};

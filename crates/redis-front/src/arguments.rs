@@ -2,7 +2,7 @@
 
 use crate::reply::Reply;
 use bytes::Bytes;
-use door::Database;
+use dispatcher::Database;
 use std::borrow::Cow;
 use types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use types::{Decimal, hash};

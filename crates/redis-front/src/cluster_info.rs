@@ -4,7 +4,7 @@
 use crate::arguments::{Arguments, Refusal, unknown_subcommand};
 use crate::gateway::Gateway;
 use crate::reply::Reply;
-use door::Status;
+use dispatcher::Status;
 
 const SLOTS: i64 = 16_384;
 /// Some clients connect to every node that they hear of.

@@ -11,7 +11,7 @@ use crate::request_parser::{ProtocolError, RequestParser};
 use crate::session::{Begun, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use daemon::connections::Connection;
-use door::memory::{Held, STREAMS, UPLOADS};
+use dispatcher::memory::{Held, STREAMS, UPLOADS};
 use futures::FutureExt;
 use std::future::poll_fn;
 use std::io;

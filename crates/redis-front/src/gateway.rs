@@ -1,4 +1,4 @@
-//! The way from commands to the cluster: through the node's door.
+//! The way from commands to the cluster: through the node's dispatcher.
 //!
 //! Client libraries repeat commands by themselves after a timeout. So every command is answered earlier, and says honestly what has
 //! happened (P29, honest outcomes):
@@ -10,8 +10,8 @@
 
 use crate::reply::Reply;
 use daemon::gate::Visitor;
-use door::memory::Held;
-use door::{Answered, Backoff, Door, KeyCount, Operation, Patience, Status};
+use dispatcher::memory::Held;
+use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Patience, Status};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(crate) struct Settings {
 
 /// The way for one client.
 pub(crate) struct Gateway {
-    door: Arc<Door>,
+    dispatcher: Arc<Dispatcher>,
     pub(crate) settings: Settings,
     /// Who the client is.
     visitor: Visitor,
@@ -59,13 +59,13 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(door: Arc<Door>, settings: Settings, visitor: Visitor) -> Gateway {
-        Gateway { door, settings, visitor, is_pipelining: AtomicBool::new(false), deadline: None }
+    pub(crate) fn new(dispatcher: Arc<Dispatcher>, settings: Settings, visitor: Visitor) -> Gateway {
+        Gateway { dispatcher, settings, visitor, is_pipelining: AtomicBool::new(false), deadline: None }
     }
 
     /// The same way for another client.
     pub(crate) fn for_visitor(&self, visitor: Visitor) -> Gateway {
-        Gateway::new(self.door.clone(), self.settings, visitor)
+        Gateway::new(self.dispatcher.clone(), self.settings, visitor)
     }
 
     /// The same way for a command whose calls must all end by this time.
@@ -81,8 +81,8 @@ impl Gateway {
         self.is_pipelining.store(is_pipelining, Ordering::Relaxed);
     }
 
-    pub(crate) fn peers(&self) -> Vec<door::Peer> {
-        self.door.node.peers()
+    pub(crate) fn peers(&self) -> Vec<dispatcher::Peer> {
+        self.dispatcher.node.peers()
     }
 
     /// The most keys that every node takes in a transaction.
@@ -100,7 +100,7 @@ impl Gateway {
     /// # Errors
     /// The reply if no viewleader has accepted the node yet.
     pub(crate) fn status(&self) -> Result<Status, Reply> {
-        let status = self.door.node.status();
+        let status = self.dispatcher.node.status();
         status.ok_or_else(|| failure(ErrorCode::Unavailable, "no viewleader has accepted this node yet"))
     }
 
@@ -118,7 +118,7 @@ impl Gateway {
         // It only reads, so a client that times out and repeats it does no harm.
         let mut backoff = Backoff::until(self.deadline.unwrap_or(Instant::now() + 2 * BULK_ANSWER_MAX));
         loop {
-            let count = self.door.node.count_keys(self.partition_count()?.ids().collect()).await;
+            let count = self.dispatcher.node.count_keys(self.partition_count()?.ids().collect()).await;
             if count.is_exact {
                 return Ok(count);
             }
@@ -130,22 +130,22 @@ impl Gateway {
 
     /// Milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.door.node.now_ms()
+        self.dispatcher.node.now_ms()
     }
 
     /// # Errors
     /// The reply that says why there is no answer.
-    pub(crate) async fn call(&self, operation: Operation) -> Result<(door::Answer, Held), Reply> {
+    pub(crate) async fn call(&self, operation: Operation) -> Result<(dispatcher::Answer, Held), Reply> {
         let is_large = matches!(&operation, Operation::Transact(transaction, _) if !transaction.is_small());
         let time = match self.deadline {
             Some(deadline) => deadline - Instant::now(),
             None if is_large || self.is_pipelining.load(Ordering::Relaxed) => BULK_ANSWER_MAX,
             None => ANSWER_MAX,
         };
-        let for_slow_disks = (self.door.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
+        let for_slow_disks = (self.dispatcher.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
         let patience = Patience { retries: time, answer: time.max(for_slow_disks) };
-        let Answered { result, memory, .. } = self.door.call(&self.visitor, operation, patience).await;
-        result.map(|answer| (answer, memory)).map_err(|door::Failure { code, message, .. }| {
+        let Answered { result, memory, .. } = self.dispatcher.call(&self.visitor, operation, patience).await;
+        result.map(|answer| (answer, memory)).map_err(|dispatcher::Failure { code, message, .. }| {
             let mut visitor = self.visitor.clone();
             let is_stranger = code == ErrorCode::Refused && !visitor.is_unlimited() && visitor.is_unknown();
             if is_stranger { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }

@@ -1,7 +1,7 @@
 //! The Redis port: `redis-cli` and every client library for Redis can read and write the cluster's keys.
 //!
 //! ```text
-//! bytes ──► request_parser ──► session ──► commands ──► plan ──► pipeline ──► gateway ──► the node's door
+//! bytes ──► request_parser ──► session ──► commands ──► plan ──► pipeline ──► gateway ──► the node's dispatcher
 //! bytes ◄────────────────────── reply ◄─────────────────────────────┘
 //! ```
 //!
@@ -20,7 +20,7 @@
 //! | `server_info` | `INFO` with its `statistics`, and other questions about the server |
 //! | `cluster_info` | what clients for Redis Cluster ask |
 //! | `execution` | carries out plans, with `steps`, `single_request`, `watched_keys` and `optimistic` |
-//! | `gateway` | a client's way through the door, and honest errors |
+//! | `gateway` | a client's way through the dispatcher, and honest errors |
 //!
 //! docs/redis.md is the page for users.
 
@@ -50,7 +50,7 @@ mod watched_keys;
 
 use daemon::connections::{self, Limits};
 use daemon::gate::Gate;
-use door::Door;
+use dispatcher::Dispatcher;
 use futures::StreamExt;
 use gateway::{Gateway, Settings};
 use notifications::{Hub, Subscriptions};
@@ -89,8 +89,14 @@ impl RedisPort {
 }
 
 /// Serves clients until `stop`.
-pub async fn serve(port: RedisPort, door: Arc<Door>, gate: Gate, credentials: Credentials, stop: CancellationToken) {
-    let hub = Arc::new(Hub::new(door.cluster.clone()));
+pub async fn serve(
+    port: RedisPort,
+    dispatcher: Arc<Dispatcher>,
+    gate: Gate,
+    credentials: Credentials,
+    stop: CancellationToken,
+) {
+    let hub = Arc::new(Hub::new(dispatcher.cluster.clone()));
     let (scripts, statistics) = (Arc::new(Scripts::default()), Arc::new(Statistics::default()));
     let settings = Settings { port: port.number(), may_delete_all: port.may_delete_all };
     let mut clients = JoinSet::new();
@@ -104,13 +110,13 @@ pub async fn serve(port: RedisPort, door: Arc<Door>, gate: Gate, credentials: Cr
                 Some((number, Ok(mut connection))) => {
                     statistics.count_connection();
                     let (scripts, statistics) = (scripts.clone(), statistics.clone());
-                    let (door, gate, id) = (door.clone(), gate.clone(), number as u64 + 1);
+                    let (dispatcher, gate, id) = (dispatcher.clone(), gate.clone(), number as u64 + 1);
                     let subscriptions = Subscriptions::new(hub.clone(), id);
                     let serving = async move {
                         // After the first byte, it is known whose certificate the client has.
                         connection.first_byte().await?;
                         let handle = connection.connect_info();
-                        let gateway = Gateway::new(door, settings, gate.visitor_on(&handle));
+                        let gateway = Gateway::new(dispatcher, settings, gate.visitor_on(&handle));
                         let session = Session::new(Arc::new(gateway), handle, subscriptions, scripts, statistics, id);
                         connection::serve(connection, session).await
                     };

@@ -4,7 +4,7 @@ use crate::arguments::Refusal;
 use crate::plan::Plan;
 use crate::reply::Reply;
 use crate::scripts::Work;
-use door::Database;
+use dispatcher::Database;
 use types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
 pub(crate) struct Queue {

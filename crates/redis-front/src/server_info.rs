@@ -43,7 +43,7 @@ pub(crate) fn wants_keys(sections: Arguments) -> bool {
 /// `INFO [section …]`: always everything, because it is short.
 pub(crate) fn info(gateway: &Gateway, statistics: &Statistics) -> Result<Reply, Reply> {
     gateway.check_user()?;
-    let door::Status { node, view, uptime } = gateway.status()?;
+    let dispatcher::Status { node, view, uptime } = gateway.status()?;
     let alive = view.nodes.values().filter(|node| node.alive).count();
     Ok(Reply::text(format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\nringleader_version:{}\r\nredis_mode:standalone\r\narch_bits:64\r\n\

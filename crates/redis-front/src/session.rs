@@ -17,7 +17,7 @@ use crate::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
 use daemon::connections::ConnectionHandle;
 use daemon::gate::Visitor;
-use door::Database;
+use dispatcher::Database;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use std::sync::Arc;

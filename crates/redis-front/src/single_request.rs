@@ -1,7 +1,7 @@
 //! A step that needs no transaction, because a plain read, write or delete does the same.
 
 use crate::reply::Reply;
-use door::{Answer, Operation};
+use dispatcher::{Answer, Operation};
 use types::{Edit, Excerpt, Lifetime, Mutation, MutationKind, NewLifetime, OperationResult, TransactionOperation};
 
 /// `None` if the step needs a transaction.

@@ -1,7 +1,7 @@
 //! The figures in `INFO`.
 
 use crate::gateway::Gateway;
-use door::KeyCount;
+use dispatcher::KeyCount;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use crate::gateway::Gateway;
 use crate::reply::Reply;
 use crate::steps::by_partition;
 use bytes::Bytes;
-use door::KeyVersion;
+use dispatcher::KeyVersion;
 use futures::TryStreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::TRANSACTION_KEYS_MAX;

@@ -4,15 +4,15 @@
 //! I/O around it.
 //!
 //! ```text
-//!  gRPC ───────────────┐            ┌─► another node
-//!  HTTP ───┬─► door ───┴─► routing ─┴─► shard: waiting room ─► replica ─┬─► answers, watchers, peers
-//!  Redis ──┘                              ▲      ▲                      └─► store: one log, one engine
-//!                                       peers  control
+//!  gRPC ───────────────────┐            ┌─► another node
+//!  HTTP ───┬─► dispatcher ─┴─► routing ─┴─► shard: waiting room ─► replica ─┬─► answers, watchers, peers
+//!  Redis ──┘                                  ▲      ▲                      └─► store: one log, one engine
+//!                                           peers  control
 //! ```
 //!
 //! # Where things are
 //!
-//! [`http_front`] and [`redis_front`] are crates of their own, and know only the node's [`door`]. Here, each folder imports only
+//! [`http_front`] and [`redis_front`] are crates of their own, and know only the node's [`dispatcher`]. Here, each folder imports only
 //! folders below it.
 //!
 //! | | |
@@ -30,7 +30,7 @@
 //!
 //! # The path of a write
 //!
-//! 1. `grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`door::Door::call`] instead, which also retries.
+//! 1. `grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`dispatcher::Dispatcher::call`] instead, which also retries.
 //! 2. `routing/router.rs` checks the permissions, and chooses a shard. A request for another node is forwarded once.
 //! 3. A shard is a single task that owns the replicas of every n-th partition. `check` in `shard/requests/mod.rs` lets the request
 //!    go on, wait in `shard/waiting_room.rs`, or refuses it.

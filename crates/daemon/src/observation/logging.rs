@@ -123,7 +123,7 @@ const CRATES: [&str; 16] = [
     "client",
     "daemon",
     "dhtctl",
-    "door",
+    "dispatcher",
     "engine",
     "etcd_front",
     "h2",

@@ -93,7 +93,7 @@ async fn carry_out(
     names: &[String],
     replication: Option<u8>,
 ) -> Result<Vec<Value>, Refusal> {
-    let leaders = gateway.door.cluster.leaders(sender).await?;
+    let leaders = gateway.dispatcher.cluster.leaders(sender).await?;
     let status = insist(BEGIN_MAX, || leaders.status()).await?;
     let change = plan(&status, names, replication).map_err(|why| Refusal(StatusCode::CONFLICT, why))?;
     tracing::info!(?names, orders = ?change.operations, "a client changes the members of the cluster");

@@ -1,4 +1,4 @@
-//! What the listeners of a [feed](door::feeds) get over HTTP.
+//! What the listeners of a [feed](dispatcher::feeds) get over HTTP.
 //!
 //! The latest changes are kept as text, once for all listeners. A listener only remembers where its unread ones begin and
 //! end. One that is too slow is told that it is [`Behind`].
@@ -7,7 +7,7 @@ use super::burst::Burst;
 use super::event_id::Watched;
 use bytes::Bytes;
 use client::{Client, Cursor, WatchEvent, WatchTarget};
-use door::feeds::{Audience, BURST_BYTES, Feed, Listeners, Seat, covers, names_of};
+use dispatcher::feeds::{Audience, BURST_BYTES, Feed, Listeners, Seat, covers, names_of};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

@@ -105,7 +105,7 @@ async fn begin(
     if let Err(denied) = visitor.check(&Action::Watch(&names)).and(read_too) {
         return denial("GET", &denied);
     }
-    let checked = if target == WatchTarget::Prefix(Bytes::new()) { Ok(()) } else { door::check_key(&names) };
+    let checked = if target == WatchTarget::Prefix(Bytes::new()) { Ok(()) } else { dispatcher::check_key(&names) };
     if let Err(error) = checked {
         return bad_request("GET", &error.to_string());
     }

@@ -1,6 +1,6 @@
 //! Sends the events of one request.
 //!
-//! A watcher normally listens to a [feed](door::feeds). If it needs anything from before, such as the current values, it first *catches up*
+//! A watcher normally listens to a [feed](dispatcher::feeds). If it needs anything from before, such as the current values, it first *catches up*
 //! with a watch of its own. Only a few do that at a time.
 
 use super::burst::Burst;
@@ -11,8 +11,8 @@ use client::json::watch_event;
 use client::{Error, WatchEvent, WatchFrom, WatchTarget};
 use daemon::connections::{ConnectionHandle, files_max};
 use daemon::gate::Visitor;
-use door::ClusterClient;
-use door::feeds::{Feeds, ready_events};
+use dispatcher::ClusterClient;
+use dispatcher::feeds::{Feeds, ready_events};
 use serde_json::json;
 use std::convert::Infallible;
 use std::pin::pin;

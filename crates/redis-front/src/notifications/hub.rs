@@ -1,4 +1,4 @@
-//! The [feeds](door::feeds) behind all subscriptions at this node.
+//! The [feeds](dispatcher::feeds) behind all subscriptions at this node.
 
 use super::mailbox::Mailbox;
 use super::topic::{self, Event, Topic};
@@ -6,8 +6,8 @@ use crate::gateway::failure;
 use crate::reply::Reply;
 use client::{Cursor, Error, WatchEvent, WatchTarget};
 use daemon::gate::Visitor;
-use door::ClusterClient;
-use door::feeds::{Audience, Feeds, Listeners, Seat};
+use dispatcher::ClusterClient;
+use dispatcher::feeds::{Audience, Feeds, Listeners, Seat};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -2,7 +2,7 @@
 
 use super::topic::{Message, Topic};
 use crate::reply::Reply;
-use door::memory::{Held, STREAMS};
+use dispatcher::memory::{Held, STREAMS};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;

@@ -5,8 +5,8 @@ use crate::glob;
 use bytes::Bytes;
 use client::WatchTarget;
 use daemon::gate::Visitor;
-use door::Database;
-use door::feeds::covers;
+use dispatcher::Database;
+use dispatcher::feeds::covers;
 use types::access::Action;
 
 /// How patterns for the keys of all databases begin.

@@ -11,7 +11,7 @@ use crate::reply::Reply;
 use crate::watched_keys::Conditions;
 use crate::{all_keys, server_info, unknown_commands};
 use bytes::Bytes;
-use door::{Database, KeyState};
+use dispatcher::{Database, KeyState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use crate::gateway::{BULK_ANSWER_MAX, Gateway};
 use crate::plan::Plan;
 use crate::watched_keys::Conditions;
 use bytes::Bytes;
-use door::Database;
+use dispatcher::Database;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

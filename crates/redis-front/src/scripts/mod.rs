@@ -28,7 +28,7 @@ use crate::reply::Reply;
 use crate::watched_keys::Conditions;
 use batch::Outcome;
 use bytes::Bytes;
-use door::memory::CALLS;
+use dispatcher::memory::CALLS;
 use job::{Call, Job};
 use std::sync::Arc;
 use store::Script;

@@ -2,7 +2,7 @@
 
 use crate::basics::config::Config;
 use daemon::admin::{show_counter, show_gauge, show_histogram};
-use door::memory;
+use dispatcher::memory;
 use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, gauge, histogram};
 use replcore::{MemoryBudget, MemoryUse};
 use types::ErrorCode;

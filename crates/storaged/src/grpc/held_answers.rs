@@ -3,8 +3,8 @@
 //! A handler is done when it returns its answer. The transport then keeps the answer for as long as the client likes.
 
 use daemon::connections::ConnectionHandle;
-use door::HeldBody;
-use door::memory::Held;
+use dispatcher::HeldBody;
+use dispatcher::memory::Held;
 use futures::future::BoxFuture;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Where the answer to a request goes, and the words for a request that has failed.
 
 use crate::messaging::outbox::client::ClientOutbox;
-use door::{Failure, Response, ResponseSlot};
+use dispatcher::{Failure, Response, ResponseSlot};
 use std::sync::Arc;
 use types::{ErrorCode, NodeId, PartitionId, View};
 
@@ -9,7 +9,7 @@ use types::{ErrorCode, NodeId, PartitionId, View};
 pub(crate) enum ReplyTo {
     /// A client's stream, with the number that the client chose for the request.
     Stream(Arc<ClientOutbox>, u64),
-    /// A single call, which has come through the door or over gRPC.
+    /// A single call, which has come through the dispatcher or over gRPC.
     Call(ResponseSlot),
 }
 

@@ -4,7 +4,7 @@ use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::ClientOutbox;
 use crate::messaging::outbox::watcher::{Subscription, WatcherOutbox};
-use door::ResponseSlot;
+use dispatcher::ResponseSlot;
 use engine::Keyspace;
 use replcore::{Event, Message, PersistIndex, TransactionMessage};
 use std::collections::BTreeMap;

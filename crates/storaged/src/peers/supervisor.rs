@@ -101,7 +101,7 @@ impl PeerStreams {
     }
 
     /// The nodes of the view that have greeted this one.
-    pub(crate) fn introduced(&self) -> Vec<door::Peer> {
+    pub(crate) fn introduced(&self) -> Vec<dispatcher::Peer> {
         self.outboxes.all().iter().filter_map(|outbox| outbox.introduction()).collect()
     }
 

@@ -88,7 +88,7 @@ impl NodeRuntime {
         let settings = Settings { quiet_ticks: QUIET_TICKS, ..budget.settings() };
         let memory = Arc::new(MemoryAccount::new(budget));
         let unapplied_bytes_max = (config.unapplied_bytes_max as usize).min(budget.replicas() / 2);
-        door::memory::divide(budget.traffic());
+        dispatcher::memory::divide(budget.traffic());
         let clock = Clock::start(&config.environment);
         let outboxes = Arc::new(PeerOutboxes::default());
         let promises = Arc::new(PromiseCounter::new(identity.incarnation));

@@ -18,7 +18,7 @@ use daemon::gate::{Gate, Guarded};
 use daemon::grpc_requests::{BoundedRequests, PUBLIC_MESSAGE_BYTES_MAX};
 use daemon::health::{Health, Source};
 use daemon::relay::RelayService;
-use door::{ClusterClient, Door};
+use dispatcher::{ClusterClient, Dispatcher};
 use redis_front::RedisPort;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -86,8 +86,8 @@ impl Servers {
         let cluster = ClusterClient::new(admission.clone(), known_view.viewleaders.clone(), connector);
         let client = getrandom::u64()
             .map_err(|error| Error::System { action: "draw a random number", reason: error.to_string() })?;
-        let door = Arc::new(Door::new(admission.clone(), cluster, client));
-        let gateway = http_front::router(door.clone(), gate.clone());
+        let dispatcher = Arc::new(Dispatcher::new(admission.clone(), cluster, client));
+        let gateway = http_front::router(dispatcher.clone(), gate.clone());
         let servers = KnownServers { view: known_view.view.clone(), viewleaders: known_view.viewleaders.clone() };
         let relay = RelayService::server(known_view.environment.connector(), move || servers.addresses());
         let leaders = LeadersServer::new(known_view).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -97,7 +97,7 @@ impl Servers {
         let audit = gate.audit();
         let accepted = connections::accept_grpc(grpc_listener, credentials.clone(), audit.clone());
         if let Some(port) = redis {
-            let serving = redis_front::serve(port, door, gate.clone(), credentials.clone(), stop.clone());
+            let serving = redis_front::serve(port, dispatcher, gate.clone(), credentials.clone(), stop.clone());
             tasks.spawn(async move {
                 serving.await;
                 Ok(())

@@ -13,7 +13,7 @@ use crate::peers::supervisor::PeerStreams;
 use crate::store::compaction::Compactor;
 use crate::store::scrub::Scrub;
 use client::NodeStreams;
-use door::Response;
+use dispatcher::Response;
 use engine::Engine;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

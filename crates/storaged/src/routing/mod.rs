@@ -1,8 +1,8 @@
-//! Behind the door: brings each request to its partition's primary.
+//! Behind the dispatcher: brings each request to its partition's primary.
 //!
 //! - [`admission`]: whether the node takes requests at all.
 //! - [`router`]: checks permissions, and chooses between a shard of this node and [`forwarding`].
-//! - [`single_calls`]: what the door calls.
+//! - [`single_calls`]: what the dispatcher calls.
 //! - [`sizes`]: counts keys.
 
 pub(crate) mod admission;

@@ -9,7 +9,7 @@ use crate::messaging::voucher::ViewOnArrival;
 use crate::routing::admission::AcceptedNode;
 use crate::routing::forwarding::Forwarded;
 use daemon::gate::Visitor;
-use door::Response;
+use dispatcher::Response;
 use types::access::Sender;
 use types::{ErrorCode, Term};
 use wire::requests::ClientOperation;

@@ -1,4 +1,4 @@
-//! Requests that arrive one at a time: this is the node that the door sees.
+//! Requests that arrive one at a time: this is the node that the dispatcher sees.
 
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::shard_inbox::ShardInput;
@@ -7,7 +7,7 @@ use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};
 use crate::routing::sizes;
 use daemon::gate::Visitor;
-use door::{KeyCount, Peer, ResponseSlot, Status};
+use dispatcher::{KeyCount, Peer, ResponseSlot, Status};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(crate) async fn send(admission: &Admission, visitor: &Visitor, request: Inco
     }
 }
 
-impl door::Node for Admission {
+impl dispatcher::Node for Admission {
     fn status(&self) -> Option<Status> {
         let node = self.node()?;
         let uptime = Duration::from_millis(node.clock.now().0);

@@ -11,7 +11,7 @@ use crate::messaging::reports::request_counts::RequestCounts;
 use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::AcceptedNode;
 use bytes::Bytes;
-use door::{Answer, Database, KeyCount, ResponseSlot};
+use dispatcher::{Answer, Database, KeyCount, ResponseSlot};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@ use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::request_counts::Answered;
 use crate::messaging::shard_inbox::{Completion, PersistedRecords};
 use crate::store::disk::shared_log::{self, SharedLog};
-use door::Response;
+use dispatcher::Response;
 use replcore::{Message, PersistIndex, PersistRecord, TransactionMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -147,7 +147,7 @@ mod tests {
 
     fn request(number: u32, deadline: u64) -> PendingRequest {
         PendingRequest {
-            reply_to: ReplyTo::Call(door::ResponseSlot::new(true).0),
+            reply_to: ReplyTo::Call(dispatcher::ResponseSlot::new(true).0),
             partition: PartitionId(number),
             deadline: Moment(deadline),
             arrived: Answered::begin(&ClientOperation::Get(Bytes::new()), PartitionId(0)),

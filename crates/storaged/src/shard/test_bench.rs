@@ -229,7 +229,7 @@ impl Bench {
             tokio::select! {
                 biased;
                 answers = poll_fn(|context| outbox.poll_answers(context)) => {
-                    let flat = |response: door::Response| response.result.unwrap_or_else(|it| Answer::Error(it.code));
+                    let flat = |response: dispatcher::Response| response.result.unwrap_or_else(|it| Answer::Error(it.code));
                     return answers.unwrap().into_iter().map(|(number, response)| (number, flat(response))).collect();
                 }
                 requests = outbox.requests_to_repeat() => {

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn reply(text: &str) -> Result<Reply, Reply> {
-        let (script, database) = (Script::new(text.as_bytes()).unwrap(), door::Database::default());
+        let (script, database) = (Script::new(text.as_bytes()).unwrap(), dispatcher::Database::default());
         let call = Call { script, keys: Vec::new(), arguments: Vec::new(), database, may_write: true };
         run(&call, Mode::Alone, &mut |words| Ok(Reply::Integer(words.len() as i64)))
     }

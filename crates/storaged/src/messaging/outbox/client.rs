@@ -12,8 +12,8 @@
 //!   possible answer before.
 
 use crate::messaging::client_request::ClientRequest;
-use door::Response;
-use door::memory::{Held, REQUESTS, STREAMS};
+use dispatcher::Response;
+use dispatcher::memory::{Held, REQUESTS, STREAMS};
 use futures::task::AtomicWaker;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -349,7 +349,7 @@ mod tests {
 
     fn found(bytes: usize) -> Response {
         let record = types::Record { value: Bytes::from(vec![0; bytes]), seq: types::Seq(1) };
-        Response { node: types::NodeId(1), result: Ok(door::Answer::Found(record)) }
+        Response { node: types::NodeId(1), result: Ok(dispatcher::Answer::Found(record)) }
     }
 
     /// Guards against a batch larger than a message may be, and against answers that are lost between two batches.

@@ -6,7 +6,7 @@ use crate::messaging::codec::replication::wire_bytes;
 use crate::messaging::log_position::LogPosition;
 use bytes::Bytes;
 use daemon::KnownMarks;
-use door::memory::{Held, PEERS};
+use dispatcher::memory::{Held, PEERS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker};
@@ -56,7 +56,7 @@ struct State {
     /// The peer's start at the other end of the present stream. 0: not known yet.
     incarnation: Incarnation,
     /// From the peer's latest greeting.
-    introduction: Option<door::Peer>,
+    introduction: Option<dispatcher::Peer>,
     /// The next batch is the greeting.
     greet: bool,
     /// The next batch asks the peer to answer, or answers it.
@@ -104,13 +104,14 @@ impl PeerOutbox {
     }
 
     /// What the peer has said about itself. `None` before its first greeting.
-    pub(crate) fn introduction(&self) -> Option<door::Peer> {
+    pub(crate) fn introduction(&self) -> Option<dispatcher::Peer> {
         self.lock().introduction
     }
 
     pub(crate) fn introduce(&self, greeting: &v1::PeerBatch) {
         let redis_port = u16::try_from(greeting.redis_port).ok().filter(|port| *port != 0);
-        self.lock().introduction = Some(door::Peer { node: self.peer, is_older: greeting.synced == 0, redis_port });
+        self.lock().introduction =
+            Some(dispatcher::Peer { node: self.peer, is_older: greeting.synced == 0, redis_port });
     }
 
     /// Takes all `messages`, or drops them if they can't leave.

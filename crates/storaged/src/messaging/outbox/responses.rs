@@ -1,6 +1,6 @@
 //! Translates responses to clients. Those of other nodes are read again, because requests are forwarded.
 
-use door::{Failure, Response};
+use dispatcher::{Failure, Response};
 use replcore::{Answer, KeyVersion};
 use types::{Epoch, ErrorCode, FencingToken, NodeId, Record, Seq, Stamp, Term, TransactionOutcome, WriteOutcome};
 use wire::convert::{Malformed, error};

@@ -4,7 +4,7 @@
 //! subscribe to anything more: that would be a way around the limit.
 
 use bytes::Bytes;
-use door::memory::{Held, STREAMS};
+use dispatcher::memory::{Held, STREAMS};
 use futures::task::AtomicWaker;
 use replcore::{ChangedKey, FeedError};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -12,7 +12,7 @@ use crate::messaging::reply_to::{ReplyTo, refusal};
 use crate::messaging::reports::request_counts::Answered;
 use crate::messaging::shard_inbox::{HeldPartition, HeldWrites};
 use crate::store::engine_threads::prefetcher::Prefetch;
-use door::{Failure, Response};
+use dispatcher::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
 use replcore::{Answer, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};

@@ -3,7 +3,7 @@
 use super::sink::{Found, Sink};
 use bytes::Bytes;
 use daemon::{Exit, Failure};
-use door::Database;
+use dispatcher::Database;
 use redis::{Connection, IntoConnectionInfo, RedisResult, Value, cmd, from_owned_redis_value, from_redis_value, pipe};
 use restore::key_lines::KeyLine;
 use std::time::Duration;

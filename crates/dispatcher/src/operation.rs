@@ -8,7 +8,7 @@ use types::{
 };
 use wire::requests::{ClientOperation, ExpiredKeys};
 
-/// A [`ClientOperation`] before the door has checked its limits and given it an ID.
+/// A [`ClientOperation`] before the dispatcher has checked its limits and given it an ID.
 #[derive(Clone, Debug)]
 pub enum Operation {
     Get(Bytes),

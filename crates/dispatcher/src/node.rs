@@ -1,4 +1,4 @@
-//! What the door needs of its node.
+//! What the dispatcher needs of its node.
 
 use crate::database::Database;
 use crate::response::ResponseSlot;

@@ -19,12 +19,12 @@ use wire::requests::ClientOperation;
 /// The pauses between attempts.
 const PAUSES: wire::Backoff = wire::Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 
-pub struct Door {
+pub struct Dispatcher {
     /// For everything but operations.
     pub node: Arc<dyn Node>,
     /// For watches, and orders to the viewleaders.
     pub cluster: Arc<ClusterClient>,
-    /// P28 (request IDs): names this door as a client.
+    /// P28 (request IDs): names this dispatcher as a client.
     client: u64,
     counter: AtomicU64,
     hot_keys: HotKeys,
@@ -56,10 +56,16 @@ impl From<Failure> for Answered {
     }
 }
 
-impl Door {
+impl Dispatcher {
     /// `client` must be a random number.
-    pub fn new(node: Arc<dyn Node>, cluster: ClusterClient, client: u64) -> Door {
-        Door { node, cluster: Arc::new(cluster), client, counter: AtomicU64::new(0), hot_keys: HotKeys::default() }
+    pub fn new(node: Arc<dyn Node>, cluster: ClusterClient, client: u64) -> Dispatcher {
+        Dispatcher {
+            node,
+            cluster: Arc::new(cluster),
+            client,
+            counter: AtomicU64::new(0),
+            hot_keys: HotKeys::default(),
+        }
     }
 
     /// Sends an operation to its partition's primary.
@@ -278,7 +284,7 @@ mod tests {
         let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
         let visitor = gate.visitor(&Default::default(), &Default::default()).unwrap();
         let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1) };
-        let answered = Door::new(node.clone(), cluster, 7).call(&visitor, operation, patience).await;
+        let answered = Dispatcher::new(node.clone(), cluster, 7).call(&visitor, operation, patience).await;
         (answered.result.map_err(|failure| failure.code), node.asked.lock().unwrap().clone())
     }
 

@@ -1,6 +1,6 @@
-//! The door of a storage node: all that a front, such as HTTP or Redis, knows of the node.
+//! The dispatcher of a storage node: all that a front, such as HTTP or Redis, knows of the node.
 //!
-//! A front hands in an [`Operation`] and gets an [`Answer`] or a [`Failure`]. [`Door::call`] does everything between: request
+//! A front hands in an [`Operation`] and gets an [`Answer`] or a [`Failure`]. [`Dispatcher::call`] does everything between: request
 //! IDs, stamps, memory for the answer, retries, and honest outcomes. It is the only retry loop of the node. gRPC clients
 //! retry by themselves, so their requests skip it.
 //!
@@ -17,7 +17,7 @@ mod node;
 mod operation;
 mod response;
 
-pub use call::{Answered, Backoff, Door, Patience};
+pub use call::{Answered, Backoff, Dispatcher, Patience};
 pub use cluster_client::ClusterClient;
 pub use database::Database;
 pub use held_body::HeldBody;
