@@ -6,7 +6,7 @@ use crate::memory::{CALLS, Held, REQUESTS, SMALL_BYTES};
 use crate::node::Node;
 use crate::operation::{Operation, answer_bytes_max, is_repeatable_read, writes_namespace};
 use crate::response::{Failure, Response, ResponseSlot};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use replcore::Answer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,17 +72,17 @@ impl Dispatcher {
     ///
     /// Repeats it while the partition changes hands, is overloaded, or another transaction has its keys. P28 (request IDs): also
     /// if the outcome is unknown, because the next attempt gets the answer to the first one.
-    pub async fn call(&self, visitor: &Visitor, operation: Operation, patience: Patience) -> Answered {
+    pub async fn call(&self, principal: &Principal, operation: Operation, patience: Patience) -> Answered {
         use ErrorCode::{Conflict, NotPrimary, Overloaded, StampTooOld, Unavailable, Unknown};
         let mut operation = operation.identified(|| self.next_identity());
         if let Err(malformed) = operation.check() {
             return Failure::new(ErrorCode::Invalid, malformed.to_string()).into();
         }
         if writes_namespace(&operation) {
-            visitor.log_denial(namespaces::READ_ONLY);
+            principal.log_denial(namespaces::READ_ONLY);
             return Failure::new(ErrorCode::Refused, namespaces::READ_ONLY).into();
         }
-        let _running = self.choose_home(visitor, &mut operation);
+        let _running = self.choose_home(principal, &mut operation);
         let _request_memory = REQUESTS.take(operation.bytes());
         let began = Instant::now();
         let (deadline, mut backoff) = (began + patience.answer, Backoff::until(began + patience.retries));
@@ -99,7 +99,7 @@ impl Dispatcher {
                 reserved = Some(memory);
             }
             let (slot, response) = ResponseSlot::new(reserves);
-            self.node.attempt(visitor, operation.clone(), deadline - Instant::now(), slot).await;
+            self.node.attempt(principal, operation.clone(), deadline - Instant::now(), slot).await;
             let (Response { node, result }, memory) = response.await;
             let mut failure = match result {
                 Ok(answer) if may_be_done && !settles_earlier_attempts(&answer) => {
@@ -154,10 +154,10 @@ impl Dispatcher {
     }
 
     /// The first key chooses a transaction's home, so a condition that always holds can move it.
-    fn choose_home(&self, visitor: &Visitor, operation: &mut ClientOperation) -> Option<Box<Running<'_>>> {
+    fn choose_home(&self, principal: &Principal, operation: &mut ClientOperation) -> Option<Box<Running<'_>>> {
         let ClientOperation::Transact(transaction, ..) = operation else { return None };
         let mut running = self.hot_keys.begin(transaction)?;
-        if let Some(key) = running.hotter.take().filter(|key| visitor.clone().may_see(&Action::Read(key))) {
+        if let Some(key) = running.hotter.take().filter(|key| principal.clone().may_see(&Action::Read(key))) {
             transaction.conditions.insert(0, (key, Condition::None));
         }
         Some(Box::new(running))
@@ -253,7 +253,7 @@ mod tests {
             1
         }
 
-        fn attempt(&self, _: &Visitor, asked: ClientOperation, _: Duration, slot: ResponseSlot) -> BoxFuture<'_, ()> {
+        fn attempt(&self, _: &Principal, asked: ClientOperation, _: Duration, slot: ResponseSlot) -> BoxFuture<'_, ()> {
             let mut all = self.asked.lock().unwrap();
             let result = match self.answers[all.len().min(self.answers.len() - 1)].clone() {
                 Answer::Error(code) => Err(Failure { stamp: Stamp(2), ..Failure::new(code, "") }),
@@ -282,9 +282,9 @@ mod tests {
         let node = Arc::new(Scripted { answers: answers.to_vec(), asked: Mutex::default(), new_view_at });
         let cluster = ClusterClient::new(node.clone(), tokio::sync::watch::channel(Vec::new()).1, Default::default());
         let gate = Gate::new(tokio::sync::watch::channel(Arc::default()).1, |_| None, Default::default());
-        let visitor = gate.visitor(&Default::default(), &Default::default()).unwrap();
+        let principal = gate.principal(&Default::default(), &Default::default()).unwrap();
         let patience = Patience { retries: Duration::from_secs(1), answer: Duration::from_secs(1) };
-        let answered = Dispatcher::new(node.clone(), cluster, 7).call(&visitor, operation, patience).await;
+        let answered = Dispatcher::new(node.clone(), cluster, 7).call(&principal, operation, patience).await;
         (answered.result.map_err(|failure| failure.code), node.asked.lock().unwrap().clone())
     }
 

@@ -2,7 +2,7 @@
 
 use crate::database::Database;
 use crate::response::ResponseSlot;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ pub trait Node: Send + Sync {
     /// P30 (agreed time): milliseconds since 1970. 0 until the node is accepted.
     fn now_ms(&self) -> u64;
 
-    /// Checks the visitor's permissions, and sends the operation to its partition's primary, once. Resolves when it is on its way.
+    /// Checks the principal's permissions, and sends the operation to its partition's primary, once. Resolves when it is on its way.
     fn attempt<'a>(
         &'a self,
-        visitor: &'a Visitor,
+        principal: &'a Principal,
         operation: ClientOperation,
         timeout: Duration,
         slot: ResponseSlot,

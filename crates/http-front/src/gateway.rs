@@ -2,7 +2,7 @@
 
 use super::answer::{answer, bad_request, refusal};
 use super::input::{GetBody, parse};
-use super::visitors::denial;
+use super::principals::denial;
 use axum::body::Body;
 use axum::extract::{FromRequest, Request};
 use axum::http::{Method, StatusCode, header};
@@ -10,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::Client;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Dispatcher, Operation, Patience, Status};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -52,19 +52,22 @@ impl Gateway {
         self.dispatcher.node.status().ok_or(NotAccepted)
     }
 
-    pub(super) async fn call(&self, visitor: &Visitor, operation: Operation) -> Answered {
-        self.dispatcher.call(visitor, operation, PATIENCE).await
+    pub(super) async fn call(&self, principal: &Principal, operation: Operation) -> Answered {
+        self.dispatcher.call(principal, operation, PATIENCE).await
     }
 
-    /// A client for a visitor who may do all of these. It may have this node's permissions, so use it for nothing else.
+    /// A client for a principal who may do all of these. It may have this node's permissions, so use it for nothing else.
     pub(super) async fn client(
         &self,
         method: &str,
-        visitor: &Visitor,
+        principal: &Principal,
         actions: &[Action<'_>],
     ) -> axum::response::Result<Client> {
-        actions.iter().try_for_each(|action| visitor.check_shared(action)).map_err(|denied| denial(method, &denied))?;
-        Ok(self.dispatcher.cluster.client(visitor.sender()).await.map_err(|error| client_failure(method, &error))?)
+        actions
+            .iter()
+            .try_for_each(|action| principal.check_shared(action))
+            .map_err(|denied| denial(method, &denied))?;
+        Ok(self.dispatcher.cluster.client(principal.sender()).await.map_err(|error| client_failure(method, &error))?)
     }
 
     /// Adds the address of the node that answered, if that is another one.

@@ -14,7 +14,7 @@ use axum::extract::{Extension, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Operation};
 use futures::stream::{self, StreamExt};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ const IN_FLIGHT_MAX: usize = 32;
 
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     wanted: Result<Query<Wanted>, QueryRejection>,
 ) -> axum::response::Result<Response> {
     let Wanted { prefix, limit, cursor } = match wanted {
@@ -57,7 +57,7 @@ pub(super) async fn list(
     };
     // The semaphore is never closed.
     let _permit = gateway.listings.acquire().await;
-    let page = list_page(&gateway, &visitor, prefix, after, limit).await?;
+    let page = list_page(&gateway, &principal, prefix, after, limit).await?;
     let keys: Vec<Value> = page.keys.iter().map(|key| client::json::from_bytes(key)).collect();
     let mut body = json!({ "message": "Keys retrieved successfully", "keys": keys, "more": page.resume.is_some() });
     if let Some(resume) = page.resume {
@@ -100,7 +100,7 @@ impl KeyPage {
 
 async fn list_page(
     gateway: &Gateway,
-    visitor: &Visitor,
+    principal: &Principal,
     prefix: Bytes,
     mut after: Bytes,
     limit: usize,
@@ -110,7 +110,7 @@ async fn list_page(
         let begin = after.clone();
         let pages = count
             .partitions_of_prefix(&prefix)
-            .map(|partition| first_keys(gateway, visitor, partition, prefix.clone(), begin.clone(), limit));
+            .map(|partition| first_keys(gateway, principal, partition, prefix.clone(), begin.clone(), limit));
         let mut pages = stream::iter(pages).buffer_unordered(IN_FLIGHT_MAX);
         let mut first = KeyPage::default();
         while let Some(page) = pages.next().await {
@@ -127,7 +127,7 @@ async fn list_page(
 /// The first keys of one partition.
 async fn first_keys(
     gateway: &Gateway,
-    visitor: &Visitor,
+    principal: &Principal,
     partition: PartitionId,
     prefix: Bytes,
     mut after: Bytes,
@@ -137,7 +137,7 @@ async fn first_keys(
     loop {
         let (prefix, keys_max) = (prefix.clone(), limit - first.keys.len());
         let list = Operation::List { partition, prefix, after, keys_max, bytes_max: PARTITION_BYTES_MAX };
-        let response = gateway.call(visitor, list).await;
+        let response = gateway.call(principal, list).await;
         let Ok(Answer::Page(page)) = response.result else { return Err(Box::new(response)) };
         first.bytes += page.items.iter().map(|item| item.name.len()).sum::<usize>();
         // A copy, because a key would keep the whole message that it arrived in.

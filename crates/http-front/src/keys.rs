@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use client::json::{encoded_bytes, from_base64, to_bytes};
 use client::{Coordination, Error};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{Answer, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use types::{Condition, ErrorCode, LeaseId, Lifetime, Mutation, MutationKind};
 
 pub(super) async fn write(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     headers: HeaderMap,
     TextBody(body): TextBody,
@@ -49,7 +49,7 @@ pub(super) async fn write(
         return bad_request("PUT", "Key is too long");
     }
     if let Some(lease) = lease
-        && let Err(error) = check_lease(&gateway, &visitor, LeaseId(lease)).await
+        && let Err(error) = check_lease(&gateway, &principal, LeaseId(lease)).await
     {
         return client_failure("PUT", &error);
     }
@@ -59,7 +59,7 @@ pub(super) async fn write(
         None => MutationKind::Put(value),
     };
     let response =
-        gateway.call(&visitor, Operation::Mutate(Mutation { key: key.into(), kind, condition, fence })).await;
+        gateway.call(&principal, Operation::Mutate(Mutation { key: key.into(), kind, condition, fence })).await;
     match &response.result {
         Ok(Answer::Written { outcome: written, .. }) => {
             let (status, message) = match written.replaced {
@@ -79,9 +79,9 @@ pub(super) async fn write(
 }
 
 /// A partition accepts any lease. If that one has ended, the key loses its old value, and then the new one.
-async fn check_lease(gateway: &Gateway, visitor: &Visitor, lease: LeaseId) -> Result<(), Error> {
+async fn check_lease(gateway: &Gateway, principal: &Principal, lease: LeaseId) -> Result<(), Error> {
     const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-    let leaders = gateway.dispatcher.cluster.leaders(visitor.sender()).await?;
+    let leaders = gateway.dispatcher.cluster.leaders(principal.sender()).await?;
     match Coordination::through(leaders, PATIENCE)?.lease(lease).await {
         Ok(None) => Err(Error::Invalid(format!("lease {} has ended or never existed; grant a new one", lease.0))),
         // It exists, and belongs to another user.
@@ -92,14 +92,14 @@ async fn check_lease(gateway: &Gateway, visitor: &Visitor, lease: LeaseId) -> Re
 
 pub(super) async fn read(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Response {
     if headers.contains_key(header::IF_MATCH) {
         return bad_request("GET", "a GET takes no If-Match; compare the `version` of the answer");
     }
-    let response = gateway.call(&visitor, Operation::Get(key.into())).await;
+    let response = gateway.call(&principal, Operation::Get(key.into())).await;
     match &response.result {
         Ok(Answer::Found(found)) if is_known(&headers, found.seq.0) => {
             (StatusCode::NOT_MODIFIED, [(header::ETAG, etag(found.seq.0))]).into_response()
@@ -126,7 +126,7 @@ pub(super) async fn read(
 
 pub(super) async fn delete(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     headers: HeaderMap,
     TextBody(body): TextBody,
@@ -143,7 +143,7 @@ pub(super) async fn delete(
     };
     let is_conditional = condition != Condition::None;
     let delete = Mutation { key: key.into(), kind: MutationKind::Delete, condition, fence };
-    let response = gateway.call(&visitor, Operation::Mutate(delete)).await;
+    let response = gateway.call(&principal, Operation::Mutate(delete)).await;
     match &response.result {
         Ok(Answer::Written { outcome: written, .. }) => {
             let body = json!({ "doesExist": true, "message": "Deleted successfully", "version": written.version.0 });

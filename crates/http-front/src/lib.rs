@@ -15,7 +15,7 @@
 //! | `PUT /kvs/view-change` | chooses the members of the cluster; [`view_change`] |
 //! | `GET /openapi.json` | describes all of this for programs |
 //!
-//! In a cluster with users, requests need a token ([`visitors`]). Their permissions are checked where those of gRPC are.
+//! In a cluster with users, requests need a token ([`principals`]). Their permissions are checked where those of gRPC are.
 //!
 //! "Shard" means a partition here. Scripts rely on the answers' words and field names: they stay as they are. Input that
 //! would be ignored is refused, because it may have been meant to protect something, like a fence.
@@ -30,11 +30,11 @@ mod key_listing;
 mod keys;
 mod memory;
 mod prefixes;
+mod principals;
 mod shards;
 mod transactions;
 mod ttls;
 mod view_change;
-mod visitors;
 mod watch;
 
 use axum::Router;
@@ -68,6 +68,6 @@ pub fn router(dispatcher: Arc<Dispatcher>, gate: Gate) -> Router {
         .layer(axum::extract::DefaultBodyLimit::max(memory::BODY_BYTES_MAX))
         .layer(from_fn(memory::bound))
         .layer(from_fn(answer::explain_refusals))
-        .layer(from_fn_with_state(gate, visitors::identify))
+        .layer(from_fn_with_state(gate, principals::identify))
         .with_state(gateway)
 }

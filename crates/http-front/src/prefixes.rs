@@ -6,7 +6,7 @@ use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Response, Result};
 use bytes::Bytes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use serde::Deserialize;
 use serde_json::json;
 use std::sync::Arc;
@@ -34,18 +34,18 @@ pub(super) struct Deleted {
 
 pub(super) async fn count(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Query(Counted { prefix }): Query<Counted>,
 ) -> Result<Response> {
     let _permit = gateway.listings.acquire().await;
-    let client = gateway.client("GET", &visitor, &[Action::Read(prefix.as_bytes())]).await?;
+    let client = gateway.client("GET", &principal, &[Action::Read(prefix.as_bytes())]).await?;
     let count = client.count(prefix).await.map_err(|error| client_failure("GET", &error))?;
     Ok(answer(StatusCode::OK, json!({ "message": "Keys counted successfully", "count": count })))
 }
 
 pub(super) async fn delete(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Query(Deleted { prefix, all, dry_run }): Query<Deleted>,
     headers: HeaderMap,
     body: Bytes,
@@ -55,13 +55,13 @@ pub(super) async fn delete(
         return Ok(bad_request("DELETE", error));
     }
     if namespaces::are_named_by(prefix.as_bytes()) {
-        visitor.log_denial(namespaces::READ_ONLY);
+        principal.log_denial(namespaces::READ_ONLY);
         let refused = client::Error::NotDone { code: ErrorCode::Refused, message: namespaces::READ_ONLY.to_owned() };
         return Ok(client_failure("DELETE", &refused));
     }
     let _permit = gateway.listings.acquire().await;
     let actions = [Action::Read(prefix.as_bytes()), Action::Write(prefix.as_bytes())];
-    let client = gateway.client("DELETE", &visitor, &actions).await?;
+    let client = gateway.client("DELETE", &principal, &actions).await?;
     let (message, count) = match dry_run {
         true => ("Nothing was deleted, because this is a dry run", client.count(prefix).await),
         false => ("Deleted successfully", client.delete_prefix(prefix).await),

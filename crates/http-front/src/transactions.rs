@@ -5,7 +5,7 @@ use super::gateway::{Gateway, TextBody};
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{Answer, Operation};
 use serde_json::json;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use types::{OnFailure, OperationResult};
 
 pub(super) async fn execute(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     TextBody(body): TextBody,
 ) -> Response {
     let checked =
@@ -25,7 +25,7 @@ pub(super) async fn execute(
         Ok(checked) => checked,
         Err(error) => return bad_request("POST", &error),
     };
-    let response = gateway.call(&visitor, Operation::Transact(transaction.clone(), on_failure)).await;
+    let response = gateway.call(&principal, Operation::Transact(transaction.clone(), on_failure)).await;
     let Ok(Answer::Transacted { outcome: transacted, durable_on, .. }) = &response.result else {
         return gateway.failure("POST", &response);
     };

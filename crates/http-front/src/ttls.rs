@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{Response, Result};
 use bytes::Bytes;
 use client::Ttl;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{Answer, Answered, Operation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -29,7 +29,7 @@ struct TtlBody {
 /// Answers all three methods with the TTL that the key has afterwards.
 pub(super) async fn serve(
     State(gateway): State<Arc<Gateway>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Path(key): Path<String>,
     method: Method,
     headers: HeaderMap,
@@ -51,7 +51,7 @@ pub(super) async fn serve(
     let edit = edit.map(|edit| TransactionOperation::Edit { key: key.clone(), condition: Condition::None, edit });
     let then = edit.into_iter().chain([TransactionOperation::Inspect { key, value: Excerpt::Nothing }]).collect();
     let operation = Operation::Transact(Transaction { then, ..Transaction::default() }, OnFailure::Continue);
-    let response = gateway.call(&visitor, operation).await;
+    let response = gateway.call(&principal, operation).await;
     let Ok(Answer::Transacted { outcome, .. }) = &response.result else { return Ok(gateway.failure(name, &response)) };
     let Some(OperationResult::Inspected { lifetime, .. }) = outcome.results.last() else {
         return Ok(gateway.failure(name, &Answered { result: Ok(Answer::NotFound), ..response }));

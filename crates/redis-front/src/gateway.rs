@@ -9,7 +9,7 @@
 //! again, with the writes that have succeeded.
 
 use crate::reply::Reply;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::memory::Held;
 use dispatcher::{Answered, Backoff, Dispatcher, KeyCount, Operation, Patience, Status};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) struct Gateway {
     dispatcher: Arc<Dispatcher>,
     pub(crate) settings: Settings,
     /// Who the client is.
-    visitor: Visitor,
+    principal: Principal,
     /// The client sends commands without waiting for replies.
     is_pipelining: AtomicBool,
     /// Replaces the usual time for each call.
@@ -59,22 +59,22 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(dispatcher: Arc<Dispatcher>, settings: Settings, visitor: Visitor) -> Gateway {
-        Gateway { dispatcher, settings, visitor, is_pipelining: AtomicBool::new(false), deadline: None }
+    pub(crate) fn new(dispatcher: Arc<Dispatcher>, settings: Settings, principal: Principal) -> Gateway {
+        Gateway { dispatcher, settings, principal, is_pipelining: AtomicBool::new(false), deadline: None }
     }
 
     /// The same way for another client.
-    pub(crate) fn for_visitor(&self, visitor: Visitor) -> Gateway {
-        Gateway::new(self.dispatcher.clone(), self.settings, visitor)
+    pub(crate) fn for_principal(&self, principal: Principal) -> Gateway {
+        Gateway::new(self.dispatcher.clone(), self.settings, principal)
     }
 
     /// The same way for a command whose calls must all end by this time.
     pub(crate) fn until(&self, deadline: Instant) -> Gateway {
-        Gateway { deadline: Some(deadline), ..self.for_visitor(self.visitor.clone()) }
+        Gateway { deadline: Some(deadline), ..self.for_principal(self.principal.clone()) }
     }
 
-    pub(crate) fn visitor(&self) -> &Visitor {
-        &self.visitor
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.principal
     }
 
     pub(crate) fn set_pipelining(&self, is_pipelining: bool) {
@@ -94,7 +94,7 @@ impl Gateway {
     /// # Errors
     /// The reply if the client is no user of the cluster.
     pub(crate) fn check_user(&self) -> Result<(), Reply> {
-        self.visitor().clone().check(&Action::Look).map_err(|denied| Reply::error(format!("NOAUTH {denied}")))
+        self.principal().clone().check(&Action::Look).map_err(|denied| Reply::error(format!("NOAUTH {denied}")))
     }
 
     /// # Errors
@@ -144,10 +144,10 @@ impl Gateway {
         };
         let for_slow_disks = (self.dispatcher.node.write_time() * WRITES_PER_ANSWER).min(BULK_ANSWER_MAX);
         let patience = Patience { retries: time, answer: time.max(for_slow_disks) };
-        let Answered { result, memory, .. } = self.dispatcher.call(&self.visitor, operation, patience).await;
+        let Answered { result, memory, .. } = self.dispatcher.call(&self.principal, operation, patience).await;
         result.map(|answer| (answer, memory)).map_err(|dispatcher::Failure { code, message, .. }| {
-            let mut visitor = self.visitor.clone();
-            let is_stranger = code == ErrorCode::Refused && !visitor.is_unlimited() && visitor.is_unknown();
+            let mut principal = self.principal.clone();
+            let is_stranger = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
             if is_stranger { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
         })
     }

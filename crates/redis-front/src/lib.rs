@@ -116,7 +116,7 @@ pub async fn serve(
                         // After the first byte, it is known whose certificate the client has.
                         connection.first_byte().await?;
                         let handle = connection.connect_info();
-                        let gateway = Gateway::new(dispatcher, settings, gate.visitor_on(&handle));
+                        let gateway = Gateway::new(dispatcher, settings, gate.principal_on(&handle));
                         let session = Session::new(Arc::new(gateway), handle, subscriptions, scripts, statistics, id);
                         connection::serve(connection, session).await
                     };

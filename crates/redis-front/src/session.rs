@@ -16,7 +16,7 @@ use crate::unknown_commands;
 use crate::watched_keys::{WatchedKeys, read_versions};
 use bytes::Bytes;
 use daemon::connections::ConnectionHandle;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::Database;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
@@ -167,7 +167,7 @@ impl Session {
             return Err(Refusal(format!("ERR wrong number of arguments for '{}' command", command.name).into()));
         }
         // The user `anyone` may have been added since the client connected.
-        if self.gateway.visitor().is_unknown()
+        if self.gateway.principal().is_unknown()
             && !command.is_for_strangers()
             && let Err(Reply::Error(denied)) = self.check_user()
         {
@@ -245,12 +245,12 @@ impl Session {
                 return Ok(Begun::update(reading, |session, versions| session.watched.add(versions)));
             }
             Word::Subscribe(kind) if self.queue.is_none() => {
-                let starting = self.subscriptions.subscribe(self.gateway.visitor().clone(), kind, arguments)?;
+                let starting = self.subscriptions.subscribe(self.gateway.principal().clone(), kind, arguments)?;
                 return Ok(Begun::update(starting, |session, started| session.subscriptions.subscribed(started)));
             }
             Word::Unsubscribe(kind) if self.queue.is_none() => self.subscriptions.unsubscribe(kind, arguments)?,
             Word::Client if self.queue.is_none() && arguments.skip("TRACKING") => {
-                let starting = self.subscriptions.track(self.gateway.visitor().clone(), self.protocol, arguments)?;
+                let starting = self.subscriptions.track(self.gateway.principal().clone(), self.protocol, arguments)?;
                 return Ok(Begun::update(starting, |session, started| session.subscriptions.tracked(started)));
             }
             Word::Script if self.queue.is_none() && arguments.len() == 2 && arguments.skip("LOAD") => {
@@ -368,19 +368,19 @@ impl Session {
 
     /// The password is the user's token. The name can be left out.
     fn authenticate(&mut self, name: Option<&Bytes>, token: &Bytes) -> Result<(), Refusal> {
-        let mut visitor = self.gateway.visitor().clone();
-        if visitor.is_unlimited() {
+        let mut principal = self.gateway.principal().clone();
+        if principal.is_unlimited() {
             return Err(NO_USERS.into());
         }
         let token = std::str::from_utf8(token).ok().and_then(|token| Token::parse(token).ok());
-        let user = token.and_then(|token| visitor.acting_for(Sender::Token(token)).ok());
-        let has_name = |user: &Visitor| name.is_none_or(|name| *name == user.name().as_bytes() || name == "default");
+        let user = token.and_then(|token| principal.acting_for(Sender::Token(token)).ok());
+        let has_name = |user: &Principal| name.is_none_or(|name| *name == user.name().as_bytes() || name == "default");
         let Some(user) = user.filter(|user| !user.is_unknown() && has_name(user)) else {
-            visitor.log_denial("Redis AUTH with a wrong name or token");
+            principal.log_denial("Redis AUTH with a wrong name or token");
             return Err(WRONG_TOKEN.into());
         };
         user.vouch_for(&self.connection);
-        self.gateway = Arc::new(self.gateway.for_visitor(user));
+        self.gateway = Arc::new(self.gateway.for_principal(user));
         Ok(())
     }
 

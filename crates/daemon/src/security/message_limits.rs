@@ -3,7 +3,7 @@
 //! Strangers may send just enough to join the cluster, or to get the ordinary answer that denies a request.
 
 use crate::security::element_counter::{ElementCounter, request_type};
-use crate::security::gate::Visitor;
+use crate::security::gate::Principal;
 use prost_types::DescriptorProto;
 use tonic::Status;
 use tonic::body::Body;
@@ -29,7 +29,7 @@ pub(crate) struct MessageLimits {
 
 /// A stranger, and what it has sent in this call.
 struct Stranger {
-    visitor: Visitor,
+    principal: Principal,
     bytes: usize,
     elements: usize,
 }
@@ -47,8 +47,8 @@ impl MessageLimits {
     /// `None` for calls between servers, health checks and reflection.
     pub(crate) fn of(request: &http::Request<Body>) -> Option<MessageLimits> {
         let request_type = request_type(request.uri().path())?;
-        let stranger = request.extensions().get::<Visitor>().filter(|visitor| visitor.is_stranger());
-        let stranger = stranger.map(|visitor| Stranger { visitor: visitor.clone(), bytes: 0, elements: 0 });
+        let stranger = request.extensions().get::<Principal>().filter(|principal| principal.is_stranger());
+        let stranger = stranger.map(|principal| Stranger { principal: principal.clone(), bytes: 0, elements: 0 });
         Some(MessageLimits { request_type, counter: ElementCounter::default(), stranger })
     }
 
@@ -58,12 +58,12 @@ impl MessageLimits {
         }
         let before = self.counter.all;
         self.counter.take(self.request_type, piece.bytes)?;
-        if let Some(Stranger { visitor, bytes, elements }) = &mut self.stranger {
+        if let Some(Stranger { principal, bytes, elements }) = &mut self.stranger {
             *bytes += piece.bytes.len();
             *elements += self.counter.all - before;
             if piece.message_bytes.max(*bytes) > STRANGER_BYTES_MAX || *elements > STRANGER_ELEMENTS_MAX {
                 // This passes if the server has heard of the user since the call began.
-                visitor.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
+                principal.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
             }
         }
         if self.counter.all > ELEMENTS_MAX || self.counter.outermost > OUTERMOST_MAX {

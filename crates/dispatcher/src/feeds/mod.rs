@@ -12,7 +12,7 @@ pub use targets::{covers, names_of};
 
 use crate::ClusterClient;
 use client::WatchTarget;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use types::access::{Action, Sender};
 
@@ -33,8 +33,8 @@ impl<A: Audience> Feeds<A> {
     }
 
     /// A feed that covers `target`. `None` if there are too many to start another one.
-    pub fn covering(&self, visitor: &mut Visitor, target: &WatchTarget) -> Option<Arc<Feed<A>>> {
-        let sender = visitor.sender();
+    pub fn covering(&self, principal: &mut Principal, target: &WatchTarget) -> Option<Arc<Feed<A>>> {
+        let sender = principal.sender();
         let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         feeds.retain(|(.., feed)| feed.upgrade().is_some_and(|feed| !feed.has_ended()));
         let own = feeds.iter().filter(|(owner, ..)| *owner == sender);
@@ -46,7 +46,7 @@ impl<A: Audience> Feeds<A> {
         let common = own.map(|(_, other, _)| names.iter().zip(names_of(other)).take_while(|(a, b)| a == b).count());
         let shortest = common.clone().min().filter(|_| common.count() >= NARROW_FEEDS_MAX).unwrap_or(names.len());
         let wider = (shortest..names.len()).map(|length| WatchTarget::Prefix(names.slice(..length)));
-        let mut allowed = wider.filter(|it| covers(it, target) && visitor.may_see(&Action::Watch(names_of(it))));
+        let mut allowed = wider.filter(|it| covers(it, target) && principal.may_see(&Action::Watch(names_of(it))));
         let target = allowed.next().unwrap_or_else(|| target.clone());
         let feed = Arc::new(Feed::start(self.cluster.clone(), sender.clone(), target.clone()));
         feeds.push((sender, target, Arc::downgrade(&feed)));

@@ -14,12 +14,12 @@ mod slow_answer;
 use super::answer::{answer, bad_request, refusal};
 use super::gateway::{Gateway, TextBody};
 use super::input::{ViewChangeBody, parse};
-use super::visitors::denial;
+use super::principals::denial;
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::{Error, Leaders, Operation, Sender};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::FutureExt;
 use members::{Progress, plan};
 use serde_json::{Value, json};
@@ -39,10 +39,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn change(
     State(gateway): State<Arc<Gateway>>,
-    Extension(mut visitor): Extension<Visitor>,
+    Extension(mut principal): Extension<Principal>,
     TextBody(body): TextBody,
 ) -> Response {
-    if let Err(denied) = visitor.check(&Action::Operate) {
+    if let Err(denied) = principal.check(&Action::Operate) {
         return denial("PUT", &denied);
     }
     let example = r#"{"view": "10.0.0.1:13800,10.0.0.2:13800"}, and optionally "repl-factor": 2"#;
@@ -66,7 +66,7 @@ pub(super) async fn change(
     };
     let changing = async move {
         let _permit = permit;
-        match carry_out(&gateway, visitor.sender(), &names, replication).await {
+        match carry_out(&gateway, principal.sender(), &names, replication).await {
             Ok(shards) => answer(StatusCode::OK, json!({ "message": "View change successful", "shards": shards })),
             Err(Refusal(status, why)) => refusal(status, "PUT", &why),
         }

@@ -16,7 +16,7 @@ pub(super) use watcher::Watches;
 
 use super::answer::{bad_request, refusal};
 use super::gateway::Gateway;
-use super::visitors::denial;
+use super::principals::denial;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
@@ -25,7 +25,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::WatchTarget;
 use daemon::connections::ConnectionHandle;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use event_id::Watched;
 use serde::Deserialize;
 use std::convert::Infallible;
@@ -54,12 +54,12 @@ pub(super) struct Wanted {
 pub(super) async fn watch(
     State(gateway): State<Arc<Gateway>>,
     Extension(all): Extension<Arc<Watches>>,
-    Extension(visitor): Extension<Visitor>,
+    Extension(principal): Extension<Principal>,
     Extension(connection): Extension<ConnectionHandle>,
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let response = begin(&gateway, all, visitor, connection, wanted, &headers).await;
+    let response = begin(&gateway, all, principal, connection, wanted, &headers).await;
     let is_temporary = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&response.status());
     let accepted = headers.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
     if is_temporary && accepted.is_some_and(|accepted| accepted.contains(EVENT_STREAM)) {
@@ -77,7 +77,7 @@ fn events(body: Body) -> Response {
 async fn begin(
     gateway: &Gateway,
     all: Arc<Watches>,
-    mut visitor: Visitor,
+    mut principal: Principal,
     connection: ConnectionHandle,
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: &HeaderMap,
@@ -99,10 +99,10 @@ async fn begin(
         Ok(status) => status.view,
         Err(not_accepted) => return not_accepted.into_response(),
     };
-    // Checked here, too: the node may watch more than its visitors.
+    // Checked here, too: the node may watch more than its principals.
     let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = target.clone();
-    let read_too = if with_current { visitor.check(&Action::Read(&names)) } else { Ok(()) };
-    if let Err(denied) = visitor.check(&Action::Watch(&names)).and(read_too) {
+    let read_too = if with_current { principal.check(&Action::Read(&names)) } else { Ok(()) };
+    if let Err(denied) = principal.check(&Action::Watch(&names)).and(read_too) {
         return denial("GET", &denied);
     }
     let checked = if target == WatchTarget::Prefix(Bytes::new()) { Ok(()) } else { dispatcher::check_key(&names) };
@@ -125,12 +125,13 @@ async fn begin(
     let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let ((body, bursts), watched) = (mpsc::channel(1), Watched::of(&target, &view));
     let sent_at = Instant::now();
-    let watcher = Watcher { all, visitor: visitor.clone(), target, watched, with_current, body, connection, sent_at };
+    let watcher =
+        Watcher { all, principal: principal.clone(), target, watched, with_current, body, connection, sent_at };
     tokio::spawn(async move {
         let watching = Action::Watch(&names);
         tokio::select! {
             biased;
-            () = visitor.until_denied(&watching) => {}
+            () = principal.until_denied(&watching) => {}
             () = watcher.run(last_id) => {}
         }
         drop(place);

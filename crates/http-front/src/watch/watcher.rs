@@ -10,7 +10,7 @@ use bytes::Bytes;
 use client::json::watch_event;
 use client::{Error, WatchEvent, WatchFrom, WatchTarget};
 use daemon::connections::{ConnectionHandle, files_max};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::ClusterClient;
 use dispatcher::feeds::{Feeds, ready_events};
 use serde_json::json;
@@ -60,7 +60,7 @@ impl Watches {
 
 pub(super) struct Watcher {
     pub(super) all: Arc<Watches>,
-    pub(super) visitor: Visitor,
+    pub(super) principal: Principal,
     pub(super) target: WatchTarget,
     pub(super) watched: Watched,
     pub(super) with_current: bool,
@@ -116,7 +116,7 @@ impl Watcher {
 
     /// Returns when the feed has all that the client lacks.
     async fn join(&mut self, after: Option<Vec<Seq>>, is_new: bool) -> Result<(Listener, Vec<Seq>), End> {
-        let joined = match self.all.feeds.covering(&mut self.visitor, &self.target) {
+        let joined = match self.all.feeds.covering(&mut self.principal, &self.target) {
             Some(feed) => self.waiting_for(Listener::join(feed, self.target.clone(), self.watched)).await?,
             None => None,
         };
@@ -143,7 +143,7 @@ impl Watcher {
         let _permit = self.waiting_for(timeout(PERMIT_WAIT_MAX, all.catching_up.acquire())).await?.map_err(too_many)?;
         let client = match &joined {
             Some((listener, _)) => listener.client(),
-            None => all.cluster.client(self.visitor.sender()).await?,
+            None => all.cluster.client(self.principal.sender()).await?,
         };
         let from = match &after {
             Some(positions) => WatchFrom::After(self.watched.cursor(positions)),

@@ -5,7 +5,7 @@ use super::topic::{self, Event, Topic};
 use crate::gateway::failure;
 use crate::reply::Reply;
 use client::{Cursor, Error, WatchEvent, WatchTarget};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::ClusterClient;
 use dispatcher::feeds::{Audience, Feeds, Listeners, Seat};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ struct Mailboxes;
 pub(super) struct Listener {
     pub(super) topic: Topic,
     pub(super) target: WatchTarget,
-    pub(super) visitor: Visitor,
+    pub(super) principal: Principal,
     pub(super) mailbox: Weak<Mailbox>,
 }
 
@@ -52,8 +52,8 @@ impl Listener {
     /// Checked here as well as at the primaries, because the node may watch more than its clients.
     fn check(&mut self) -> Result<(), Reply> {
         let (WatchTarget::Key(names) | WatchTarget::Prefix(names)) = &self.target;
-        self.visitor.check(&Action::Watch(names)).map_err(|denied| {
-            Reply::error(format!("{} {denied}", if self.visitor.is_unknown() { "NOAUTH" } else { "NOPERM" }))
+        self.principal.check(&Action::Watch(names)).map_err(|denied| {
+            Reply::error(format!("{} {denied}", if self.principal.is_unknown() { "NOAUTH" } else { "NOPERM" }))
         })
     }
 }
@@ -87,7 +87,7 @@ impl Hub {
         listener.check()?;
         let place = self.places.clone().try_acquire_owned().map_err(|_| Reply::error(TOO_MANY))?;
         let feed =
-            self.feeds.covering(&mut listener.visitor, &listener.target).ok_or_else(|| Reply::error(TOO_MANY))?;
+            self.feeds.covering(&mut listener.principal, &listener.target).ok_or_else(|| Reply::error(TOO_MANY))?;
         let seat = feed.join(listener.target.clone(), listener).await.map_err(|error| refusal(&error))?;
         Ok(Listening { _seat: seat, _place: place })
     }

@@ -7,7 +7,7 @@ use crate::arguments::{Arguments, Refusal, SYNTAX};
 use crate::gateway::failure;
 use crate::reply::{Protocol, Reply};
 use bytes::Bytes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use std::collections::BTreeMap;
@@ -60,13 +60,13 @@ impl Subscriptions {
     /// `SUBSCRIBE channel …`, `PSUBSCRIBE pattern …`. The result is for [`Subscriptions::subscribed`].
     pub(crate) fn subscribe(
         &mut self,
-        visitor: Visitor,
+        principal: Principal,
         kind: Kind,
         arguments: Arguments,
     ) -> Result<Starting, Refusal> {
         let mailbox = self.own_mailbox();
-        self.hub.register(self.id, visitor.sender(), mailbox.clone());
-        self.start(topics(kind, arguments)?, visitor, mailbox)
+        self.hub.register(self.id, principal.sender(), mailbox.clone());
+        self.start(topics(kind, arguments)?, principal, mailbox)
     }
 
     pub(crate) fn subscribed(&mut self, started: Result<Started, Reply>) -> Reply {
@@ -102,7 +102,7 @@ impl Subscriptions {
     /// [`Subscriptions::tracked`].
     pub(crate) fn track(
         &mut self,
-        visitor: Visitor,
+        principal: Principal,
         protocol: Protocol,
         mut arguments: Arguments,
     ) -> Result<Starting, Refusal> {
@@ -120,10 +120,10 @@ impl Subscriptions {
         }
         let mailbox = match redirect == self.id {
             true => self.own_mailbox(),
-            false => self.hub.mailbox_of(redirect, &visitor.sender()).ok_or(NO_SUCH_CLIENT)?,
+            false => self.hub.mailbox_of(redirect, &principal.sender()).ok_or(NO_SUCH_CLIENT)?,
         };
         self.redirect = redirect;
-        self.start(prefixes, visitor, mailbox)
+        self.start(prefixes, principal, mailbox)
     }
 
     pub(crate) fn tracked(&mut self, started: Result<Started, Reply>) -> Reply {
@@ -137,7 +137,7 @@ impl Subscriptions {
     }
 
     /// Listens to all topics, or to none.
-    fn start(&self, topics: Vec<Topic>, mut visitor: Visitor, mailbox: Weak<Mailbox>) -> Result<Starting, Refusal> {
+    fn start(&self, topics: Vec<Topic>, mut principal: Principal, mailbox: Weak<Mailbox>) -> Result<Starting, Refusal> {
         if self.channels.len() + self.prefixes.len() + topics.len() > TOPICS_MAX {
             return Err(Refusal(
                 format!("ERR a connection has at most {TOPICS_MAX} subscriptions; use patterns").into(),
@@ -147,7 +147,7 @@ impl Subscriptions {
         for topic in
             topics.iter().filter(|topic| !self.channels.contains_key(topic) && !self.prefixes.contains_key(topic))
         {
-            targets.insert(topic.clone(), topic.targets(&mut visitor)?);
+            targets.insert(topic.clone(), topic.targets(&mut principal)?);
         }
         let hub = self.hub.clone();
         let starting = async move {
@@ -155,8 +155,8 @@ impl Subscriptions {
             for topic in topics {
                 let mut listening = Vec::new();
                 for target in targets.remove(&topic).unwrap_or_default() {
-                    let (topic, visitor, mailbox) = (topic.clone(), visitor.clone(), mailbox.clone());
-                    listening.push(hub.listen(Listener { topic, target, visitor, mailbox }).await?);
+                    let (topic, principal, mailbox) = (topic.clone(), principal.clone(), mailbox.clone());
+                    listening.push(hub.listen(Listener { topic, target, principal, mailbox }).await?);
                 }
                 started.push((topic, listening));
             }

@@ -4,7 +4,7 @@ use crate::arguments::Refusal;
 use crate::glob;
 use bytes::Bytes;
 use client::WatchTarget;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::Database;
 use dispatcher::feeds::covers;
 use types::access::Action;
@@ -78,13 +78,13 @@ pub(super) fn messages(key: &[u8], event: Event) -> [Message; 2] {
 
 impl Topic {
     /// The keys to watch. None for [`INVALIDATIONS`], which carries what other connections track. A topic of several databases
-    /// leaves out those that the visitor may not watch.
+    /// leaves out those that the principal may not watch.
     ///
     /// # Errors
     /// If no message could ever come. The client would wait in vain.
-    pub(super) fn targets(&self, visitor: &mut Visitor) -> Result<Vec<WatchTarget>, Refusal> {
+    pub(super) fn targets(&self, principal: &mut Principal) -> Result<Vec<WatchTarget>, Refusal> {
         let mut may_watch = |(WatchTarget::Key(names) | WatchTarget::Prefix(names)): &WatchTarget| {
-            visitor.may_see(&Action::Watch(names))
+            principal.may_see(&Action::Watch(names))
         };
         let mut targets: Vec<_> = Database::all().filter_map(|database| self.target_in(database)).collect();
         if targets.is_empty() && *self != INVALIDATIONS {

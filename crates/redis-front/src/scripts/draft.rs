@@ -85,8 +85,8 @@ impl Draft {
     pub(super) async fn read(job: &Job, mut keys: BTreeSet<Bytes>, mode: Mode) -> Result<Draft, Reply> {
         let (gateway, watched) = (job.gateway.clone(), job.watched.clone());
         // A script need not touch all that it declares.
-        let mut visitor = gateway.visitor().clone();
-        keys.retain(|key| visitor.may_see(&Action::Read(key)));
+        let mut principal = gateway.principal().clone();
+        keys.retain(|key| principal.may_see(&Action::Read(key)));
         let originals = match keys.is_empty() && watched.is_empty() {
             true => Copies::new(),
             false => optimistic::read(&gateway, watched.clone(), &keys).await?.ok_or(Reply::NullList)?,
@@ -212,7 +212,7 @@ impl Draft {
     fn check_permissions(&self, steps: &[TransactionOperation]) -> Result<(), Reply> {
         let writes = steps.iter().filter(|step| step.writes()).map(|step| Action::Write(step.key()));
         let mut actions = writes.chain(steps.iter().map(|step| Action::Read(step.key())));
-        let checked = actions.try_for_each(|action| self.gateway.visitor().check_shared(&action));
+        let checked = actions.try_for_each(|action| self.gateway.principal().check_shared(&action));
         checked.map_err(|denied| Reply::error(format!("NOPERM {denied}")))
     }
 

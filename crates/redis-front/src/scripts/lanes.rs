@@ -35,7 +35,7 @@ impl Lanes {
     }
 
     pub(super) async fn run(self: &Arc<Self>, job: Job) -> Outcome {
-        let name = (job.gateway.visitor().sender(), job.keys());
+        let name = (job.gateway.principal().sender(), job.keys());
         // Scripts that declare no keys have nothing in common.
         if name.1.is_empty() {
             return batch::run(job, Mode::Shared).await;

@@ -7,7 +7,7 @@ use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::Admission;
 use crate::routing::sizes;
 use daemon::connections::ConnectionHandle;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,11 +36,11 @@ impl Kv for KvService {
     type WatchStream = watch::WatchStream;
 
     async fn stream(&self, request: Request<Streaming<v1::RequestBatch>>) -> Result<Response<Answers>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let outbox = Arc::new(ClientOutbox::default());
         let answers = Answers { outbox: outbox.clone(), admission: self.admission.clone() };
         let connection = request.extensions().get::<ConnectionHandle>().cloned();
-        let reading = read(request.into_inner(), visitor, outbox.clone(), self.admission.clone());
+        let reading = read(request.into_inner(), principal, outbox.clone(), self.admission.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = reading => {}
@@ -58,13 +58,13 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<watch::WatchStream>, Status> {
-        let visitor = Visitor::of(&request)?;
-        Ok(Response::new(watch::begin(&self.admission, visitor, request.into_inner()).await?))
+        let principal = Principal::of(&request)?;
+        Ok(Response::new(watch::begin(&self.admission, principal, request.into_inner()).await?))
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
-        let visitor = Visitor::of(&request)?;
-        let (answer, memory) = requests::call(&self.admission, &visitor, request.into_inner()).await;
+        let principal = Principal::of(&request)?;
+        let (answer, memory) = requests::call(&self.admission, &principal, request.into_inner()).await;
         let mut response = Response::new(answer);
         response.extensions_mut().insert(Arc::new(memory));
         Ok(response)
@@ -85,14 +85,14 @@ impl Kv for KvService {
     ) -> Result<Response<v1::HoldWritesReply>, Status> {
         let node = self.admission.node();
         let node = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?;
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let v1::HoldWritesRequest { hold, release } = request.into_inner();
         let ask = |answer| ShardInput::HoldWrites { hold, release, answer };
         let shards = node.shards.ask_all(ask).await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
         let held_since = shards.iter().all(|shard| shard.held_since);
         // A client asks again every few milliseconds while its hold lasts.
         if !release && !held_since {
-            visitor.log_command("hold writes", Ok(()));
+            principal.log_command("hold writes", Ok(()));
         }
         let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(|held| v1::HeldPartition {
             partition: held.partition.0,
@@ -107,7 +107,7 @@ impl Kv for KvService {
 /// Takes a client's batches until it sends no more, and repeats reads that found no room for their answers.
 async fn read(
     mut batches: Streaming<v1::RequestBatch>,
-    mut visitor: Visitor,
+    mut principal: Principal,
     outbox: Arc<ClientOutbox>,
     admission: Arc<Admission>,
 ) {
@@ -124,7 +124,7 @@ async fn read(
                 None => return,
             },
             batch = next, if is_open => match batch {
-                Ok(Some(batch)) => requests::dispatch(&admission, &outbox, &mut visitor, batch).await,
+                Ok(Some(batch)) => requests::dispatch(&admission, &outbox, &mut principal, batch).await,
                 ended => {
                     if let Err(status) = ended {
                         tracing::debug!(%status, "a client's stream broke");

@@ -4,7 +4,7 @@
 //! this node's disk, also before the viewleaders have accepted this start of the node. It may be old, which is safe: nodes
 //! refuse requests that are not theirs, and name a newer view. For everything else the answer names the viewleaders.
 
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use daemon::{Environment, KnownMarks};
 use futures::Stream;
 use futures::stream;
@@ -93,17 +93,17 @@ impl Leaders for KnownView {
         &self,
         request: Request<v1::WatchViewRequest>,
     ) -> Result<Response<Self::WatchViewStream>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let have_epoch = request.into_inner().have_epoch;
-        let start = (self.view.clone(), self.address.clone(), visitor, None::<Arc<View>>);
-        let updates = stream::unfold(start, move |(mut views, address, mut visitor, sent)| async move {
+        let start = (self.view.clone(), self.address.clone(), principal, None::<Arc<View>>);
+        let updates = stream::unfold(start, move |(mut views, address, mut principal, sent)| async move {
             let sent_epoch = sent.as_ref().map_or(have_epoch, |sent| sent.epoch.0);
             let is_news = |view: &Arc<View>| view.epoch.0 > sent_epoch && KnownView::fits(&address, view);
             // An error means that the node is ending.
             let view = views.wait_for(is_news).await.ok()?.clone();
-            visitor.check_user().ok()?;
+            principal.check_user().ok()?;
             let update = update(sent.as_deref(), &view);
-            Some((Ok(update), (views, address, visitor, Some(view))))
+            Some((Ok(update), (views, address, principal, Some(view))))
         });
         Ok(Response::new(Box::pin(updates)))
     }

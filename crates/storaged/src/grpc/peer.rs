@@ -2,7 +2,7 @@
 
 use crate::peers::stream::{self, Inbound, Outbound, OutboundAnswer};
 use crate::routing::admission::Admission;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use types::{Caller, NodeId};
@@ -26,18 +26,18 @@ impl Peer for PeerService {
     type ExchangeStream = OutboundAnswer;
 
     async fn exchange(&self, request: Request<Inbound>) -> Result<Response<OutboundAnswer>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         // P20 (node registration): before acceptance the node answers no replication message.
         let node = self.admission.node();
         let peers = node.ok_or_else(|| Status::unavailable("no viewleader has accepted this node yet"))?.peers.clone();
         let mut inbound = request.into_inner();
         let greeting = stream::greeting(&mut inbound).await.map_err(Status::invalid_argument)?;
         let peer = NodeId(greeting.from_node);
-        let caller = visitor.connection();
+        let caller = principal.connection();
         // In an encrypted cluster, a node can only speak for itself.
         if *caller != Caller::Unsecured && *caller != Caller::Node(peer) {
             let why = format!("{caller} can't speak for {peer}");
-            visitor.log_denial(&why);
+            principal.log_denial(&why);
             return Err(Status::permission_denied(why));
         }
         // The peer's view may be newer than this node's. Then the peer dials again.

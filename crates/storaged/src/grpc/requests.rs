@@ -9,7 +9,7 @@ use crate::routing::admission::{AcceptedNode, Admission};
 use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};
 use crate::routing::single_calls;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::memory::{CALLS, Held, REQUESTS};
 use dispatcher::{ResponseSlot, answer_bytes_max, is_repeatable_read};
 use prost::Message;
@@ -31,7 +31,7 @@ type ByShard = Vec<Vec<(u64, ClientRequest)>>;
 pub(super) async fn dispatch(
     admission: &Admission,
     outbox: &Arc<ClientOutbox>,
-    visitor: &mut Visitor,
+    principal: &mut Principal,
     batch: v1::RequestBatch,
 ) {
     outbox.requests_taken(batch.requests.len(), batch.requests.iter().map(request_bytes).sum());
@@ -53,7 +53,7 @@ pub(super) async fn dispatch(
         );
     }
     let now = node.clock.now();
-    visitor.follow_changes();
+    principal.follow_changes();
     let mut by_shard: ByShard = (0..node.shards.count()).map(|_| Vec::new()).collect();
     for (index, request) in batch.requests.into_iter().enumerate() {
         let number = request.number;
@@ -68,7 +68,7 @@ pub(super) async fn dispatch(
         };
         let (answer_bytes, is_repeatable) =
             (answer_bytes_max(&request.operation), is_repeatable_read(&request.operation));
-        let route = route(node, &arrival, visitor, request, now);
+        let route = route(node, &arrival, principal, request, now);
         // A shard gives a read back if there is no room for its answer. Another node can't.
         let reserves = matches!(route, Route::Elsewhere(_)) || matches!(route, Route::Here(_)) && !is_repeatable;
         if reserves && answer_bytes > 0 && !outbox.try_reserve(number, answer_bytes) {
@@ -108,13 +108,13 @@ async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: &mut By
 }
 
 /// A single request, without a stream. The caller keeps the memory until the answer has left.
-pub(super) async fn call(admission: &Admission, visitor: &Visitor, request: v1::Request) -> (v1::Response, Held) {
+pub(super) async fn call(admission: &Admission, principal: &Principal, request: v1::Request) -> (v1::Response, Held) {
     let (number, _request_memory) = (request.number, REQUESTS.take(request_bytes(&request)));
     let (response, memory) = match decode(request) {
         Ok(request) => {
             let _reserved = CALLS.reserve(answer_bytes_max(&request.operation)).await;
             let (slot, response) = ResponseSlot::new(true);
-            single_calls::send(admission, visitor, request, slot).await;
+            single_calls::send(admission, principal, request, slot).await;
             response.await
         }
         Err((code, why)) => (admission.refusal(code, &why), CALLS.take(0)),

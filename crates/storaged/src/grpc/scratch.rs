@@ -1,7 +1,7 @@
 //! The node's scratch memory: names and values that only this process knows. It never touches the cluster's keys, so nothing
 //! that is done here can change what clients read from the cluster.
 
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tonic::{Request, Response, Status};
@@ -48,7 +48,7 @@ impl ScratchMemory {
 
 /// Names are treated like keys, although they have nothing to do with them.
 fn check<T>(request: &Request<T>, action: impl FnOnce(&T) -> Action<'_>) -> Result<(), Status> {
-    let checked = Visitor::of(request)?.check(&action(request.get_ref()));
+    let checked = Principal::of(request)?.check(&action(request.get_ref()));
     checked.map_err(|denied| Status::permission_denied(denied.to_string()))
 }
 

@@ -4,7 +4,7 @@ use crate::messaging::outbox::watcher::{Filter, Subscription, WatcherOutbox};
 use crate::messaging::shard_inbox::ShardInput;
 use crate::routing::admission::{AcceptedNode, Admission};
 use bytes::Bytes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) struct WatchStream {
 /// A status if the first message is missing or wrong, or the node is not ready.
 pub(crate) async fn begin(
     admission: &Admission,
-    mut visitor: Visitor,
+    mut principal: Principal,
     mut requests: Streaming<v1::WatchRequest>,
 ) -> Result<WatchStream, Status> {
     let Some(node) = admission.node().filter(|_| !admission.is_stopping()) else {
@@ -55,12 +55,12 @@ pub(crate) async fn begin(
         None => Filter::Prefix(Default::default()),
     };
     let (Filter::Key(names) | Filter::Prefix(names) | Filter::Ends(names, _)) = filter.clone();
-    visitor.check(&Action::Watch(&names)).map_err(|denied| Status::permission_denied(denied.to_string()))?;
+    principal.check(&Action::Watch(&names)).map_err(|denied| Status::permission_denied(denied.to_string()))?;
     let watcher = Arc::new(WatcherOutbox::new(filter));
     if !watcher.begin(first.subscriptions.len()) {
         return Err(Status::resource_exhausted("too many subscriptions; one for each partition is enough"));
     }
-    tokio::spawn(serve(node.clone(), watcher.clone(), (visitor, names), first, requests));
+    tokio::spawn(serve(node.clone(), watcher.clone(), (principal, names), first, requests));
     Ok(WatchStream { watcher, node: node.clone() })
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn begin(
 async fn serve(
     node: Arc<AcceptedNode>,
     watcher: Arc<WatcherOutbox>,
-    (mut visitor, names): (Visitor, Bytes),
+    (mut principal, names): (Principal, Bytes),
     first: v1::WatchRequest,
     mut requests: Streaming<v1::WatchRequest>,
 ) {
@@ -89,7 +89,7 @@ async fn serve(
                 // A client that closes its side wants no more changes either.
                 Ok(None) | Err(_) => break,
             },
-            () = visitor.until_denied(&watching) => break,
+            () = principal.until_denied(&watching) => break,
             () = watcher.has_room() => {
                 node.shards.broadcast(|| ShardInput::WatcherHasRoom(watcher.clone())).await;
             }

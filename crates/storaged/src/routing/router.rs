@@ -8,7 +8,7 @@ use crate::messaging::reply_to::refusal;
 use crate::messaging::voucher::ViewOnArrival;
 use crate::routing::admission::AcceptedNode;
 use crate::routing::forwarding::Forwarded;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::Response;
 use types::access::Sender;
 use types::{ErrorCode, Term};
@@ -33,7 +33,7 @@ pub(crate) enum Route {
 pub(crate) fn route(
     node: &AcceptedNode,
     ViewOnArrival { view, witness }: &ViewOnArrival,
-    visitor: &Visitor,
+    principal: &Principal,
     Incoming { operation, timeout_ms, forwarded_for, vouched_term }: Incoming,
     now: Moment,
 ) -> Route {
@@ -42,9 +42,9 @@ pub(crate) fn route(
         |partition, code, detail: Option<&str>| Route::Refused(refusal(own, Some(view), partition, code, detail));
     let is_forwarded = forwarded_for.is_some();
     let permitted = match forwarded_for {
-        None => visitor.check_shared(&operation.action()),
+        None => principal.check_shared(&operation.action()),
         // What counts are the permissions of the user, not those of the node that has forwarded the request.
-        Some(sender) => visitor.acting_for(sender).and_then(|mut sender| sender.check(&operation.action())),
+        Some(sender) => principal.acting_for(sender).and_then(|mut sender| sender.check(&operation.action())),
     };
     if let Err(denied) = permitted {
         return refused(None, ErrorCode::Refused, Some(&denied.to_string()));
@@ -81,6 +81,6 @@ pub(crate) fn route(
     if is_forwarded || view.primary(partition).is_none() {
         return refused(Some(partition), ErrorCode::NotPrimary, None);
     }
-    let (sender, vouched_term) = (visitor.sender(), witness.vouched_term(configuration));
+    let (sender, vouched_term) = (principal.sender(), witness.vouched_term(configuration));
     Route::Elsewhere(Forwarded { partition, operation, timeout_ms, sender, vouched_term })
 }

@@ -6,7 +6,7 @@ use crate::routing::admission::Admission;
 use crate::routing::forwarding::forward;
 use crate::routing::router::{Incoming, Route, route};
 use crate::routing::sizes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use dispatcher::{KeyCount, Peer, ResponseSlot, Status};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,13 +17,13 @@ use types::{ClusterId, Epoch, PartitionId};
 use wire::requests::ClientOperation;
 
 /// Sends a request on its way. Waits while its shard's queue is full.
-pub(crate) async fn send(admission: &Admission, visitor: &Visitor, request: Incoming, slot: ResponseSlot) {
+pub(crate) async fn send(admission: &Admission, principal: &Principal, request: Incoming, slot: ResponseSlot) {
     let node = match admission.accepting(ClusterId::NONE) {
         Ok(node) => node,
         Err(refusal) => return slot.fill(refusal),
     };
     let arrival = node.voucher.take_view(node.identity.node, &node.view);
-    match route(node, &arrival, visitor, request, node.clock.now()) {
+    match route(node, &arrival, principal, request, node.clock.now()) {
         Route::Here(request) => node.shards.of(request.partition).send(ShardInput::ClientRequest(slot, request)).await,
         Route::Elsewhere(request) => forward(node, &arrival.view, request, ReplyTo::Call(slot)),
         Route::Refused(refusal) => slot.fill(refusal),
@@ -43,13 +43,13 @@ impl dispatcher::Node for Admission {
 
     fn attempt<'a>(
         &'a self,
-        visitor: &'a Visitor,
+        principal: &'a Principal,
         operation: ClientOperation,
         timeout: Duration,
         slot: ResponseSlot,
     ) -> BoxFuture<'a, ()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
-        send(self, visitor, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
+        send(self, principal, Incoming { operation, timeout_ms, forwarded_for: None, vouched_term: None }, slot).boxed()
     }
 
     fn newer_view(&self, than: Epoch) -> BoxFuture<'_, ()> {

@@ -1,4 +1,4 @@
-//! The console's list of keys. The viewleader reads them from the storage nodes, with the visitor's permissions.
+//! The console's list of keys. The viewleader reads them from the storage nodes, with the principal's permissions.
 
 use super::origins;
 use crate::services::LeadersService;
@@ -10,7 +10,7 @@ use axum::{Json, Router};
 use bytes::Bytes;
 use client::json::{JsonKey, from_bytes};
 use client::{Client, Error, Options, ScanOptions};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -40,17 +40,17 @@ pub(super) fn router<S>(service: LeadersService) -> Router<S> {
 
 async fn browse(
     State((service, permits)): State<(LeadersService, Arc<Semaphore>)>,
-    Extension(mut visitor): Extension<Visitor>,
+    Extension(mut principal): Extension<Principal>,
     Query(Wanted { prefix, after, key }): Query<Wanted>,
     headers: HeaderMap,
 ) -> Result<Response, Refusal> {
     origins::reader(&headers, &[]).map_err(|why| (StatusCode::FORBIDDEN, why.to_owned()))?;
     let (prefix, after, key) = (Bytes::from(prefix), parse_key(after.as_deref())?, parse_key(key.as_deref())?);
-    let allowed = visitor.check(&Action::Read(key.as_ref().unwrap_or(&prefix)));
+    let allowed = principal.check(&Action::Read(key.as_ref().unwrap_or(&prefix)));
     allowed.map_err(|denied| (StatusCode::FORBIDDEN, denied.to_string()))?;
     let _permit = permits.acquire().await;
     let read = async {
-        let leaders = service.as_client()?.on_behalf_of(visitor.sender());
+        let leaders = service.as_client()?.on_behalf_of(principal.sender());
         let client = Client::connect_through(leaders, Options::default()).await?;
         match key {
             Some(key) => describe(&client, key).await,

@@ -27,7 +27,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::StreamExt;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -65,10 +65,10 @@ pub(crate) fn router(service: LeadersService, stopping: CancellationToken) -> Ro
 /// In a cluster with users, the console is for operators, because it shows the names of all locks. Browsers ask for a name
 /// and a password, which is the token.
 async fn admit(State(console): State<Console>, mut request: Request, next: Next) -> Response {
-    let visitor = console.service.gate().visitor(request.extensions(), request.headers());
-    match visitor.and_then(|mut visitor| visitor.check(&Action::Operate).map(|()| visitor)) {
-        Ok(visitor) => {
-            request.extensions_mut().insert(visitor);
+    let principal = console.service.gate().principal(request.extensions(), request.headers());
+    match principal.and_then(|mut principal| principal.check(&Action::Operate).map(|()| principal)) {
+        Ok(principal) => {
+            request.extensions_mut().insert(principal);
             next.run(request).await
         }
         Err(denied @ Denied::NotAllowed { .. }) => (StatusCode::FORBIDDEN, format!("{denied}\n")).into_response(),
@@ -85,7 +85,7 @@ async fn show_page(State(console): State<Console>) -> Response {
 
 async fn watch(
     State(console): State<Console>,
-    Extension(mut visitor): Extension<Visitor>,
+    Extension(mut principal): Extension<Principal>,
     headers: HeaderMap,
 ) -> Response {
     let origin = match origins::reader(&headers, &origins::http_addresses(&console.service)) {
@@ -99,7 +99,7 @@ async fn watch(
     let (messages, waiting) = mpsc::channel(MESSAGES_WAITING_MAX);
     // Fails only if this viewleader is stopping. Then the stream ends at once.
     let _stopping = console.watchers.send(messages).await;
-    let denied = async move { visitor.until_denied(&Action::Operate).await };
+    let denied = async move { principal.until_denied(&Action::Operate).await };
     let events = ReceiverStream::new(waiting).take_until(denied).map(move |message: Bytes| {
         let _held = &place;
         Ok::<_, Infallible>(message)

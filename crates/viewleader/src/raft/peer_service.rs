@@ -16,7 +16,7 @@ use super::state_machine::Raft;
 use crate::Error;
 use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::raft::timing::BLOCKED_AFTER;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use daemon::health::Health;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -158,13 +158,13 @@ impl PeerService {
 
 /// In an encrypted cluster, a member can only speak for itself.
 fn check_caller(request: &Request<RaftBody>, from: MemberId) -> Result<(), Status> {
-    let Some(visitor) = request.extensions().get::<Visitor>() else { return Ok(()) };
-    match visitor.connection() {
+    let Some(principal) = request.extensions().get::<Principal>() else { return Ok(()) };
+    match principal.connection() {
         Caller::Unsecured => Ok(()),
         Caller::Viewleader(member) if *member == from => Ok(()),
         caller => {
             let why = format!("{caller} can't speak for viewleader {from}");
-            visitor.log_denial(&why);
+            principal.log_denial(&why);
             Err(Status::permission_denied(why))
         }
     }

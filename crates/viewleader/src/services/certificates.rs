@@ -3,7 +3,7 @@
 use super::{LeadersService, no_leader, outcome, propose, run_to_end, unexpected};
 use crate::certificates::{Holder, Issuance, Proof, sign, to_wire};
 use daemon::connections::ConnectionHandle;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::{Stream, StreamExt, stream};
 use std::pin::Pin;
 use tls::{Authority, CLOCKS_DIFFER_MAX, Identity, JoinToken, fingerprint};
@@ -180,7 +180,7 @@ impl v1::identity_server::Identity for LeadersService {
     type FollowStream = CredentialsStream;
 
     async fn enrol(&self, request: Request<v1::EnrolRequest>) -> Result<Response<v1::EnrolReply>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let what = format!("admit host/{}", host_name(&request.get_ref().public_key));
         let permit = ENROLLING.acquire().await;
         let service = self.clone();
@@ -194,9 +194,9 @@ impl v1::identity_server::Identity for LeadersService {
             let refused = |error| v1::EnrolReply { error: Some(error), credentials: None };
             let reply = reply.await.unwrap_or_else(refused);
             match &reply.error {
-                None => visitor.log_command(&what, Ok(())),
+                None => principal.log_command(&what, Ok(())),
                 // Strangers can ask, so failures must not fill the log of commands.
-                Some(error) => visitor.log_denial(&format!("{what}: {}", error.message)),
+                Some(error) => principal.log_denial(&format!("{what}: {}", error.message)),
             }
             reply
         })
@@ -204,7 +204,7 @@ impl v1::identity_server::Identity for LeadersService {
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        let mut visitor = Visitor::of(&request)?;
+        let mut principal = Principal::of(&request)?;
         // Only the certificate counts. A server may act for a user, but must not get that user's certificate.
         let connection = request.extensions().get::<ConnectionHandle>();
         let identity = match connection.map(|connection| connection.peer().caller()) {
@@ -212,7 +212,7 @@ impl v1::identity_server::Identity for LeadersService {
             Some(Caller::User(name)) => Identity::User(name),
             // Servers get theirs in other ways, with the names of their machines. Others may have a token.
             _ => {
-                visitor.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
+                principal.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
                 return Ok(Response::new(self.follow_trust()));
             }
         };
@@ -227,8 +227,8 @@ impl v1::identity_server::Identity for LeadersService {
     }
 
     async fn secure(&self, request: Request<v1::SecureRequest>) -> Result<Response<v1::SecureReply>, Status> {
-        let (visitor, what) = (Visitor::of(&request)?, describe(request.get_ref()));
-        visitor.refuse_storage_node("manage certificates or join tokens")?;
+        let (principal, what) = (Principal::of(&request)?, describe(request.get_ref()));
+        principal.refuse_storage_node("manage certificates or join tokens")?;
         let service = self.clone();
         run_to_end(async move {
             let reply = service.at_leading_member(
@@ -242,7 +242,7 @@ impl v1::identity_server::Identity for LeadersService {
             );
             let refused = |error| v1::SecureReply { error: Some(error), ..Default::default() };
             let reply = reply.await.unwrap_or_else(refused);
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            principal.log_command(&what, outcome(reply.error.as_ref()));
             reply
         })
         .await

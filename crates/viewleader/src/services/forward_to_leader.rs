@@ -3,7 +3,7 @@
 //! A request is forwarded at most once. Otherwise members that disagree on the leader would send it round in circles.
 
 use super::{LeadersService, no_leader};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
@@ -64,7 +64,7 @@ impl LeadersService {
         C: Future<Output = Result<Response<A>, Status>>,
     {
         let was_forwarded = request.metadata().contains_key(FORWARDED);
-        let sender = request.extensions().get::<Visitor>().map(Visitor::sender).unwrap_or_default();
+        let sender = request.extensions().get::<Principal>().map(Principal::sender).unwrap_or_default();
         let message = request.into_inner();
         let address = match self.find_leader(was_forwarded).await {
             Leader::Here => return here(message).await,

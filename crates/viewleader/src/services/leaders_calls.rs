@@ -2,7 +2,7 @@
 
 use super::{LeadersService, operations, outcome, run_to_end};
 use crate::certificates::Proof;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::NodeId;
@@ -19,7 +19,7 @@ impl Leaders for LeadersService {
         &self,
         request: Request<Streaming<v1::NodeMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let sender = (Visitor::of(&request)?, Proof::of(&request));
+        let sender = (Principal::of(&request)?, Proof::of(&request));
         Ok(Response::new(self.begin_session(request.into_inner(), sender)))
     }
 
@@ -37,16 +37,16 @@ impl Leaders for LeadersService {
         request: Request<v1::WatchViewRequest>,
     ) -> Result<Response<Self::WatchViewStream>, Status> {
         self.check_not_moving()?;
-        Ok(Response::new(self.watch(request.get_ref().have_epoch, Visitor::of(&request)?)))
+        Ok(Response::new(self.watch(request.get_ref().have_epoch, Principal::of(&request)?)))
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let what = format!("add viewleader at {}", request.get_ref().address);
         let service = self.clone();
         run_to_end(async move {
             let reply = service.add_member(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            principal.log_command(&what, outcome(reply.error.as_ref()));
             reply
         })
         .await
@@ -56,13 +56,13 @@ impl Leaders for LeadersService {
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
-        let visitor = Visitor::of(&request)?;
-        visitor.refuse_storage_node("remove viewleaders")?;
+        let principal = Principal::of(&request)?;
+        principal.refuse_storage_node("remove viewleaders")?;
         let what = format!("remove viewleader {}", request.get_ref().member);
         let service = self.clone();
         run_to_end(async move {
             let reply = service.answer_remove_member(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            principal.log_command(&what, outcome(reply.error.as_ref()));
             reply
         })
         .await
@@ -73,15 +73,15 @@ impl Leaders for LeadersService {
     }
 
     async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         if operations::changes_user(request.get_ref()) {
-            visitor.refuse_storage_node("change users")?;
+            principal.refuse_storage_node("change users")?;
         }
         let what = operations::describe(request.get_ref());
         let service = self.clone();
         run_to_end(async move {
             let reply = service.answer_operate(request).await;
-            visitor.log_command(&what, outcome(reply.error.as_ref()));
+            principal.log_command(&what, outcome(reply.error.as_ref()));
             reply
         })
         .await
@@ -90,20 +90,20 @@ impl Leaders for LeadersService {
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
         // A dry run tells which users exist and what they may do.
         if request.get_ref().if_done.as_ref().is_some_and(operations::changes_user) {
-            let checked = Visitor::of(&request)?.check(&Action::Operate);
+            let checked = Principal::of(&request)?.check(&Action::Operate);
             checked.map_err(|denied| Status::permission_denied(denied.to_string()))?;
         }
         Ok(Response::new(self.answer_moves(request).await))
     }
 
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<v1::AuditReply>, Status> {
-        let visitor = Visitor::of(&request)?;
+        let principal = Principal::of(&request)?;
         let v1::AuditRequest { command, failure, denials } = request.into_inner();
         if !command.is_empty() {
-            visitor.log_command(&command, if failure.is_empty() { Ok(()) } else { Err(&failure) });
+            principal.log_command(&command, if failure.is_empty() { Ok(()) } else { Err(&failure) });
         }
         for v1::Denial { who, from, what } in denials {
-            visitor.log_reported_denial(&who, from.parse().ok(), &what);
+            principal.log_reported_denial(&who, from.parse().ok(), &what);
         }
         Ok(Response::new(v1::AuditReply::default()))
     }

@@ -14,7 +14,7 @@ use super::{LeadersService, propose_command, unexpected, view_update};
 use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber, Start};
 use crate::raft::{Group, MemberList};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use daemon::{Calendar, KnownMarks};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -109,7 +109,7 @@ impl LeadersService {
     pub(super) fn begin_session(
         &self,
         inbound: Streaming<v1::NodeMessage>,
-        sender: (Visitor, Option<Proof>),
+        sender: (Principal, Option<Proof>),
     ) -> ReceiverStream<Result<v1::LeaderMessage, Status>> {
         let (out, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
         let service = self.clone();
@@ -131,7 +131,7 @@ impl LeadersService {
     async fn run_session(
         &self,
         mut inbound: Streaming<v1::NodeMessage>,
-        (visitor, proof): (Visitor, Option<Proof>),
+        (principal, proof): (Principal, Option<Proof>),
         out: &Out,
     ) -> Result<(), End> {
         let first = match timeout(FIRST_MESSAGE_WAIT_MAX, inbound.message()).await {
@@ -146,11 +146,11 @@ impl LeadersService {
             return Err(End::refused(ErrorCode::Invalid, "the first message of a session must be a registration"));
         };
         // A host without a node's certificate has to know the key of the data directory.
-        if let Caller::Node(node) = visitor.connection()
+        if let Caller::Node(node) = principal.connection()
             && register.node != node.0
         {
             let why = format!("{node} can't register as n{}: the certificate belongs to another node", register.node);
-            visitor.log_denial(&why);
+            principal.log_denial(&why);
             return Err(End::refused(ErrorCode::Refused, why));
         }
         let key = DirectoryKey(register.directory_key);

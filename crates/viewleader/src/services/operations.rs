@@ -4,7 +4,7 @@ use super::order::Order;
 use super::{LeadersService, no_leader, propose, unexpected};
 use crate::leader_task::LeaderInput;
 use crate::raft::NUMBERS_LOST_MAX;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,7 +23,7 @@ const DEATH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LeadersService {
     pub(super) async fn answer_operate(&self, request: Request<v1::OperateRequest>) -> v1::OperateReply {
-        let caller = request.extensions().get::<Visitor>().map(|visitor| visitor.connection().clone());
+        let caller = request.extensions().get::<Principal>().map(|principal| principal.connection().clone());
         let reply = self.at_leader(
             request,
             |request| self.operate(request, caller),

@@ -1,7 +1,7 @@
 //! The view and its changes. Any member knows them.
 
 use super::{LeadersService, view_update};
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -71,7 +71,7 @@ impl LeadersService {
     pub(super) fn watch(
         &self,
         have_epoch: u64,
-        mut visitor: Visitor,
+        mut principal: Principal,
     ) -> ReceiverStream<Result<v1::ViewUpdate, Status>> {
         let (out, updates) = mpsc::channel(UPDATES_WAITING_MAX);
         let mut state = self.group.state();
@@ -81,7 +81,7 @@ impl LeadersService {
             let mut sent: Option<Arc<View>> = known;
             loop {
                 let view = state.borrow_and_update().view().cloned();
-                if visitor.check_user().is_err() {
+                if principal.check_user().is_err() {
                     return;
                 }
                 if let Some(view) = view

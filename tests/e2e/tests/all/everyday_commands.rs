@@ -34,7 +34,7 @@ async fn prefixes_and_ttls() -> Result<()> {
     Ok(())
 }
 
-/// Guards against servers that read or delete for a visitor with their own permissions.
+/// Guards against servers that read or delete for a principal with their own permissions.
 #[tokio::test(flavor = "multi_thread")]
 async fn prefixes_and_the_console_keep_to_permissions() -> Result<()> {
     let playground = small_playground()?;

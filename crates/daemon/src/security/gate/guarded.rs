@@ -1,6 +1,6 @@
 //! [`Guarded`]: a gRPC service behind a gate.
 
-use super::visitor::{Gate, Visitor};
+use super::principal::{Gate, Principal};
 use crate::observation::traces::{self, Traced};
 use bytes::Bytes;
 use futures::future::{Either, Ready, ready};
@@ -14,7 +14,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use types::access::Needs;
 
-/// Refuses calls that their senders may not make. The others find their [`Visitor`] in the extensions.
+/// Refuses calls that their senders may not make. The others find their [`Principal`] in the extensions.
 #[derive(Clone, Debug)]
 pub struct Guarded<S>(pub Gate, pub S);
 
@@ -23,12 +23,12 @@ impl<S: NamedService> NamedService for Guarded<S> {
 }
 
 impl<S> Guarded<S> {
-    fn admit(&self, request: &http::Request<Body>) -> Result<(Visitor, Needs), Status> {
+    fn admit(&self, request: &http::Request<Body>) -> Result<(Principal, Needs), Status> {
         self.0.check_cluster(request.headers())?;
-        let visitor = self.0.visitor(request.extensions(), request.headers());
-        let mut visitor = visitor.map_err(|denied| Status::permission_denied(denied.to_string()))?;
-        let needs = self.0.admit(request.uri().path(), &mut visitor)?;
-        Ok((visitor, needs))
+        let principal = self.0.principal(request.extensions(), request.headers());
+        let mut principal = principal.map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        let needs = self.0.admit(request.uri().path(), &mut principal)?;
+        Ok((principal, needs))
     }
 }
 
@@ -46,11 +46,11 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         match self.admit(&request) {
-            Ok((visitor, needs)) => {
+            Ok((principal, needs)) => {
                 if matches!(needs, Needs::Operate | Needs::User) {
-                    request = request.map(|body| Body::new(GuardedBody { body, visitor: visitor.clone(), needs }));
+                    request = request.map(|body| Body::new(GuardedBody { body, principal: principal.clone(), needs }));
                 }
-                request.extensions_mut().insert(visitor);
+                request.extensions_mut().insert(principal);
                 Either::Right(traces::grpc_call(request, |request| self.1.call(request)))
             }
             Err(status) => Either::Left(ready(Ok(status.into_http()))),
@@ -58,11 +58,11 @@ where
     }
 }
 
-/// Checks the visitor again with each part of the body, and at its end. A client can delay both until long after its user was
+/// Checks the principal again with each part of the body, and at its end. A client can delay both until long after its user was
 /// removed.
 struct GuardedBody {
     body: Body,
-    visitor: Visitor,
+    principal: Principal,
     needs: Needs,
 }
 
@@ -71,8 +71,8 @@ impl http_body::Body for GuardedBody {
     type Error = Status;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let GuardedBody { body, visitor, needs } = self.get_mut();
-        Pin::new(body).poll_frame(context).map(|frame| match visitor.check_call(*needs) {
+        let GuardedBody { body, principal, needs } = self.get_mut();
+        Pin::new(body).poll_frame(context).map(|frame| match principal.check_call(*needs) {
             Ok(()) => frame,
             Err(denied) => Some(Err(denied)),
         })

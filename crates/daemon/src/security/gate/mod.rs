@@ -2,14 +2,14 @@
 //! audit log.
 //!
 //! - [`Gate`] belongs to a server. It knows the users, and what each call needs.
-//! - A [`Visitor`] belongs to a connection or a stream. It looks its user up once, and again when the users change.
-//! - [`Guarded`] puts a visitor into each gRPC call, and refuses calls that the visitor may not make at all.
+//! - A [`Principal`] belongs to a connection or a stream. It looks its user up once, and again when the users change.
+//! - [`Guarded`] puts a principal into each gRPC call, and refuses calls that the principal may not make at all.
 //! - [`AuditLog`] writes the audit log.
 
 mod guarded;
 mod headers;
-mod visitor;
+mod principal;
 
 pub use crate::observation::audit::AuditLog;
 pub use guarded::Guarded;
-pub use visitor::{Gate, Visitor};
+pub use principal::{Gate, Principal};

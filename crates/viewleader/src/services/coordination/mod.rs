@@ -20,7 +20,7 @@ use super::{LeadersService, no_leader};
 use crate::lease_expiry::LeaseExpiry;
 use crate::raft::{Group, LockTable};
 use client_request::ClientRequest;
-use daemon::gate::Visitor;
+use daemon::gate::Principal;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use messages::{holder, lease_info, lock_info, refused};
@@ -69,18 +69,18 @@ impl CoordinationService {
         OPEN_MAX.min(OPEN_IN_ALL_MAX.saturating_sub(Arc::strong_count(&self.open)) / OPEN_SHARE)
     }
 
-    async fn run(&self, mut inbound: Streaming<v1::CoordinationRequest>, mut visitor: Visitor, out: &Out) {
+    async fn run(&self, mut inbound: Streaming<v1::CoordinationRequest>, mut principal: Principal, out: &Out) {
         let Some(leader) = self.leaders.leadership().await else { return self.not_leader(out) };
         let stream = ClientStream {
             group: self.leaders.group.clone(),
             lease_expiry: leader.lease_expiry.clone(),
             requests: self.requests.clone(),
-            visitor: visitor.clone(),
+            principal: principal.clone(),
             out: out.clone(),
         };
         let mut open: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
-        // Sees each change, also those that `visitor` has noticed during a check.
-        let mut user = visitor.clone();
+        // Sees each change, also those that `principal` has noticed during a check.
+        let mut user = principal.clone();
         // The open requests by number, with what cancels them.
         let mut cancels: HashMap<u64, CancellationToken> = HashMap::new();
         loop {
@@ -115,7 +115,7 @@ impl CoordinationService {
                 }
                 Ok(request) => {
                     let table = self.leaders.group.lock_table();
-                    let request = match permissions::permitted(&mut visitor, request, table) {
+                    let request = match permissions::permitted(&mut principal, request, table) {
                         Ok(request) => request,
                         Err(denied) => {
                             stream.refuse(number, ErrorCode::Refused, &denied.to_string()).await;
@@ -123,7 +123,7 @@ impl CoordinationService {
                         }
                     };
                     // Strangers get one answer at a time, so they can't use up the open requests of users.
-                    if visitor.is_unknown() {
+                    if principal.is_unknown() {
                         stream.answer(number, request).await;
                         continue;
                     }
@@ -164,8 +164,8 @@ impl Coordination for CoordinationService {
         request: Request<Streaming<v1::CoordinationRequest>>,
     ) -> Result<Response<Self::CoordinateStream>, Status> {
         let (out, replies) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let (service, visitor) = (self.clone(), Visitor::of(&request)?);
-        tokio::spawn(async move { service.run(request.into_inner(), visitor, &out).await });
+        let (service, principal) = (self.clone(), Principal::of(&request)?);
+        tokio::spawn(async move { service.run(request.into_inner(), principal, &out).await });
         Ok(Response::new(ReceiverStream::new(replies)))
     }
 }
@@ -176,7 +176,7 @@ struct ClientStream {
     group: Group,
     lease_expiry: LeaseExpiry,
     requests: RequestBatcher,
-    visitor: Visitor,
+    principal: Principal,
     out: Out,
 }
 
@@ -215,12 +215,12 @@ impl ClientStream {
 
     /// As [`permissions::own_leases`], but sure that a missing lease is not just unknown to an outdated leader.
     async fn own_leases(&self, leases: Vec<LeaseId>) -> Result<(Vec<LeaseId>, Vec<LeaseId>), Reply> {
-        let (own, others) = permissions::own_leases(&self.visitor, leases, self.group.lock_table());
-        if others.is_empty() || self.visitor.is_unknown() {
+        let (own, others) = permissions::own_leases(&self.principal, leases, self.group.lock_table());
+        if others.is_empty() || self.principal.is_unknown() {
             return Ok((own, others));
         }
         self.catch_up().await?;
-        Ok(permissions::own_leases(&self.visitor, [own, others].concat(), self.group.lock_table()))
+        Ok(permissions::own_leases(&self.principal, [own, others].concat(), self.group.lock_table()))
     }
 
     /// Answers a request for a lease that does not exist, without committing it.
@@ -240,7 +240,7 @@ impl ClientStream {
         // For their client, the leases of others are as good as gone.
         let (own, mut gone) = self.own_leases(leases).await?;
         if gone.iter().any(|lease| self.group.lock_table().read().leases().get(*lease).is_some()) {
-            self.visitor.log_denial("renew the lease of another user");
+            self.principal.log_denial("renew the lease of another user");
         }
         // An empty renewal only checks the connection.
         if !own.is_empty() {
@@ -263,7 +263,7 @@ impl ClientStream {
         let retiring = tokio::spawn(async move {
             let reply = stream.change(coordination::Request::RetireTokens(through)).await;
             let outcome = if let Reply::Error(error) = &reply { Err(error.message.as_str()) } else { Ok(()) };
-            stream.visitor.log_command(&format!("retire fencing tokens through {}", through.0), outcome);
+            stream.principal.log_command(&format!("retire fencing tokens through {}", through.0), outcome);
             reply
         });
         // An error means that this member is stopping.
@@ -308,11 +308,11 @@ impl ClientStream {
             Some(lease) => vec![lease],
             None => self.group.lock_table().read().leases().iter().map(|(id, _)| id).collect(),
         };
-        let (ids, _) = permissions::own_leases(&self.visitor, ids, self.group.lock_table());
+        let (ids, _) = permissions::own_leases(&self.principal, ids, self.group.lock_table());
         let page = |ids: &[LeaseId], last| {
             let mut leases: Vec<_> =
                 ids.iter().filter_map(|id| lease_info(&self.group, &self.lease_expiry, *id)).collect();
-            leases.iter_mut().for_each(|lease| permissions::retain_locks(&self.visitor, &mut lease.locks));
+            leases.iter_mut().for_each(|lease| permissions::retain_locks(&self.principal, &mut lease.locks));
             Reply::Leases(v1::LeaseList { leases, last })
         };
         self.list(number, &ids, page).await
@@ -326,7 +326,7 @@ impl ClientStream {
             Some(name) => vec![name],
             None => self.group.lock_table().read().locks().iter().map(|(name, _)| name.to_owned()).collect(),
         };
-        permissions::retain_locks(&self.visitor, &mut names);
+        permissions::retain_locks(&self.principal, &mut names);
         let page = |names: &[String], last| {
             let locks = names.iter().filter_map(|name| lock_info(self.group.lock_table(), name)).collect();
             Reply::Locks(v1::LockList { locks, last })

@@ -1,4 +1,4 @@
-//! [`Gate`] and [`Visitor`].
+//! [`Gate`] and [`Principal`].
 
 use super::headers;
 use crate::network::connections::ConnectionHandle;
@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 use types::access::{ANYONE, Action, Denied, Identity, Needs, Sender, Token, Users};
 use types::{Caller, ClusterId};
 
-/// What all visitors of a server have in common. Cheap to clone.
+/// What all principals of a server have in common. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Gate {
     users: watch::Receiver<Arc<Users>>,
@@ -22,7 +22,7 @@ pub struct Gate {
 
 /// Who sends the requests of a connection or a stream.
 #[derive(Clone, Debug)]
-pub struct Visitor {
+pub struct Principal {
     /// Tells when the users have changed, so that `identity` has to be looked up again.
     users: watch::Receiver<Arc<Users>>,
     connection: Caller,
@@ -60,35 +60,35 @@ impl Gate {
     ///
     /// # Errors
     /// [`Denied`] if the headers contradict the connection.
-    pub fn visitor(&self, extensions: &Extensions, headers: &HeaderMap) -> Result<Visitor, Denied> {
+    pub fn principal(&self, extensions: &Extensions, headers: &HeaderMap) -> Result<Principal, Denied> {
         let connection = extensions.get::<ConnectionHandle>();
-        let visitor = match connection {
-            Some(connection) => self.visitor_on(connection),
+        let principal = match connection {
+            Some(connection) => self.principal_on(connection),
             // Tests serve connections of other kinds, too.
             None => self.begin(extensions.get::<Caller>().cloned().unwrap_or(Caller::Unsecured), None),
         };
         match headers::sender(headers) {
-            Ok(Sender::Unnamed) => Ok(visitor),
-            Ok(sender) => visitor.acting_for(sender).inspect(|user| {
+            Ok(Sender::Unnamed) => Ok(principal),
+            Ok(sender) => principal.acting_for(sender).inspect(|user| {
                 if let Some(connection) = connection {
                     user.vouch_for(connection);
                 }
             }),
             // An open cluster takes no notice of tokens, so a wrong one does no harm there.
-            Err(_) if visitor.identity == Identity::Unlimited => Ok(visitor),
-            Err(denied) => Err(visitor.denied(denied)),
+            Err(_) if principal.identity == Identity::Unlimited => Ok(principal),
+            Err(denied) => Err(principal.denied(denied)),
         }
     }
 
     /// The sender of requests that have no headers.
-    pub fn visitor_on(&self, connection: &ConnectionHandle) -> Visitor {
-        let visitor = self.begin(connection.peer().caller(), connection.address());
-        visitor.vouch_for(connection);
-        visitor
+    pub fn principal_on(&self, connection: &ConnectionHandle) -> Principal {
+        let principal = self.begin(connection.peer().caller(), connection.address());
+        principal.vouch_for(connection);
+        principal
     }
 
-    fn begin(&self, connection: Caller, from: Option<IpAddr>) -> Visitor {
-        let mut visitor = Visitor {
+    fn begin(&self, connection: Caller, from: Option<IpAddr>) -> Principal {
+        let mut principal = Principal {
             users: self.users.clone(),
             is_through_node: matches!(connection, Caller::Node(_)),
             connection,
@@ -97,28 +97,28 @@ impl Gate {
             identity: Identity::Unlimited,
             audit: self.audit.clone(),
         };
-        visitor.look_up();
-        visitor
+        principal.look_up();
+        principal
     }
 
-    /// Checks whether the visitor may make the call with this path, and returns what the call needs.
-    pub(super) fn admit(&self, path: &str, visitor: &mut Visitor) -> Result<Needs, Status> {
+    /// Checks whether the principal may make the call with this path, and returns what the call needs.
+    pub(super) fn admit(&self, path: &str, principal: &mut Principal) -> Result<Needs, Status> {
         let needs = (self.needs)(path).ok_or_else(|| Status::unimplemented(format!("there is no call {path}")))?;
-        visitor.check_call(needs).map(|()| needs)
+        principal.check_call(needs).map(|()| needs)
     }
 }
 
-impl Visitor {
+impl Principal {
     /// The sender of a call that has passed [`Guarded`](super::Guarded).
     ///
     /// # Errors
     /// Without one, the call is refused, because the gate has not checked it.
-    pub fn of<T>(request: &Request<T>) -> Result<Visitor, Status> {
-        let visitor = request.extensions().get::<Visitor>().cloned();
-        visitor.ok_or_else(|| Status::internal("a call has passed no gate; please report this as a bug"))
+    pub fn of<T>(request: &Request<T>) -> Result<Principal, Status> {
+        let principal = request.extensions().get::<Principal>().cloned();
+        principal.ok_or_else(|| Status::internal("a call has passed no gate; please report this as a bug"))
     }
 
-    /// Checks whether the visitor has what a call needs.
+    /// Checks whether the principal has what a call needs.
     pub(super) fn check_call(&mut self, needs: Needs) -> Result<(), Status> {
         let denied = |denied: Denied| Status::permission_denied(denied.to_string());
         match needs {
@@ -143,7 +143,7 @@ impl Visitor {
         }
     }
 
-    /// Checks whether the visitor may do this. While the cluster has no users, that costs a comparison.
+    /// Checks whether the principal may do this. While the cluster has no users, that costs a comparison.
     ///
     /// # Errors
     /// [`Denied`]: one line for the sender. It is also in the audit log.
@@ -152,10 +152,10 @@ impl Visitor {
         self.identity.may(action).map_err(|denied| self.denied(denied))
     }
 
-    /// As [`Visitor::check`]. After the users have changed, it is slow until you call [`Visitor::follow_changes`].
+    /// As [`Principal::check`]. After the users have changed, it is slow until you call [`Principal::follow_changes`].
     ///
     /// # Errors
-    /// As [`Visitor::check`].
+    /// As [`Principal::check`].
     pub fn check_shared(&self, action: &Action<'_>) -> Result<(), Denied> {
         if self.is_outdated() {
             return self.clone().check(action);
@@ -163,11 +163,11 @@ impl Visitor {
         self.identity.may(action).map_err(|denied| self.denied(denied))
     }
 
-    /// Checks whether the visitor may look at the cluster: its view, its state, how many keys it has. Servers do that, too.
+    /// Checks whether the principal may look at the cluster: its view, its state, how many keys it has. Servers do that, too.
     /// Without encryption they can't prove what they are, so then everyone may who presents no wrong token.
     ///
     /// # Errors
-    /// As [`Visitor::check`].
+    /// As [`Principal::check`].
     pub fn check_user(&mut self) -> Result<(), Denied> {
         match (&self.connection, &self.token) {
             (Caller::Unsecured, None) => Ok(()),
@@ -200,17 +200,17 @@ impl Visitor {
         self.identity == Identity::Unlimited
     }
 
-    /// As [`Visitor::check`], for leaving things out of a list. That is no denial.
+    /// As [`Principal::check`], for leaving things out of a list. That is no denial.
     pub fn may_see(&mut self, action: &Action<'_>) -> bool {
         self.follow_changes();
         self.identity.may(action).is_ok()
     }
 
-    /// The visitor on whose behalf this one passes a request on.
+    /// The principal on whose behalf this one passes a request on.
     ///
     /// # Errors
     /// [`Denied::Impostor`] if it names another user and is no machine of the cluster.
-    pub fn acting_for(&self, sender: Sender) -> Result<Visitor, Denied> {
+    pub fn acting_for(&self, sender: Sender) -> Result<Principal, Denied> {
         let is_machine = matches!(self.connection, Caller::Node(_) | Caller::Viewleader(_));
         let (connection, token) = match sender {
             // Whoever asked had neither a token nor a certificate. The machine's own permissions are not theirs.
@@ -221,12 +221,12 @@ impl Visitor {
             Sender::User(user) if is_machine => (Caller::User(user), None),
             Sender::User(user) => return Err(self.denied(Denied::Impostor(user))),
         };
-        let mut other = Visitor { connection, token, ..self.clone() };
+        let mut other = Principal { connection, token, ..self.clone() };
         other.look_up();
         Ok(other)
     }
 
-    /// How a request that is passed on shows that it is this visitor's.
+    /// How a request that is passed on shows that it is this principal's.
     pub fn sender(&self) -> Sender {
         match (&self.token, &self.connection) {
             (Some(token), _) => Sender::Token(token.clone()),
@@ -237,30 +237,30 @@ impl Visitor {
         }
     }
 
-    /// Whose the leases are that the visitor creates; `None` if anyone may use them.
+    /// Whose the leases are that the principal creates; `None` if anyone may use them.
     pub fn owner(&mut self) -> Option<String> {
         self.follow_changes();
         self.identity.owner().map(str::to_owned)
     }
 
-    /// Whether the visitor is not a user. Then it helps to ask for a token.
+    /// Whether the principal is not a user. Then it helps to ask for a token.
     pub fn is_unknown(&self) -> bool {
         matches!(self.identity, Identity::Unknown(_))
     }
 
-    /// Whether the visitor is neither a user nor a machine of the cluster. Without encryption, any visitor may be a machine.
+    /// Whether the principal is neither a user nor a machine of the cluster. Without encryption, any principal may be a machine.
     pub(crate) fn is_stranger(&self) -> bool {
         self.is_unknown() && matches!(self.connection, Caller::Stranger | Caller::User(_))
     }
 
-    /// Protects the connection from floods of strangers, unless the visitor is a stranger too.
+    /// Protects the connection from floods of strangers, unless the principal is a stranger too.
     pub fn vouch_for(&self, connection: &ConnectionHandle) {
         if !self.is_unknown() {
             connection.set_authenticated();
         }
     }
 
-    /// Resolves when the visitor may do other things than before.
+    /// Resolves when the principal may do other things than before.
     pub async fn changed(&mut self) {
         loop {
             // An error means that the server is stopping.
@@ -275,7 +275,7 @@ impl Visitor {
         }
     }
 
-    /// Resolves when the visitor may no longer do this.
+    /// Resolves when the principal may no longer do this.
     pub async fn until_denied(&mut self, action: &Action<'_>) {
         loop {
             self.changed().await;
@@ -290,12 +290,12 @@ impl Visitor {
         self.audit.command(&self.name(), self.from, what, outcome);
     }
 
-    /// Writes a denial into the audit log that was not decided by [`Visitor::check`].
+    /// Writes a denial into the audit log that was not decided by [`Principal::check`].
     pub fn log_denial(&self, what: &str) {
         self.audit.denied(&self.name(), self.from, what);
     }
 
-    /// Writes a denial into the audit log that the visitor has decided for a client of its own.
+    /// Writes a denial into the audit log that the principal has decided for a client of its own.
     pub fn log_reported_denial(&self, who: &str, from: Option<IpAddr>, what: &str) {
         self.audit.denied(who, from, &format!("{what} (reported by {})", self.name()));
     }
@@ -305,7 +305,7 @@ impl Visitor {
         denied
     }
 
-    /// The visitor's name, for people.
+    /// The principal's name, for people.
     pub fn name(&self) -> String {
         match &self.identity {
             Identity::User(user) => user.name.clone(),
@@ -314,7 +314,7 @@ impl Visitor {
         }
     }
 
-    /// Looks the visitor up again if the users have changed.
+    /// Looks the principal up again if the users have changed.
     pub fn follow_changes(&mut self) {
         if self.is_outdated() {
             self.look_up();
@@ -367,11 +367,11 @@ mod tests {
         (users, gate)
     }
 
-    fn visitor(gate: &Gate, connection: Caller, headers: &[(&'static str, String)]) -> Result<Visitor, Denied> {
+    fn principal(gate: &Gate, connection: Caller, headers: &[(&'static str, String)]) -> Result<Principal, Denied> {
         let mut extensions = Extensions::new();
         extensions.insert(connection);
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-        gate.visitor(&extensions, &headers)
+        gate.principal(&extensions, &headers)
     }
 
     /// Guards against clients that call what only machines may call, or operators, or nobody.
@@ -380,9 +380,9 @@ mod tests {
         let (_users, gate) = with_ann();
         let bearer = |secret| ("authorization", format!("Bearer {}", token(secret).reveal()));
         let allowed = |connection: Caller, headers: &[(&'static str, String)]| {
-            let mut visitor = visitor(&gate, connection, headers).unwrap();
+            let mut principal = principal(&gate, connection, headers).unwrap();
             let calls = ["vote", "join", "exchange", "session", "operate", "status", "stream", "other"];
-            calls.into_iter().filter(|call| gate.admit(call, &mut visitor).is_ok()).collect::<Vec<_>>().join(" ")
+            calls.into_iter().filter(|call| gate.admit(call, &mut principal).is_ok()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(allowed(Caller::Viewleader(1), &[]), "vote join operate status stream");
         assert_eq!(allowed(Caller::Node(NodeId(1)), &[]), "exchange session operate status stream");
@@ -403,12 +403,12 @@ mod tests {
         let (_users, gate) = with_ann();
         let for_root = [(types::access::sender::ON_BEHALF_OF_HEADER, "root".to_owned())];
         for connection in [Caller::User("ann".into()), Caller::Unsecured, Caller::Stranger] {
-            assert_eq!(visitor(&gate, connection, &for_root).unwrap_err(), Denied::Impostor("root".into()));
+            assert_eq!(principal(&gate, connection, &for_root).unwrap_err(), Denied::Impostor("root".into()));
         }
-        let mut root = visitor(&gate, Caller::Node(NodeId(1)), &for_root).unwrap();
+        let mut root = principal(&gate, Caller::Node(NodeId(1)), &for_root).unwrap();
         assert_eq!((root.check(&Action::Operate), root.check(&Action::Read(b"x")).is_err()), (Ok(()), true));
         assert_eq!(root.sender(), Sender::User("root".into()));
-        let node = visitor(&gate, Caller::Node(NodeId(1)), &[]).unwrap();
+        let node = principal(&gate, Caller::Node(NodeId(1)), &[]).unwrap();
         let mut nobody = node.acting_for(Sender::Unnamed).unwrap();
         assert_eq!(nobody.check(&Action::Read(b"app/x")), Err(Denied::Stranger));
     }
@@ -418,7 +418,7 @@ mod tests {
     async fn an_open_stream_follows_changes() {
         let (users, gate) = with_ann();
         let bearer = ("authorization", format!("Bearer {}", token(2).reveal()));
-        let mut ann = visitor(&gate, Caller::Unsecured, &[bearer]).unwrap();
+        let mut ann = principal(&gate, Caller::Unsecured, &[bearer]).unwrap();
         let mut waiting = ann.clone();
         assert_eq!(ann.check(&Action::Read(b"app/x")), Ok(()));
         users.send_modify(|users| {
@@ -434,7 +434,8 @@ mod tests {
     fn forwarding_gives_strangers_nothing() {
         let users = watch::Sender::new(Arc::new(Users::default()));
         let gate = Gate::new(users.subscribe(), needs, AuditLog::default());
-        let read = |connection, sender| visitor(&gate, connection, &[])?.acting_for(sender)?.check(&Action::Read(b"x"));
+        let read =
+            |connection, sender| principal(&gate, connection, &[])?.acting_for(sender)?.check(&Action::Read(b"x"));
         for connection in [Caller::Stranger, Caller::Host("3f".into())] {
             for sender in [Sender::Unnamed, Sender::Token(token(1)), Sender::User("admin".into())] {
                 assert!(read(connection.clone(), sender.clone()).is_err(), "{connection} for {sender:?}");
@@ -454,10 +455,10 @@ mod tests {
             Arc::make_mut(users).change(&anyone).unwrap();
         });
         let passed_on = |client| {
-            let sender = visitor(&gate, client, &[]).unwrap().sender();
+            let sender = principal(&gate, client, &[]).unwrap().sender();
             let (metadata, mut extensions, ()) = wire::sender::signed(&sender, ()).into_parts();
             extensions.insert(Caller::Viewleader(1));
-            gate.visitor(&extensions, &metadata.into_headers()).unwrap()
+            gate.principal(&extensions, &metadata.into_headers()).unwrap()
         };
         let mut public = passed_on(Caller::Stranger);
         assert_eq!(public.check(&Action::Read(b"public/x")), Ok(()));

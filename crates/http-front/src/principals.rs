@@ -1,4 +1,4 @@
-//! Who sends an HTTP request. The handlers find the visitor in the request's extensions.
+//! Who sends an HTTP request. The handlers find the principal in the request's extensions.
 
 use super::answer::refusal;
 use axum::extract::{Request, State};
@@ -11,13 +11,13 @@ use types::access::Denied;
 /// Identifies the sender. Whoever is unknown, and is denied something for that reason, is asked for a token.
 pub(super) async fn identify(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
-    let visitor = gate.visitor(request.extensions(), request.headers());
-    let visitor = visitor.and_then(|mut visitor| visitor.check_user().map(|()| visitor));
-    match visitor {
-        Ok(visitor) => {
-            request.extensions_mut().insert(visitor.clone());
+    let principal = gate.principal(request.extensions(), request.headers());
+    let principal = principal.and_then(|mut principal| principal.check_user().map(|()| principal));
+    match principal {
+        Ok(principal) => {
+            request.extensions_mut().insert(principal.clone());
             let response = next.run(request).await;
-            let is_unknown = response.status() == StatusCode::FORBIDDEN && visitor.is_unknown();
+            let is_unknown = response.status() == StatusCode::FORBIDDEN && principal.is_unknown();
             if is_unknown { ask_for_token(response) } else { response }
         }
         Err(denied) => ask_for_token(denial(method.as_str(), &denied)),
