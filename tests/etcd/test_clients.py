@@ -69,11 +69,11 @@ def test_users(cluster):
         assert sorted(status["Endpoint"] for status in statuses) == sorted(cluster.urls)
 
     reader = "--user reader:" + cluster.add_user("reader", "read:_etcd/{default}/")
-    stranger = "--user stranger:" + cluster.add_user("stranger", "read,write,watch:_etcd/{other}/")
+    outsider = "--user outsider:" + cluster.add_user("outsider", "read,write,watch:_etcd/{other}/")
     time.sleep(1)  # A change of users counts within a second.
     assert cluster.run(f"{etcdctl} {reader} get key") == "key\nvalue\n"
     assert "permission denied" in refusal(f"{reader} put key other")
-    assert "permission denied" in refusal(f"{stranger} get key")
+    assert "permission denied" in refusal(f"{outsider} get key")
     assert "authentication failed" in refusal("--user app:wrong get key")
     assert "user name is empty" in refusal("get key")
     cluster.run("dhtctl user remove app")

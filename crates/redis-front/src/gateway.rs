@@ -147,8 +147,8 @@ impl Gateway {
         let Answered { result, memory, .. } = self.dispatcher.call(&self.principal, operation, patience).await;
         result.map(|answer| (answer, memory)).map_err(|dispatcher::Failure { code, message, .. }| {
             let mut principal = self.principal.clone();
-            let is_stranger = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
-            if is_stranger { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
+            let is_anonymous = code == ErrorCode::Refused && !principal.is_unlimited() && principal.is_unknown();
+            if is_anonymous { Reply::error(format!("NOAUTH {message}")) } else { failure(code, &message) }
         })
     }
 }

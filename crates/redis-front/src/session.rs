@@ -168,7 +168,7 @@ impl Session {
         }
         // The user `anyone` may have been added since the client connected.
         if self.gateway.principal().is_unknown()
-            && !command.is_for_strangers()
+            && !command.is_open_to_anonymous()
             && let Err(Reply::Error(denied)) = self.check_user()
         {
             return Err(Refusal(denied));

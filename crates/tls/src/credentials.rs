@@ -289,12 +289,12 @@ impl Credentials {
         };
         let refused = |error: rustls::Error| io::Error::new(io::ErrorKind::PermissionDenied, error);
         let peer_now = || match (chain.is_empty(), self.current()) {
-            (true, _) => Ok(Peer::Stranger),
+            (true, _) => Ok(Peer::Anonymous),
             (false, None) => Err(no_certificate()),
             (false, Some(current)) => {
                 let Certificate { identity, issued_s, expires_s, .. } =
                     current.verifier.check_now(&chain).map_err(refused)?;
-                Ok(identity.map_or(Peer::Stranger, |identity| Peer::Certified { identity, issued_s, expires_s }))
+                Ok(identity.map_or(Peer::Anonymous, |identity| Peer::Certified { identity, issued_s, expires_s }))
             }
         };
         let place = self.shared.connections.add(peer_now()?, chain.clone());

@@ -54,7 +54,7 @@ impl OpenConnections {
         for entry in open {
             let is_refused = match &entry.peer {
                 Peer::Unsecured => !accepts_plain,
-                Peer::Stranger => false,
+                Peer::Anonymous => false,
                 Peer::Certified { .. } => verifier.check_now(&entry.chain).is_err(),
             };
             if is_refused {

@@ -9,7 +9,7 @@ pub enum Peer {
     /// Anyone, because the connection is not encrypted.
     Unsecured,
     /// The connection is encrypted, but the other side has shown no certificate.
-    Stranger,
+    Anonymous,
     /// The holder of a certificate that is valid for this time, in seconds since 1970.
     Certified { identity: Identity, issued_s: u64, expires_s: u64 },
 }
@@ -19,7 +19,7 @@ impl Peer {
     pub fn caller(&self) -> Caller {
         match self {
             Peer::Unsecured => Caller::Unsecured,
-            Peer::Stranger => Caller::Stranger,
+            Peer::Anonymous => Caller::Stranger,
             Peer::Certified { identity, .. } => identity.caller(),
         }
     }
@@ -27,7 +27,7 @@ impl Peer {
     pub fn identity(&self) -> Option<&Identity> {
         match self {
             Peer::Certified { identity, .. } => Some(identity),
-            Peer::Unsecured | Peer::Stranger => None,
+            Peer::Unsecured | Peer::Anonymous => None,
         }
     }
 }

@@ -70,7 +70,7 @@ impl Security {
         if self.newest_signs { self.authorities.last() } else { self.authorities.first() }
     }
 
-    /// Whether the token admits this host. Asked before a [`SecurityOrder::Redeem`], so that strangers can't fill the log.
+    /// Whether the token admits this host. Asked before a [`SecurityOrder::Redeem`], so that anonymous clients can't fill the log.
     ///
     /// # Errors
     /// [`Refusal::Security`].

@@ -99,7 +99,7 @@ impl Proof {
             Peer::Certified { identity, issued_s, expires_s } => {
                 Some(Proof { identity: identity.to_string(), dates: Dates { issued_s, expires_s } })
             }
-            Peer::Unsecured | Peer::Stranger => None,
+            Peer::Unsecured | Peer::Anonymous => None,
         }
     }
 

@@ -18,7 +18,7 @@ use types::StartedBy;
 use types::health::{self, Trouble};
 use wire::health::{troubles_from_wire, troubles_to_wire};
 use wire::v1::console_client::ConsoleClient;
-use wire::{strangers, v1};
+use wire::{foreign_servers, v1};
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ pub(crate) struct KnownMember {
     pub(crate) introduction: v1::Introduction,
     heard: Option<Instant>,
     /// P39 (an address is no identity): the last answer at its address came from a server of another cluster.
-    pub(crate) has_stranger: bool,
+    pub(crate) has_foreign_server: bool,
     /// What it had applied one answer earlier. A follower that keeps up has that by now.
     applied_before: u64,
 }
@@ -168,7 +168,7 @@ impl Introductions {
                 for ((member, address), answer) in addresses.into_iter().zip(answers) {
                     let member = known.entry(member).or_default();
                     member.address = address;
-                    member.has_stranger = matches!(answer, Err(NoIntroduction::Stranger));
+                    member.has_foreign_server = matches!(answer, Err(NoIntroduction::ForeignServer));
                     if let Ok(introduction) = answer {
                         let has_led = member.is_reachable() && member.introduction.role == LEADER;
                         member.applied_before = if has_led { &member.introduction } else { &introduction }.last_applied;
@@ -204,10 +204,13 @@ impl Introductions {
         let calendar = self.environment.calendar();
         let question = calendar.ask();
         let request = Request::new(v1::IntroduceRequest { roster_checksum: crc32c::crc32c(&self.tasks.to_json()) });
-        let answer = timeout(ANSWER_TIMEOUT, client.introduce(strangers::for_cluster(self.group.cluster(), request)));
+        let answer =
+            timeout(ANSWER_TIMEOUT, client.introduce(foreign_servers::for_cluster(self.group.cluster(), request)));
         let mut answer = match answer.await {
             Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) if strangers::is_from_stranger(&status) => return Err(NoIntroduction::Stranger),
+            Ok(Err(status)) if foreign_servers::is_from_foreign_server(&status) => {
+                return Err(NoIntroduction::ForeignServer);
+            }
             Ok(Err(_)) | Err(_) => return Err(NoIntroduction::Silence),
         };
         match answer.time_ms {
@@ -221,5 +224,5 @@ impl Introductions {
 
 enum NoIntroduction {
     Silence,
-    Stranger,
+    ForeignServer,
 }

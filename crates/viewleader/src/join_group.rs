@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Request;
 use types::{ClusterId, ErrorCode};
 use wire::convert::cluster_from_wire;
-use wire::strangers::{self, Majority};
+use wire::foreign_servers::{self, Majority};
 use wire::timing::JOIN_ANSWER_MAX;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
@@ -38,7 +38,8 @@ pub(crate) async fn admitted(candidate: Candidate, config: &Config, network: &dy
     let request = v1::JoinRequest { directory: candidate.directory_id(), address: config.advertise.clone() };
     for round in 0u32.. {
         // P39 (an address is no identity).
-        let cluster = match strangers::majority(others(config).map(|address| cluster_of(network, address))).await {
+        let cluster = match foreign_servers::majority(others(config).map(|address| cluster_of(network, address))).await
+        {
             Majority::Of(cluster) => cluster,
             Majority::Unknown => ClusterId::NONE,
             Majority::Split => {
@@ -50,7 +51,7 @@ pub(crate) async fn admitted(candidate: Candidate, config: &Config, network: &dy
             }
         };
         for address in others(config) {
-            match ask(network, address, strangers::for_cluster(cluster, Request::new(request.clone()))).await {
+            match ask(network, address, foreign_servers::for_cluster(cluster, Request::new(request.clone()))).await {
                 Ok(reply) => {
                     let malformed = |error: wire::Malformed| {
                         Error::JoinRefused(format!("{address} sent an invalid answer: {error}"))
@@ -116,12 +117,12 @@ pub(crate) async fn is_same_group(identity: &Identity, config: &Config, network:
     }
     let asked = join_all(others(config).map(|address| async move { (address, cluster_of(network, address).await) }));
     let answers = asked.await.into_iter().filter_map(|(address, theirs)| Some((address, theirs?)));
-    let (same, mut strangers): (Vec<_>, Vec<_>) = answers.partition(|(_, theirs)| *theirs == ours);
-    // P39 (an address is no identity): a stranger that has got a member's address doesn't make the setting wrong.
+    let (same, mut foreign): (Vec<_>, Vec<_>) = answers.partition(|(_, theirs)| *theirs == ours);
+    // P39 (an address is no identity): a foreign server that has got a member's address doesn't make the setting wrong.
     let members = identity.members();
-    strangers.retain(|(address, theirs)| *theirs != ClusterId::NONE && !members.values().any(|known| known == address));
-    match strangers[..] {
-        [(address, theirs), ..] if strangers.len() > others(config).count() / 2 => {
+    foreign.retain(|(address, theirs)| *theirs != ClusterId::NONE && !members.values().any(|known| known == address));
+    match foreign[..] {
+        [(address, theirs), ..] if foreign.len() > others(config).count() / 2 => {
             Err(Error::OtherGroup { path: config.data_dir.clone(), ours, address: address.to_owned(), theirs })
         }
         _ => Ok(!same.is_empty()),

@@ -10,7 +10,7 @@
 //! - [`connector`]: opens connections, encrypted where the cluster demands it
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`pinger`]: finds out whether a server answers
-//! - [`strangers`]: makes sure that calls reach the right cluster
+//! - [`foreign_servers`]: makes sure that calls reach the right cluster
 //! - [`health`]: what programs report about themselves
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
@@ -26,6 +26,7 @@ pub mod connector;
 pub mod convert;
 pub mod credentials;
 mod edits;
+pub mod foreign_servers;
 pub mod health;
 pub mod lifetimes;
 mod link;
@@ -35,7 +36,6 @@ pub mod pinger;
 pub mod requests;
 pub mod routes;
 pub mod sender;
-pub mod strangers;
 pub mod timing;
 pub mod transactions;
 pub mod tunnel;

@@ -16,8 +16,8 @@ use types::access::Sender;
 use types::{ClusterId, ErrorCode};
 use wire::connection::{is_untrusted, root_cause, status_text};
 use wire::convert::cluster_from_wire;
+use wire::foreign_servers::{self, Majority};
 use wire::sender::signed;
-use wire::strangers::{self, Majority};
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 
@@ -128,7 +128,7 @@ pub(crate) async fn majority(servers: &ServerList, sender: &Sender) -> Result<Op
         vote
     };
     let asked: Vec<_> = servers.all().iter().enumerate().map(&ask).collect();
-    let majority = strangers::majority(asked).await;
+    let majority = foreign_servers::majority(asked).await;
     let (mut named, mut failures) = (Vec::new(), Vec::new());
     for (index, answer) in answers.into_inner().unwrap_or_else(PoisonError::into_inner) {
         match answer {
@@ -208,7 +208,7 @@ fn common_error(servers: &ServerList, failures: &[(usize, CallFailure)]) -> Erro
         .iter()
         .filter_map(|(_, why)| if let CallFailure::Untrusted(why) = why { Some(why) } else { None })
         .collect();
-    // A single stranger is no reason to doubt the own certificate.
+    // A single foreign server is no reason to doubt the own certificate.
     if untrusted.len() > failures.len() / 2 {
         return Error::NotDone { code: ErrorCode::Refused, message: format!("{addresses}: {}", untrusted[0]) };
     }

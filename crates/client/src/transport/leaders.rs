@@ -18,8 +18,8 @@ use types::{ClusterId, Epoch, ErrorCode, View};
 use wire::Connector;
 use wire::connection::status_text;
 use wire::convert::{apply_view_update, cluster_from_wire};
+use wire::foreign_servers::for_cluster;
 use wire::sender::signed;
-use wire::strangers::for_cluster;
 use wire::v1;
 use wire::v1::leaders_client::LeadersClient;
 

@@ -1,8 +1,8 @@
 //! The places for a listener's connections. When all are taken, a new connection replaces the one that nobody has used for
 //! the longest time. So connections that are only held open can't keep others out.
 //!
-//! While strangers hold many places, only their connections are replaced. So a flood does not cost users their idle connections.
-//! While they hold few, any connection can be replaced, because each new client is a stranger until it has authenticated.
+//! While anonymous clients hold many places, only their connections are replaced. So a flood does not cost users their idle connections.
+//! While they hold few, any connection can be replaced, because each new client is an anonymous client until it has authenticated.
 
 use futures::task::AtomicWaker;
 use std::net::IpAddr;
@@ -13,8 +13,8 @@ use std::time::Instant;
 use tls::Peer;
 use tokio::sync::Notify;
 
-/// Strangers hold many places if they hold more than one in this many.
-const STRANGERS_SHARE: usize = 4;
+/// Anonymous clients hold many places if they hold more than one in this many.
+const ANONYMOUS_SHARE: usize = 4;
 
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
@@ -82,10 +82,10 @@ impl Places {
         }
         let last_used = |index: &usize| self.used_ms[*index].load(Ordering::Relaxed);
         let all = 0..self.used_ms.len();
-        let strangers = all.clone().filter(|index| !self.authenticated[*index].load(Ordering::Relaxed));
-        let is_flooded = strangers.clone().nth(all.len() / STRANGERS_SHARE).is_some();
-        let stranger = if is_flooded { strangers.min_by_key(last_used) } else { None };
-        let replaced = stranger.or_else(|| all.min_by_key(last_used));
+        let anonymous = all.clone().filter(|index| !self.authenticated[*index].load(Ordering::Relaxed));
+        let is_flooded = anonymous.clone().nth(all.len() / ANONYMOUS_SHARE).is_some();
+        let idlest_anonymous = if is_flooded { anonymous.min_by_key(last_used) } else { None };
+        let replaced = idlest_anonymous.or_else(|| all.min_by_key(last_used));
         if let Some(connection) = replaced.and_then(|index| taken.connections[index].take()) {
             metrics::counter!("connections_replaced_total").increment(1);
             connection.close();
@@ -165,7 +165,7 @@ impl ConnectionHandle {
 
     /// Who is at the other end.
     pub fn peer(&self) -> Peer {
-        self.0.peer.get().cloned().unwrap_or(Peer::Stranger)
+        self.0.peer.get().cloned().unwrap_or(Peer::Anonymous)
     }
 
     pub(crate) fn set_peer(&self, peer: Peer) {

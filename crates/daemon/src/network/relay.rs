@@ -156,12 +156,12 @@ mod tests {
                 let _gone = connection.write_all(b"SSH-2.0-OpenSSH\r\n").await;
             }
         });
-        let (member, stranger) = (server(&[]).await, server(&[]).await);
+        let (member, outsider) = (server(&[]).await, server(&[]).await);
         let relay = server(&[&member.address, &claimed]).await;
         assert!(tunnel::open(relay.channel.clone(), &member.address).await.is_ok());
         let pinger = Pinger::new(Connector::default());
         assert!(pinger.ping_through(&relay.address, &member.address).await.is_ok());
-        for target in [&stranger.address, &claimed] {
+        for target in [&outsider.address, &claimed] {
             assert!(pinger.ping_through(&relay.address, target).await.is_err(), "{target}");
             assert!(tunnel::open(relay.channel.clone(), target).await.is_err(), "{target}");
         }

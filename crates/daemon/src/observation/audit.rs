@@ -4,7 +4,7 @@
 //! - Every denial is, too, but repeats are only counted: the first one is written at once, the number of the others after a
 //!   minute. Long texts are cut.
 //! - A full file is renamed, and the oldest one deleted. So there are at most [`FILES`] of [`FILE_BYTES_MAX`].
-//! - Strangers can cause denials, so denials must never displace commands. They get only half of the queue, and commands are
+//! - Anonymous clients can cause denials, so denials must never displace commands. They get only half of the queue, and commands are
 //!   also written to a second set of files.
 //!
 //! A thread of its own writes the lines, so that requests don't wait for the disk. The log is for people: if it can't be
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
-    /// Guards against a stranger whose denials fill the queue or the files, so that an operator's commands are lost.
+    /// Guards against an anonymous client whose denials fill the queue or the files, so that an operator's commands are lost.
     #[test]
     fn denials_never_displace_commands() {
         let directory = tempfile::tempdir().unwrap();
@@ -347,6 +347,9 @@ mod tests {
         let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap();
         let commands = read("audit.commands.jsonl");
         assert!(commands.contains("before the flood") && commands.contains("during the flood"), "{commands}");
-        assert!(read("audit.1.jsonl").lines().all(|line| line.len() < 1_000), "a stranger chooses the size of a line");
+        assert!(
+            read("audit.1.jsonl").lines().all(|line| line.len() < 1_000),
+            "an anonymous client chooses the size of a line"
+        );
     }
 }

@@ -21,7 +21,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 
-/// The longest request for the services that answer strangers: health checks, reflection and `Identity`.
+/// The longest request for the services that answer anonymous clients: health checks, reflection and `Identity`.
 pub const PUBLIC_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// For the unfinished messages of all connections.
 const BYTES_MAX: usize = 128 << 20;

@@ -1,6 +1,6 @@
 //! Refuses clients' gRPC messages that would take too much memory, before they are decoded.
 //!
-//! Strangers may send just enough to join the cluster, or to get the ordinary answer that denies a request.
+//! Anonymous clients may send just enough to join the cluster, or to get the ordinary answer that denies a request.
 
 use crate::security::element_counter::{ElementCounter, request_type};
 use crate::security::gate::Principal;
@@ -16,19 +16,19 @@ const ELEMENTS_MAX: usize = TRANSACTION_STEPS_MAX + TRANSACTION_BYTES_MAX / FIEL
 const OUTERMOST_MAX: usize = PARTITIONS_MAX as usize;
 /// An element takes at least two bytes, so messages up to this length are always within the limits.
 const UNCOUNTED_BYTES_MAX: usize = 2 * OUTERMOST_MAX;
-/// For all messages of a stranger's call together.
-const STRANGER_BYTES_MAX: usize = 4 << 10;
-const STRANGER_ELEMENTS_MAX: usize = 64;
+/// For all messages of an anonymous client's call together.
+const ANONYMOUS_BYTES_MAX: usize = 4 << 10;
+const ANONYMOUS_ELEMENTS_MAX: usize = 64;
 
 /// The limits of one call.
 pub(crate) struct MessageLimits {
     request_type: &'static DescriptorProto,
     counter: ElementCounter,
-    stranger: Option<Stranger>,
+    anonymous: Option<AnonymousCall>,
 }
 
-/// A stranger, and what it has sent in this call.
-struct Stranger {
+/// An anonymous client, and what it has sent in this call.
+struct AnonymousCall {
     principal: Principal,
     bytes: usize,
     elements: usize,
@@ -47,21 +47,22 @@ impl MessageLimits {
     /// `None` for calls between servers, health checks and reflection.
     pub(crate) fn of(request: &http::Request<Body>) -> Option<MessageLimits> {
         let request_type = request_type(request.uri().path())?;
-        let stranger = request.extensions().get::<Principal>().filter(|principal| principal.is_stranger());
-        let stranger = stranger.map(|principal| Stranger { principal: principal.clone(), bytes: 0, elements: 0 });
-        Some(MessageLimits { request_type, counter: ElementCounter::default(), stranger })
+        let anonymous = request.extensions().get::<Principal>().filter(|principal| principal.is_anonymous());
+        let anonymous =
+            anonymous.map(|principal| AnonymousCall { principal: principal.clone(), bytes: 0, elements: 0 });
+        Some(MessageLimits { request_type, counter: ElementCounter::default(), anonymous })
     }
 
     pub(crate) fn check(&mut self, piece: Piece<'_>) -> Result<(), Status> {
-        if piece.message_bytes <= UNCOUNTED_BYTES_MAX && self.stranger.is_none() {
+        if piece.message_bytes <= UNCOUNTED_BYTES_MAX && self.anonymous.is_none() {
             return Ok(());
         }
         let before = self.counter.all;
         self.counter.take(self.request_type, piece.bytes)?;
-        if let Some(Stranger { principal, bytes, elements }) = &mut self.stranger {
+        if let Some(AnonymousCall { principal, bytes, elements }) = &mut self.anonymous {
             *bytes += piece.bytes.len();
             *elements += self.counter.all - before;
-            if piece.message_bytes.max(*bytes) > STRANGER_BYTES_MAX || *elements > STRANGER_ELEMENTS_MAX {
+            if piece.message_bytes.max(*bytes) > ANONYMOUS_BYTES_MAX || *elements > ANONYMOUS_ELEMENTS_MAX {
                 // This passes if the server has heard of the user since the call began.
                 principal.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
             }

@@ -223,7 +223,7 @@ impl Command {
     }
 
     /// Whether a client may send it before `AUTH`.
-    pub(super) fn is_for_strangers(&self) -> bool {
+    pub(super) fn is_open_to_anonymous(&self) -> bool {
         use Word::{Auth, Hello, Ping, Quit, Reset};
         matches!(self.task, Task::Connection(Auth | Hello | Ping | Quit | Reset))
     }

@@ -24,7 +24,7 @@ pub(crate) struct ViewleaderAddresses {
     /// Addresses that accepted a connection and then did not answer, and when.
     silent: BTreeMap<String, Instant>,
     /// Known addresses at which a server of another cluster has answered.
-    strangers: BTreeSet<String>,
+    foreign: BTreeSet<String>,
     next: usize,
 }
 
@@ -37,7 +37,7 @@ impl ViewleaderAddresses {
             known,
             leader_hint: None,
             silent: BTreeMap::new(),
-            strangers: BTreeSet::new(),
+            foreign: BTreeSet::new(),
             next: 0,
         }
     }
@@ -56,16 +56,16 @@ impl ViewleaderAddresses {
         &self.given
     }
 
-    /// P39 (an address is no identity): notes a stranger. Returns whether most of the given addresses have one, and most of
+    /// P39 (an address is no identity): notes a foreign server. Returns whether most of the given addresses have one, and most of
     /// the members' addresses too. The addresses of members that were replaced may have been given away.
-    pub(super) fn is_stranger(&mut self, address: &str) -> bool {
+    pub(super) fn note_foreign_server(&mut self, address: &str) -> bool {
         self.is_silent(address);
-        if self.known.borrow().iter().any(|known| known == address) && self.strangers.insert(address.to_owned()) {
+        if self.known.borrow().iter().any(|known| known == address) && self.foreign.insert(address.to_owned()) {
             tracing::warn!(address, "a server of another cluster answers at the address of a viewleader");
         }
         let is_taken = |addresses: &[String]| {
             addresses.is_empty()
-                || addresses.iter().filter(|it| self.strangers.contains(*it)).count() > addresses.len() / 2
+                || addresses.iter().filter(|it| self.foreign.contains(*it)).count() > addresses.len() / 2
         };
         is_taken(&self.given) && is_taken(&self.members.borrow())
     }
@@ -140,12 +140,12 @@ mod tests {
 
     /// P62 (lasting knowledge). Guards against a node that ends because the addresses of replaced viewleaders were given away.
     #[test]
-    fn strangers_at_old_addresses_do_not_end_a_node_that_knows_newer_ones() {
+    fn foreign_servers_at_old_addresses_do_not_end_a_node_that_knows_newer_ones() {
         let mut addresses = ViewleaderAddresses::new(vec!["old:1".to_owned()]);
-        assert!(addresses.is_stranger("old:1"));
+        assert!(addresses.note_foreign_server("old:1"));
         addresses.learn(&["new:1".to_owned()]);
-        assert!(!addresses.is_stranger("old:1"));
+        assert!(!addresses.note_foreign_server("old:1"));
         assert_eq!(addresses.next(), "new:1");
-        assert!(addresses.is_stranger("new:1"));
+        assert!(addresses.note_foreign_server("new:1"));
     }
 }

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use types::{ClusterId, NodeId, View};
 use wire::connection::{root_cause, status_text};
 use wire::convert::cluster_from_wire;
-use wire::strangers::{self, Majority};
+use wire::foreign_servers::{self, Majority};
 use wire::v1::leaders_client::LeadersClient;
 use wire::{Connector, connection, v1};
 
@@ -107,7 +107,7 @@ impl Inquiry {
 /// P39 (an address is no identity): the cluster that a new node should join.
 pub(super) async fn majority(connector: &Connector, viewleaders: &[String]) -> Majority {
     let ask = async |address: &String| ask_one(connector, NodeId(0), address).await.ok().as_ref().map(cluster_of);
-    strangers::majority(viewleaders.iter().map(&ask).collect::<Vec<_>>()).await
+    foreign_servers::majority(viewleaders.iter().map(&ask).collect::<Vec<_>>()).await
 }
 
 fn cluster_of(reply: &v1::LastMarkReply) -> ClusterId {

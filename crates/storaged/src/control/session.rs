@@ -34,9 +34,9 @@ use types::access::Users;
 use types::limits::{HEARTBEAT_EVERY, MESSAGE_BYTES_MAX};
 use types::{ClusterId, Epoch, ErrorCode, FencingToken, LeaseId, NodeId, PartitionId, StartedBy, Term, View};
 use wire::convert::{apply_view_update, cluster_from_wire, cluster_to_wire, nodes_to_wire, required};
+use wire::foreign_servers::Majority;
 use wire::health::troubles_to_wire;
 use wire::routes::Routes;
-use wire::strangers::Majority;
 use wire::timing::{PATIENT_SESSION_SILENCE_MAX, SESSION_SILENCE_MAX};
 use wire::v1;
 use wire::v1::leader_message::Message as Down;
@@ -497,7 +497,7 @@ impl Session {
         match ErrorCode::from_number(error.code) {
             // P39 (an address is no identity): only a start with the wrong --leaders ends.
             ErrorCode::WrongCluster
-                if !self.viewleaders.is_stranger(address)
+                if !self.viewleaders.note_foreign_server(address)
                     || self.inquiry.is_registered()
                     || !self.identity.has_joined() =>
             {

@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request};
 use types::witnesses::witnesses_of;
 use types::{ClusterId, Duty, Incarnation, NodeId, View};
-use wire::strangers::for_cluster;
+use wire::foreign_servers::for_cluster;
 use wire::v1::peer_client::PeerClient;
 use wire::{Connector, connection, v1};
 

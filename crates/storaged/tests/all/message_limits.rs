@@ -34,7 +34,7 @@ async fn long_lists_are_refused_before_decoding() {
     assert_eq!(count_answers(vec![vec![large]; 2]).await, 2, "the limit is for each message");
 }
 
-/// Guards against a stranger who fills the memory with long requests, which reflection repeats in its answers.
+/// Guards against an anonymous client who fills the memory with long requests, which reflection repeats in its answers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn public_services_take_only_short_messages() {
     let cluster = TestCluster::start(1, 4).await;

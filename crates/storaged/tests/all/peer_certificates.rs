@@ -53,7 +53,7 @@ async fn only_node_1_speaks_for_node_1() {
     for other in others {
         assert!(!is_taken_for_node_1(address, &credentials(&authority, &other)).await, "{other}");
     }
-    let stranger = Credentials::pinned(fingerprint(authority.certificate())).unwrap();
-    assert!(!is_taken_for_node_1(address, &stranger).await, "without a certificate");
+    let anonymous = Credentials::pinned(fingerprint(authority.certificate())).unwrap();
+    assert!(!is_taken_for_node_1(address, &anonymous).await, "without a certificate");
     await_audit_line(&directory.path().join("2"), "can't speak for n1").await;
 }

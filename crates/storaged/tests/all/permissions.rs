@@ -50,8 +50,8 @@ impl Closed {
         for node in [1, 2] {
             // The node is open until it hears of root, and knows Ann a moment later.
             // Watches are never forwarded to another node, which may know more.
-            let (mut stranger, mut ann) = (closed.cluster.asker(node), closed.ann(node));
-            while watch(&mut stranger, "").await.is_ok() {}
+            let (mut anonymous, mut ann) = (closed.cluster.asker(node), closed.ann(node));
+            while watch(&mut anonymous, "").await.is_ok() {}
             while watch(&mut ann, "app/").await.is_err() {}
         }
         closed
@@ -138,7 +138,7 @@ async fn no_request_gets_around_a_prefix() {
 }
 
 /// Guards against a client that pretends to pass on a request of somebody else, and against a node that passes on requests of
-/// strangers with its own permissions.
+/// anonymous clients with its own permissions.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_cannot_act_for_others() {
     let closed = Closed::start().await;

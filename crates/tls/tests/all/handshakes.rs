@@ -108,7 +108,7 @@ async fn a_token_leads_only_to_its_own_cluster() {
     let joining = Credentials::pinned(token.authority()).unwrap();
     let (server, impostor) = (credentials(&ours, &node(1), LONG), credentials(&theirs, &node(1), LONG));
     let (accepted, _connected) = connect(&server, &joining, Expected::Server).await.unwrap();
-    assert_eq!(accepted.peer(), &Peer::Stranger);
+    assert_eq!(accepted.peer(), &Peer::Anonymous);
     assert!(connect(&impostor, &joining, Expected::Server).await.is_err());
 }
 

@@ -75,7 +75,7 @@ pub struct Viewleader {
     /// Why it doesn't work although it answers, in its own words.
     pub disabled: Option<String>,
     /// A server of another cluster answers at its address.
-    pub has_stranger: bool,
+    pub has_foreign_server: bool,
     pub started_by: StartedBy,
     /// The other flags of the command that has started it.
     pub flags: Vec<String>,

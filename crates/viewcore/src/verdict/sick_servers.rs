@@ -58,18 +58,18 @@ fn remedy(facts: &Facts, node: &Node, sickness: &Sickness) -> String {
 
 pub(super) fn viewleader_sick(facts: &Facts) -> Option<Verdict> {
     let (first, why) = facts.missing_viewleaders().find_map(|member| Some((member, why_missing(member)?)))?;
-    let state = if first.has_stranger { "missing" } else { "sick" };
+    let state = if first.has_foreign_server { "missing" } else { "sick" };
     let meaning = format!("{why} {}", next_viewleader_failure(facts));
     let verdict = said(Level::Care, format!("Viewleader {} is {state}.", first.name()), meaning);
     let repair =
-        if first.has_stranger { "Start it at another address, with --addresses-changed" } else { "Repair that" };
+        if first.has_foreign_server { "Start it at another address, with --addresses-changed" } else { "Repair that" };
     Some(verdict.advise(format!("{repair}. If it won't come back:"), format!("dhtctl leaders remove {}", first.id)))
 }
 
 /// `None` if the member is simply silent.
 pub(super) fn why_missing(member: &Viewleader) -> Option<String> {
     match &member.disabled {
-        _ if member.has_stranger => Some(format!("A server of another cluster answers at {}.", member.address)),
+        _ if member.has_foreign_server => Some(format!("A server of another cluster answers at {}.", member.address)),
         Some(why) => Some(format!("{}: {why}.", member.name())),
         None => None,
     }

@@ -1,7 +1,7 @@
 //! Checks what members claim in their messages, before openraft acts on it.
 //!
 //! openraft trusts every message. One with the highest possible term, for example, would prevent all later elections,
-//! and entries that don't follow each other would end the process. These checks stop mistakes, damage, and strangers
+//! and entries that don't follow each other would end the process. These checks stop mistakes, damage, and anonymous clients
 //! who can reach the port. They can't stop someone who imitates a member perfectly.
 //!
 //! A message from an earlier term needs no check: openraft answers it with the present term, and does nothing else.

@@ -22,7 +22,7 @@ use types::ClusterId;
 use types::limits::MESSAGE_BYTES_MAX;
 use wire::connection::status_text;
 use wire::convert::cluster_from_wire;
-use wire::strangers;
+use wire::foreign_servers;
 use wire::v1::RaftBody;
 use wire::v1::raft_client::RaftClient;
 
@@ -138,10 +138,10 @@ impl PeerClient {
             _ => {}
         }
         let reply: RaftBody = reply?.into_inner();
-        // P39 (an address is no identity): a stranger may have the expected member ID.
+        // P39 (an address is no identity): a foreign server may have the expected member ID.
         let (ours, theirs) = (identity.cluster(), cluster_from_wire(&reply.cluster).unwrap_or_default());
         if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
-            return Err(strangers::refusal(theirs).into());
+            return Err(foreign_servers::refusal(theirs).into());
         }
         let reply: Envelope<A> = Envelope::from_wire(&reply)?;
         if ![reply.from, ANY_MEMBER].contains(&self.target) || reply.to != identity.member() {

@@ -29,7 +29,7 @@ impl LeadersService {
             let name = format!("viewleader {member}");
             alarms.extend(expiring_certificate(&name, known.introduction.certificate_expires_s, now_s));
             alarms.extend(
-                known.has_stranger.then(|| {
+                known.has_foreign_server.then(|| {
                     format!("a server of another cluster answers at {}, the address of {name}", known.address)
                 }),
             );

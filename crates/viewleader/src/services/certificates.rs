@@ -27,7 +27,7 @@ const HOST_NAME_LENGTH: usize = 16;
 /// Who moves a running cluster to TLS gets a certificate with this name.
 const FIRST_USER: &str = "admin";
 
-/// Bounds the tasks that strangers can leave behind by asking to join and disconnecting.
+/// Bounds the tasks that anonymous clients can leave behind by asking to join and disconnecting.
 static ENROLLING: Semaphore = Semaphore::const_new(256);
 
 pub(super) type CredentialsStream = Pin<Box<dyn Stream<Item = Result<v1::Credentials, Status>> + Send>>;
@@ -195,7 +195,7 @@ impl v1::identity_server::Identity for LeadersService {
             let reply = reply.await.unwrap_or_else(refused);
             match &reply.error {
                 None => principal.log_command(&what, Ok(())),
-                // Strangers can ask, so failures must not fill the log of commands.
+                // Anonymous clients can ask, so failures must not fill the log of commands.
                 Some(error) => principal.log_denial(&format!("{what}: {}", error.message)),
             }
             reply

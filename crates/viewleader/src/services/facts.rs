@@ -61,7 +61,8 @@ impl LeadersService {
         let introductions = self.introductions.members();
         let viewleader = |member: &v1::Member| {
             let known = introductions.get(&member.id).cloned().unwrap_or_default();
-            let (disabled, has_stranger, known) = (known.disabled(), known.has_stranger, known.introduction);
+            let (disabled, has_foreign_server, known) =
+                (known.disabled(), known.has_foreign_server, known.introduction);
             let (started_by, flags) = start_from_wire(known.started_by.unwrap_or_default());
             Viewleader {
                 id: member.id,
@@ -72,7 +73,7 @@ impl LeadersService {
                 is_reachable: member.role != UNREACHABLE,
                 is_joining: ![UNREACHABLE, "leader", "follower"].contains(&member.role.as_str()),
                 disabled,
-                has_stranger,
+                has_foreign_server,
                 started_by,
                 flags,
             }

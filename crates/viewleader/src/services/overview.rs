@@ -19,7 +19,7 @@ use types::{Duty, LeaseId, PartitionId};
 use viewcore::coordination::Lock;
 use viewcore::verdict::Facts;
 use viewcore::{ClusterState, partition_health, rebalance_progress, verdict};
-use wire::strangers::for_cluster;
+use wire::foreign_servers::for_cluster;
 use wire::v1;
 use wire::v1::console_client::ConsoleClient;
 use wire::v1::console_server::Console;

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use types::{ClusterId, Incarnation, NodeId, PartitionId};
 use viewcore::ClusterState;
 use viewcore::heartbeats::PartitionSize;
-use wire::strangers::for_cluster;
+use wire::foreign_servers::for_cluster;
 use wire::timing::SIZES_ANSWER_MAX;
 use wire::v1;
 use wire::v1::kv_client::KvClient;

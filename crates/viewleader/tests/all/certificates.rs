@@ -231,9 +231,9 @@ async fn closed_cluster(identity: Identity) -> (Cluster, Channel) {
     (cluster, channel)
 }
 
-/// Guards against a stranger who fills a server's memory with requests, or with their refusals.
+/// Guards against an anonymous client who fills a server's memory with requests, or with their refusals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_may_send_only_a_little() {
+async fn anonymous_clients_may_send_only_a_little() {
     let (_cluster, channel) = closed_cluster(Identity::User("removed".into())).await;
     let all_answered = async |request: Request, count: usize| {
         let requests = vec![v1::CoordinationRequest { number: 1, request: Some(request) }; count];

@@ -112,7 +112,10 @@ async fn leases_and_locks_belong_to_their_users() {
     }
     assert!(is_denied(&ask(member, &Sender::Unnamed, grant()).await));
     let long_renewal = Request::Keep(v1::KeepLeases { leases: vec![lease; 100] });
-    assert!(is_denied(&ask(member, &Sender::Unnamed, long_renewal.clone()).await), "a stranger gets long answers");
+    assert!(
+        is_denied(&ask(member, &Sender::Unnamed, long_renewal.clone()).await),
+        "an anonymous client gets long answers"
+    );
     assert!(matches!(ask(member, &bob, long_renewal).await, Reply::Kept(_)));
 
     // Lists show what their reader may use.
@@ -244,7 +247,7 @@ async fn the_console_ends_with_its_permission() {
     ended.expect("the events go on").unwrap();
 }
 
-/// Guards against a stranger who fills the memory with long requests, which reflection repeats in its answers.
+/// Guards against an anonymous client who fills the memory with long requests, which reflection repeats in its answers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn public_services_take_only_short_messages() {
     let cluster = Cluster::started(1);

@@ -24,7 +24,7 @@ fn text(output: &Output) -> String {
 }
 
 /// Guards against a way past the permissions in any of the commands, against tokens that are lost or that others can read, and
-/// against dead viewleaders that lock users out or let strangers in.
+/// against dead viewleaders that lock users out or let anonymous clients in.
 #[test]
 fn a_closed_cluster_serves_only_its_users() -> Result<()> {
     let playground = Playground::start(&[], &[])?;

@@ -48,7 +48,7 @@ impl Gate {
     }
 
     pub(super) fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Status> {
-        self.cluster.get().map_or(Ok(()), |own| wire::strangers::check(headers, *own))
+        self.cluster.get().map_or(Ok(()), |own| wire::foreign_servers::check(headers, *own))
     }
 
     /// Where this gate reports denials.
@@ -249,11 +249,11 @@ impl Principal {
     }
 
     /// Whether the principal is neither a user nor a machine of the cluster. Without encryption, any principal may be a machine.
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         self.is_unknown() && matches!(self.connection, Caller::Stranger | Caller::User(_))
     }
 
-    /// Protects the connection from floods of strangers, unless the principal is a stranger too.
+    /// Protects the connection from floods of anonymous clients, unless the principal is an anonymous client too.
     pub fn vouch_for(&self, connection: &ConnectionHandle) {
         if !self.is_unknown() {
             connection.set_authenticated();
@@ -429,9 +429,9 @@ mod tests {
         assert!(waiting.is_unknown());
     }
 
-    /// Guards against a stranger who gets into an encrypted cluster without users by marking a request as forwarded.
+    /// Guards against an anonymous client who gets into an encrypted cluster without users by marking a request as forwarded.
     #[test]
-    fn forwarding_gives_strangers_nothing() {
+    fn forwarding_gives_anonymous_clients_nothing() {
         let users = watch::Sender::new(Arc::new(Users::default()));
         let gate = Gate::new(users.subscribe(), needs, AuditLog::default());
         let read =

@@ -128,7 +128,7 @@ impl Hosted {
     }
 
     /// Loads the namespace of a certificate that the tenant CA has signed. It reads the head first, because the
-    /// certificate may just have been issued or revoked. This only keeps strangers from loading a namespace: the gate
+    /// certificate may just have been issued or revoked. This only keeps anonymous clients from loading a namespace: the gate
     /// still checks each call.
     pub(crate) async fn admit(&self, holder: &Holder) -> Result<(Arc<Service>, Credential), Refusal> {
         let name: Name = holder.namespace.parse().map_err(|_| REVOKED)?;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 /// Calls and streams at a time.
 const CALLS_MAX: usize = 16_384;
 /// Calls whose sender is not known to be a user.
-const STRANGERS_MAX: usize = 1024;
+const ANONYMOUS_MAX: usize = 1024;
 /// Reads of a range of keys, and watchers at a large revision. Each takes a thread, and its answer is not counted before it is complete.
 const SCANS_MAX: usize = 8;
 /// Writes that look at a range of keys. They wait for the writer, and must not hold up reads meanwhile.
@@ -131,7 +131,7 @@ impl Limit {
 #[derive(Debug)]
 pub(crate) struct Limits {
     calls: Limit,
-    strangers: Limit,
+    anonymous: Limit,
     scans: Limit,
     snapshots: Limit,
     scanning_writes: Limit,
@@ -161,7 +161,7 @@ impl Limits {
         let pooled = |pool: &Arc<Semaphore>, bytes, what| Limit { pool: Some(pool.clone()), ..limit(bytes, what) };
         Limits {
             calls: limit(CALLS_MAX, "calls and streams"),
-            strangers: limit(STRANGERS_MAX, "calls without a known user"),
+            anonymous: limit(ANONYMOUS_MAX, "calls without a known user"),
             scans: limit(SCANS_MAX, "reads of ranges"),
             snapshots: limit(SNAPSHOTS_MAX, "snapshots"),
             scanning_writes: limit(SCANNING_WRITES_MAX, "writes with ranges"),
@@ -185,8 +185,8 @@ impl Limits {
         self.snapshots.take(1)
     }
 
-    pub(crate) fn stranger(&self) -> Result<Permit, Refusal> {
-        self.strangers.take(1)
+    pub(crate) fn anonymous(&self) -> Result<Permit, Refusal> {
+        self.anonymous.take(1)
     }
 
     /// An error would end a watcher's stream, so this waits without a timeout.

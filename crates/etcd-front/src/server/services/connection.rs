@@ -70,7 +70,7 @@ impl Connection {
         Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0), health_watches }
     }
 
-    /// A health watch has no user and never ends. Under the limit for strangers, such watches would soon block all logins.
+    /// A health watch has no user and never ends. Under the limit for anonymous clients, such watches would soon block all logins.
     pub(crate) fn admit_health_watch(&self) -> Result<Permit, Refusal> {
         let permit = self.health_watches.clone().try_acquire_owned().map_err(|_| Refusal::TooManyRequests)?;
         Ok((permit, None))

@@ -150,7 +150,7 @@ impl Service {
     async fn only_request(&self, call: &Call, mut input: Input) -> Result<Incoming, Refusal> {
         let request = tokio::time::timeout(CALL_TIMEOUT, input.try_next()).await.map_err(|_| Refusal::Timeout)??;
         let request = request.ok_or_else(|| Refusal::malformed("it has no message"))?;
-        // Strangers must not use up the namespace's rates.
+        // Anonymous clients must not use up the namespace's rates.
         if !call.method.needs().is_empty() {
             let delay = self.receive(&request, Excess::Refused)?;
             self.wait(delay).await;
@@ -225,13 +225,13 @@ impl Service {
         }
     }
 
-    /// Strangers have a limit of their own, so they can't keep users out.
+    /// Anonymous clients have a limit of their own, so they can't keep users out.
     pub(crate) async fn admit(&self, call: &Call) -> Result<Permit, Refusal> {
         let needs = call.method.needs();
         if call.method == Method::HealthWatch {
             return call.connection.admit_health_watch();
         } else if needs.is_empty() {
-            return self.limits.stranger();
+            return self.limits.anonymous();
         }
         self.check_with_newest_users(call, needs).await?;
         self.limits.call()
@@ -242,7 +242,7 @@ impl Service {
         if self.check(call, needs).is_ok() {
             return Ok(());
         }
-        let _waiting = self.limits.stranger()?;
+        let _waiting = self.limits.anonymous()?;
         let has_own_users = match self.namespace.current().await {
             // A tenant has shown valid credentials when it connected, so it may learn why the front has no state.
             Err(why) if call.sender.is_tenant() => return Err(why),

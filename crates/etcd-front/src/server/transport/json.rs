@@ -51,7 +51,7 @@ pub(crate) fn without_namespace(request: Request<body::Incoming>) -> Response<Bo
 }
 
 /// The answer of the port for tenants to a client without a namespace.
-pub(crate) fn for_stranger(request: Request<body::Incoming>, refusal: &Refusal, is_ready: bool) -> Response<Body> {
+pub(crate) fn for_anonymous(request: Request<body::Incoming>, refusal: &Refusal, is_ready: bool) -> Response<Body> {
     match request.uri().path() {
         "/version" | "/livez" => without_namespace(request),
         "/readyz" => readiness(is_ready),

@@ -44,7 +44,7 @@ pub(crate) async fn turn_away(socket: impl Socket, refusal: &Refusal, is_ready: 
         let response = if grpc::is_grpc(request.headers()) {
             grpc::refuse(refusal)
         } else {
-            json::for_stranger(request, refusal, is_ready).map(Either::Left)
+            json::for_anonymous(request, refusal, is_ready).map(Either::Left)
         };
         std::future::ready(Ok::<_, Infallible>(response))
     });

@@ -142,9 +142,9 @@ async fn a_delete_that_fails_halfway_says_so() {
     assert!(reply.starts_with("(UNKNOWN some keys were deleted"), "{reply}");
 }
 
-/// Guards against strangers who queue transactions, or reserve the memory that users need for large writes.
+/// Guards against anonymous clients who queue transactions, or reserve the memory that users need for large writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_get_no_memory_before_auth() {
+async fn anonymous_clients_get_no_memory_before_auth() {
     let (cluster, addresses) = cluster(1, 4).await;
     connect_as_ann(&cluster, &addresses[0], "read write").await;
     let large_set = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n";

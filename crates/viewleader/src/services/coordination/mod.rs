@@ -122,7 +122,7 @@ impl CoordinationService {
                             continue;
                         }
                     };
-                    // Strangers get one answer at a time, so they can't use up the open requests of users.
+                    // Anonymous clients get one answer at a time, so they can't use up the open requests of users.
                     if principal.is_unknown() {
                         stream.answer(number, request).await;
                         continue;

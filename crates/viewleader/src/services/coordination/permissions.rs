@@ -10,8 +10,8 @@ use types::LeaseId;
 use types::access::{Action, Denied};
 use viewcore::coordination::Request;
 
-/// The answer to a stranger's renewal repeats all its leases as gone, and waits in memory until the stranger reads it.
-const STRANGER_LEASES_MAX: usize = 16;
+/// The answer to an anonymous client's renewal repeats all its leases as gone, and waits in memory until the anonymous client reads it.
+const ANONYMOUS_LEASES_MAX: usize = 16;
 
 /// Checks a request, and notes whose the lease is that it creates.
 pub(super) fn permitted(
@@ -60,7 +60,7 @@ pub(super) fn permitted(
         }
         // The answers to these leave out what the client may not use.
         ClientRequest::ListLeases(None) | ClientRequest::ListLocks(None) => principal.check(&Action::Look)?,
-        ClientRequest::KeepAlive(leases) if leases.len() > STRANGER_LEASES_MAX => principal.check(&Action::Look)?,
+        ClientRequest::KeepAlive(leases) if leases.len() > ANONYMOUS_LEASES_MAX => principal.check(&Action::Look)?,
         ClientRequest::KeepAlive(_) | ClientRequest::Forget(_) => {}
     }
     Ok(request)

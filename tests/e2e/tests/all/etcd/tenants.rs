@@ -99,7 +99,7 @@ async fn a_certificate_opens_its_namespace_until_it_is_revoked() -> Result<()> {
 }
 
 #[tokio::test]
-async fn strangers_get_no_namespace_and_keep_no_tenant_out() -> Result<()> {
+async fn anonymous_clients_get_no_namespace_and_keep_no_tenant_out() -> Result<()> {
     let playground = small_playground(&[])?;
     let (shop, (front, port, _)) = (create(&playground, "shop", "")?, front_of_its_own(&playground, "").await?);
     let trusting = CertificateFiles { own: None, authority: Some(shop.join("ca.pem")) };

@@ -1,7 +1,7 @@
-//! P39 (an address is no identity): an address of the cluster may have been given to a server of another one, a *stranger*.
+//! P39 (an address is no identity): an address of the cluster may have been given to a server of another one, a *foreign server*.
 //!
 //! A process that doesn't know its cluster yet asks all its addresses, and follows the [`majority`]. From then on it names the
-//! cluster in every call, and strangers refuse.
+//! cluster in every call, and foreign servers refuse.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 use types::ClusterId;
 
 const HEADER: &str = "ringleader-cluster";
-/// A TLS handshake with a stranger fails with these words, too.
+/// A TLS handshake with a foreign server fails with these words, too.
 const REFUSAL: &str = "the server belongs to another cluster";
 /// How long silent addresses are waited for after the first answer, unless they can't change the result.
 const GRACE: Duration = Duration::from_millis(700);
@@ -42,8 +42,8 @@ pub fn refusal(own: ClusterId) -> Status {
     Status::failed_precondition(format!("{REFUSAL}, {own}"))
 }
 
-/// Whether a call has failed because a stranger got it.
-pub fn is_from_stranger(status: &Status) -> bool {
+/// Whether a call has failed because a foreign server got it.
+pub fn is_from_foreign_server(status: &Status) -> bool {
     crate::connection::status_text(status).starts_with(REFUSAL)
 }
 

@@ -16,16 +16,16 @@ fn elsewhere(process: &Process, playground: &Playground) -> Result<Process> {
 }
 
 #[test]
-fn a_stranger_at_a_viewleaders_address_is_named_and_harms_nobody() -> Result<()> {
+fn a_foreign_server_at_a_viewleaders_address_is_named_and_harms_nobody() -> Result<()> {
     let playground = Playground::start(&[], &[PARTITIONS])?;
     let (leaders, nodes) = (playground.leaders()?, playground.of(Role::Storaged)?);
     let [lost, restarted, _] = &playground.of(Role::Viewleader)?[..] else { anyhow::bail!("three are expected") };
     run(&leaders, "setr owner ours", 0)?;
     playground.kill(lost)?;
     let (theirs, small) = (&leaders[..1], [PARTITIONS, ("DHT_REPLICATION", "1"), ("DHT_EXPECT_NODES", "1")]);
-    let stranger = Process { grpc: lost.grpc.clone(), ..elsewhere(lost, &playground)? };
+    let foreign = Process { grpc: lost.grpc.clone(), ..elsewhere(lost, &playground)? };
     let their_node = elsewhere(&nodes[0], &playground)?;
-    let _theirs = [Server::start(&stranger, theirs, &small)?, Server::start(&their_node, theirs, &[])?];
+    let _theirs = [Server::start(&foreign, theirs, &small)?, Server::start(&their_node, theirs, &[])?];
     run(theirs, "setr owner theirs --timeout 30s", 0)?;
 
     // Each of these makes servers try all addresses.
@@ -33,7 +33,7 @@ fn a_stranger_at_a_viewleaders_address_is_named_and_harms_nobody() -> Result<()>
     playground.kill(&nodes[0])?;
     let _again = [Server::start(restarted, &leaders, &[])?, Server::start(&nodes[0], &leaders, &[])?];
     let _new = Server::start(&elsewhere(&nodes[1], &playground)?, &leaders, &[])?;
-    await_status(&leaders, "four nodes work, and the stranger is named", |status| {
+    await_status(&leaders, "four nodes work, and the foreign server is named", |status| {
         let alive = status["nodes"].as_array().into_iter().flatten().filter(|node| node["alive"] == true);
         alive.count() == 4 && status["verdict"]["meaning"].to_string().contains("another cluster")
     })?;
