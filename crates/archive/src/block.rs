@@ -1,6 +1,6 @@
 //! The facts that an archive consists of. This is a stored format, in postcard: a change needs a new [format](crate::pack).
 
-use crate::continuity::Witnesses;
+use crate::continuity::ViewleaderProcesses;
 use crate::moment::Moment;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub(crate) enum Fact {
     Base { partition: PartitionId, base: Base },
     /// The block has a [`Point`] for each of these times. Only the first format has it.
     Times { times_ms: Vec<u64> },
-    /// The block has a [`Point`] with its witnesses for each of these moments.
+    /// The block has a [`Point`] with its viewleader processes for each of these moments.
     Points { moments: Vec<Moment> },
 }
 
@@ -106,7 +106,7 @@ pub struct Point {
     #[serde(skip)]
     pub(crate) uptime_ms: u64,
     #[serde(skip)]
-    pub(crate) witnesses: Witnesses,
+    pub(crate) processes: ViewleaderProcesses,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -169,7 +169,7 @@ impl Block {
             let mut stored = Point { setup: String::new(), ..point.clone() };
             stored.combine_positions(before, u64::wrapping_sub);
             let new_setup = if point.setup == before.setup { None } else { Some(&point.setup) };
-            append(&(stored, new_setup, &point.witnesses.0), &mut bytes);
+            append(&(stored, new_setup, &point.processes.0), &mut bytes);
             before = point;
         }
         let moments = points.iter().map(Point::moment).collect();
@@ -181,14 +181,14 @@ impl Block {
 pub(crate) fn decode_points(fact: &Fact, bytes: &[u8]) -> Option<Vec<Point>> {
     let stored: Vec<(Point, Option<String>, Vec<u64>)> = match fact {
         Fact::Times { .. } => {
-            // The first format has no witnesses. Viewleaders of that version count as the process 0.
+            // The first format has no list of processes. Viewleaders of that version count as the process 0.
             let stored: Vec<(Point, Option<String>)> = decode_all(bytes)?;
             stored.into_iter().map(|(point, new_setup)| (point, new_setup, vec![0])).collect()
         }
         _ => decode_all(bytes)?,
     };
     let mut points: Vec<Point> = Vec::with_capacity(stored.len());
-    for ((mut point, new_setup, witnesses), moment) in stored.into_iter().zip(fact.moments()) {
+    for ((mut point, new_setup, processes), moment) in stored.into_iter().zip(fact.moments()) {
         let before = points.last();
         if let Some(before) = before {
             point.combine_positions(before, u64::wrapping_add);
@@ -200,7 +200,7 @@ pub(crate) fn decode_points(fact: &Fact, bytes: &[u8]) -> Option<Vec<Point>> {
         };
         point.stamp = moment.stamp;
         point.uptime_ms = moment.uptime_ms;
-        point.witnesses = Witnesses(witnesses);
+        point.processes = ViewleaderProcesses(processes);
         points.push(point);
     }
     Some(points)

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Whether one viewleader process has run during both. No cold copy lies between them, and neither is of a clone.
-pub(crate) fn share_a_witness(some: &[Point], others: &[Point]) -> bool {
-    some.iter().any(|point| others.iter().any(|other| point.witnesses.vouch_for(&other.witnesses)))
+pub(crate) fn share_a_process(some: &[Point], others: &[Point]) -> bool {
+    some.iter().any(|point| others.iter().any(|other| point.processes.vouch_for(&other.processes)))
 }
 
 /// Sorts points. Returns them by history, from the oldest to the newest.
@@ -22,12 +22,12 @@ pub(crate) fn histories(points: Vec<Point>, history: &History) -> Vec<Vec<Point>
     for point in points {
         by_chain.entry(point.chain).or_default().push(point);
     }
-    let witnesses =
-        |points: &[Point]| -> BTreeSet<u64> { points.iter().flat_map(|it| it.witnesses.0.clone()).collect() };
+    let processes =
+        |points: &[Point]| -> BTreeSet<u64> { points.iter().flat_map(|it| it.processes.0.clone()).collect() };
     let mut histories: Vec<Vec<Point>> = Vec::new();
     for points in history.chains().iter().filter_map(|(chain, _)| by_chain.remove(chain)) {
-        let own = witnesses(&points);
-        match histories.iter_mut().rfind(|others| !witnesses(others).is_disjoint(&own)) {
+        let own = processes(&points);
+        match histories.iter_mut().rfind(|others| !processes(others).is_disjoint(&own)) {
             Some(others) => others.extend(points),
             None => histories.push(points),
         }

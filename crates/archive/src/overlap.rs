@@ -1,19 +1,19 @@
 //! P69 (names are not identity): finds the times at which two clusters have written to an archive.
 //!
-//! A clone has the ID and the addresses of its original, but other witnesses. So has a cluster that was put back from a cold copy, but
+//! A clone has the ID and the addresses of its original, but other viewleader processes. So has a cluster that was put back from a cold copy, but
 //! its points come after all others.
 
 use crate::block::Chain;
 use crate::error::Error;
 use crate::moment::{GAP_MS, Moment, time_text};
-use crate::order::share_a_witness;
+use crate::order::share_a_process;
 use crate::reader::Reader;
 
 /// The chains of one cluster seem to overlap if a late listing has hidden the end of the first, and the calendar was set back. But
 /// not for this long.
 const CERTAIN_MS: u64 = 45_000;
 
-/// Two chains without a common witness, of which one began before the other ended.
+/// Two chains without a common viewleader process, of which one began before the other ended.
 pub(crate) struct Overlap {
     /// Each with the moments of its points.
     chains: [(Chain, Vec<Moment>); 2],
@@ -69,7 +69,7 @@ impl Reader {
                 let meanwhile = &earlier.1[earlier.1.partition_point(|moment| *moment < from)..];
                 let (Some(next), Some(end)) = (meanwhile.first(), meanwhile.last()) else { break };
                 let (some, others) = (self.points_at(&[*next, *end]).await?, self.points_at(&[from, last]).await?);
-                if !some.is_empty() && !others.is_empty() && !share_a_witness(&some, &others) {
+                if !some.is_empty() && !others.is_empty() && !share_a_process(&some, &others) {
                     overlaps.push(Overlap { chains: [earlier.clone(), later.clone()], from, to: last.min(*end) });
                 }
             }

@@ -28,7 +28,7 @@ use types::{ClusterId, PartitionCount};
 pub(crate) const SUFFIX: &str = ".pack";
 /// The object that keeps room free for the [upkeep](crate::upkeep).
 pub(crate) const RESERVE: &str = ".reserve";
-/// The second format adds the [moments](crate::Moment) and the witnesses of points, and the last two fields of a [`Label`].
+/// The second format adds the [moments](crate::Moment) and the viewleader processes of points, and the last two fields of a [`Label`].
 const FORMAT: u32 = 2;
 pub(crate) const TRAILER_BYTES: u64 = 40;
 /// The mark of a pack that is not encrypted.

@@ -94,7 +94,7 @@ pub enum Event {
         /// The client's key.
         key: Bytes,
     },
-    /// A read whose sender makes sure that this term is still the newest; see [`Witness`](crate::Witness).
+    /// A read whose sender makes sure that this term is still the newest; see [`VouchingNode`](crate::VouchingNode).
     VouchedRead { token: Token, key: Bytes, term: Term },
     /// A client wants a page of the partition's records.
     ReadPage {

@@ -106,7 +106,7 @@ pub use message_check::{Verdict, check_message};
 pub use primary::filling::Hindrance;
 pub use primary::scans::ITEM_BYTES;
 pub use primary::transactions::{DoubtStage, InDoubt, KeyState};
-pub use read_confirmation::{CountAnswer, NodeRounds, Witness, believed_term};
+pub use read_confirmation::{CountAnswer, NodeRounds, VouchingNode, believed_term};
 pub use recovery::{Recovered, Recovery};
 pub use replica::{Replica, RoleSummary};
 pub use request_digest::RequestDigest;

@@ -16,7 +16,7 @@ const CLAIM_VALID_MS: u64 = 5_000;
 const CONFIRMATION_MS: u64 = 1_000;
 
 /// The nodes whose claims count.
-fn witnesses(state: &ClusterState) -> BTreeSet<NodeId> {
+fn credible_nodes(state: &ClusterState) -> BTreeSet<NodeId> {
     if state.view().is_some_and(|view| view.has_map()) {
         let voters = state.configurations().flat_map(|(_, now)| now.replicas.iter().chain(&now.prior));
         voters.copied().collect()
@@ -42,7 +42,7 @@ impl LostChanges {
     /// Records what a node claims. If that proves a loss, returns the reason to stop all changes.
     pub(crate) fn claim(&mut self, now_ms: u64, node: NodeId, seen: Epoch, state: &ClusterState) -> Option<String> {
         let ours = state.epoch();
-        let members = witnesses(state);
+        let members = credible_nodes(state);
         if !members.contains(&node) {
             return None;
         }

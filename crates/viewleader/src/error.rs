@@ -61,10 +61,10 @@ pub enum Error {
     JoinRefused(String),
     /// The group has removed this member.
     #[error(
-        "member {member} was removed from this group, according to {witness}. Its data directory can't be used any more: to \
+        "member {member} was removed from this group, according to {reporter}. Its data directory can't be used any more: to \
          return, start with --join and an empty --data-dir"
     )]
-    Removed { member: u64, witness: String },
+    Removed { member: u64, reporter: String },
     /// Another member was started with other `--peers`.
     #[error(
         "{peer} was started with --peers {theirs}, but this member with {ours}; start every member with the same list"
@@ -72,11 +72,11 @@ pub enum Error {
     PeersDiffer { peer: String, theirs: String, ours: String },
     /// This member has lost its data directory, and another member remembers it.
     #[error(
-        "member {member} has another data directory than before, according to {witness}. With a new one, it could vote a second \
+        "member {member} has another data directory than before, according to {reporter}. With a new one, it could vote a second \
          time: check --data-dir and its mount, or remove the member (dhtctl leaders remove {member}) and start with --join instead \
          of --peers"
     )]
-    DirectoryReplaced { member: u64, witness: String },
+    DirectoryReplaced { member: u64, reporter: String },
     /// Another member has lost its data directory.
     #[error(
         "member {member} has another data directory than before. It has lost its votes and can't take part: check its \

@@ -148,7 +148,7 @@ fn read(directory: &DataDirectory, bytes: &[u8]) -> Result<Stored, Error> {
         return Err(damaged("invalid cluster ID".into()));
     }
     if stored.removed {
-        return Err(Error::Removed { member: stored.member, witness: "its own data directory".into() });
+        return Err(Error::Removed { member: stored.member, reporter: "its own data directory".into() });
     }
     Ok(stored)
 }

@@ -72,7 +72,7 @@ impl Session<'_> {
                 epoch: state.lineage.epoch.0,
                 recovered_at: self.recovered_at,
                 viewleaders: state.lineage.viewleaders.clone(),
-                witnesses: state.witnesses.clone(),
+                processes: state.processes.clone(),
                 ..Point::at(moment)
             };
             state.recording.add_point(point, &positions);

@@ -2,7 +2,7 @@
 
 use crate::block::{Chain, Point};
 use crate::calendar::Calendar;
-use crate::continuity::Witnesses;
+use crate::continuity::ViewleaderProcesses;
 use crate::error::Error;
 use crate::history::BlockId;
 use crate::moment::Moment;
@@ -97,7 +97,7 @@ pub(super) struct State {
     pub(super) calendar: Calendar,
     /// As the cluster last reported it.
     pub(super) lineage: Lineage,
-    pub(super) witnesses: Witnesses,
+    pub(super) processes: ViewleaderProcesses,
     pub(super) newest_point: Option<NewPoint>,
     /// The newest point that is in the target.
     pub(super) written_point: Option<Moment>,
@@ -135,7 +135,7 @@ pub(crate) fn check_origin(origin: Origin, lineage: &Lineage) -> Result<(), Erro
     Ok(())
 }
 
-/// P42 (one history): whether the cluster still has all that led to this point, of which a witness is still running.
+/// P42 (one history): whether the cluster still has all that led to this point, of whose viewleader processes one is still running.
 fn continues(last: &Point, lineage: &Lineage, positions: &[u64]) -> bool {
     let has_all_positions = last.positions.iter().zip(positions).all(|(archived, now)| archived.reached <= *now);
     let is_same_history = last.recovered_at == lineage.recovered_at.0;
@@ -156,9 +156,9 @@ impl<'a> Session<'a> {
     pub(crate) async fn begin(context: Context<'a>) -> Result<Session<'a>, Error> {
         let Context { store, reader, .. } = context;
         let last_points = reader.last_points().await?;
-        let running = Witnesses::ask(store, &Witnesses::default()).await?;
-        // P42 (one history): only a witness shows that a point is this cluster's. Later points may be a clone's.
-        let last = last_points.into_iter().find(|point| point.witnesses.vouch_for(&running));
+        let running = ViewleaderProcesses::ask(store, &ViewleaderProcesses::default()).await?;
+        // P42 (one history): only a viewleader process that still runs shows that a point is this cluster's. Later points may be a clone's.
+        let last = last_points.into_iter().find(|point| point.processes.vouch_for(&running));
         let (lineage, calendar) = read_lineage(store).await?;
         check_origin(context.origin, &lineage)?;
         // Another archiver may have found damage, and have ended before it could heal it.
@@ -170,19 +170,19 @@ impl<'a> Session<'a> {
         let first = first_moment(reader, calendar.time_ms(now));
 
         let block_bytes = reader.target().block_bytes();
-        let (recording, mut witnesses) = match last {
+        let (recording, mut processes) = match last {
             Some(last) if continues(&last, &lineage, &positions) => {
                 let recording = Recording::after(&last, &reader.history(), block_bytes);
-                (recording, last.witnesses)
+                (recording, last.processes)
             }
             _ => {
                 tracing::info!("copying all keys");
                 let chain = store.random() as Chain;
                 let recording = Recording::new(chain, positions.len(), first.stamp - 1, block_bytes);
-                (recording, Witnesses::default())
+                (recording, ViewleaderProcesses::default())
             }
         };
-        witnesses.add(running);
+        processes.add(running);
         let catalog = reader.catalog();
         let retention = match catalog.retention() {
             Some(stored) => stored,
@@ -191,7 +191,7 @@ impl<'a> Session<'a> {
         let state = State {
             recording,
             calendar,
-            witnesses,
+            processes,
             newest_point: None,
             written_point: None,
             horizon: catalog.horizon(),

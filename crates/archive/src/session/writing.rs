@@ -4,7 +4,7 @@
 //! session began with. Otherwise the session ends, and what it has read is dropped.
 
 use super::state::{RETRY_PAUSE, Session, check_origin, read_lineage};
-use crate::continuity::Witnesses;
+use crate::continuity::ViewleaderProcesses;
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::pack::{self, Label};
@@ -43,15 +43,15 @@ impl Session<'_> {
         if self.state().calendar.has_jumped_to(calendar) {
             return interrupted("the cluster's calendar has jumped");
         }
-        let known = self.state().witnesses.clone();
-        let running = Witnesses::ask(store, &known).await?;
-        if !self.state().witnesses.vouch_for(&running) {
+        let known = self.state().processes.clone();
+        let running = ViewleaderProcesses::ask(store, &known).await?;
+        if !self.state().processes.vouch_for(&running) {
             return interrupted("all viewleaders have restarted, perhaps from a copy, so all keys are copied again");
         }
         self.change(|state| {
             state.lineage = lineage;
             state.calendar.update(calendar);
-            state.witnesses.add(running);
+            state.processes.add(running);
         });
         Ok(())
     }

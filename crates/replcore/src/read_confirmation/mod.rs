@@ -11,7 +11,7 @@ mod node_rounds;
 mod vouching;
 
 pub use node_rounds::{CountAnswer, NodeRounds};
-pub use vouching::{Witness, believed_term};
+pub use vouching::{VouchingNode, believed_term};
 
 use crate::effect::Token;
 use crate::event::Event;

@@ -18,14 +18,14 @@ use types::{Configuration, NodeId, Term};
 
 /// A node that is asked to vouch. It must answer by its newest view, taken after the request has arrived.
 #[derive(Clone, Copy, Debug)]
-pub struct Witness {
+pub struct VouchingNode {
     /// The node itself.
     pub node: NodeId,
     /// P3 (damage): such a replica counts for no majority, and `dhtctl recover` relies on that. So its node vouches for nothing.
     pub has_damaged_replica: bool,
 }
 
-impl Witness {
+impl VouchingNode {
     /// The term for which it vouches when it forwards a read. `None` if it is no majority together with the primary.
     pub fn vouched_term(self, configuration: &Configuration) -> Option<Term> {
         let is_follower = configuration.replicas.iter().skip(1).any(|follower| *follower == self.node);
@@ -57,8 +57,8 @@ mod tests {
         let vouching = |replicas: u64| {
             let (replicas, learner) = ((1..=replicas).map(NodeId).collect(), Some(NodeId(8)));
             let configuration = Configuration { term: Term(4), replicas, learner, prior: vec![NodeId(9)] };
-            let witness = |node| Witness { node: NodeId(node), has_damaged_replica: false };
-            (1..=9).filter(|node| witness(*node).vouched_term(&configuration).is_some()).collect::<Vec<_>>()
+            let vouching_node = |node| VouchingNode { node: NodeId(node), has_damaged_replica: false };
+            (1..=9).filter(|node| vouching_node(*node).vouched_term(&configuration).is_some()).collect::<Vec<_>>()
         };
         assert_eq!([1, 2, 3, 4, 5].map(vouching), [vec![], vec![2], vec![2, 3], vec![], vec![]]);
     }

@@ -44,7 +44,7 @@ pub(super) async fn dispatch(
     let arrival = node.voucher.take_view(node.identity.node, &node.view);
     let view = &arrival.view;
     if batch.number != 0
-        && let Some(receipt) = arrival.witness.receipt(batch.number, node.voucher.map_digest(view))
+        && let Some(receipt) = arrival.vouching_node.receipt(batch.number, node.voucher.map_digest(view))
     {
         let (node, map_digest) = (receipt.node.0, receipt.map_digest);
         outbox.set_receipt(

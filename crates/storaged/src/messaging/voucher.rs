@@ -1,6 +1,6 @@
-//! P17 (confirmed reads): what [`Witness`] has to know about this node, so that it can vouch in forwarded reads and in receipts.
+//! P17 (confirmed reads): what [`VouchingNode`] has to know about this node, so that it can vouch in forwarded reads and in receipts.
 
-use replcore::Witness;
+use replcore::VouchingNode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ pub(crate) struct Voucher {
 /// The node's newest view, taken after a request has arrived.
 pub(crate) struct ViewOnArrival {
     pub(crate) view: Arc<View>,
-    pub(crate) witness: Witness,
+    pub(crate) vouching_node: VouchingNode,
 }
 
 impl Voucher {
@@ -32,8 +32,8 @@ impl Voucher {
 
     pub(crate) fn take_view(&self, node: NodeId, views: &watch::Receiver<Arc<View>>) -> ViewOnArrival {
         // In this order: a newer view ends the damage, and the node must not then vouch for the older one.
-        let witness = Witness { node, has_damaged_replica: self.out_of_service.load(Ordering::SeqCst) > 0 };
-        ViewOnArrival { view: views.borrow().clone(), witness }
+        let vouching_node = VouchingNode { node, has_damaged_replica: self.out_of_service.load(Ordering::SeqCst) > 0 };
+        ViewOnArrival { view: views.borrow().clone(), vouching_node }
     }
 
     /// [`View::map_digest`], computed once per view.

@@ -32,7 +32,7 @@ pub(crate) enum Route {
 
 pub(crate) fn route(
     node: &AcceptedNode,
-    ViewOnArrival { view, witness }: &ViewOnArrival,
+    ViewOnArrival { view, vouching_node }: &ViewOnArrival,
     principal: &Principal,
     Incoming { operation, timeout_ms, forwarded_for, vouched_term }: Incoming,
     now: Moment,
@@ -81,6 +81,6 @@ pub(crate) fn route(
     if is_forwarded || view.primary(partition).is_none() {
         return refused(Some(partition), ErrorCode::NotPrimary, None);
     }
-    let (sender, vouched_term) = (principal.sender(), witness.vouched_term(configuration));
+    let (sender, vouched_term) = (principal.sender(), vouching_node.vouched_term(configuration));
     Route::Elsewhere(Forwarded { partition, operation, timeout_ms, sender, vouched_term })
 }

@@ -121,7 +121,7 @@ fn check(group: &Group, address: &str, reply: &HelloReply) -> Result<(), Error> 
         return Ok(());
     }
     if reply.met_you_as.is_some_and(|met| met != identity.directory_id()) {
-        return Err(Error::DirectoryReplaced { member: identity.member(), witness: address.to_owned() });
+        return Err(Error::DirectoryReplaced { member: identity.member(), reporter: address.to_owned() });
     }
     Ok(())
 }

@@ -72,7 +72,7 @@ impl LastMember {
         let members = machine.watch_members().borrow().clone();
         let state = machine.watch().borrow().clone();
         let Some(node) = members.members.get(&member).cloned() else {
-            return Err(Error::Removed { member, witness: "its own log".into() });
+            return Err(Error::Removed { member, reporter: "its own log".into() });
         };
         let mut lost = members.addresses();
         lost.remove(&member);

@@ -97,15 +97,15 @@ async fn removed(group: &Group) -> Error {
     let own = group.identity.member();
     let mut removed_by = group.peer_clients.removed_by.subscribe();
     let mut list = group.member_list();
-    let witness = tokio::select! {
+    let reporter = tokio::select! {
         () = ask_others(group) => None,
         told = removed_by.wait_for(Option::is_some) => told.ok().and_then(|told| told.clone()),
         applied = list.wait_for(|list| list.was_removed(own)) => applied.ok().map(|_| "its own log".to_owned()),
     };
-    // Without a witness, openraft has stopped. `raft_stopped` reports that.
-    let Some(witness) = witness else { return std::future::pending().await };
+    // Without a report, openraft has stopped. `raft_stopped` reports that.
+    let Some(reporter) = reporter else { return std::future::pending().await };
     match group.identity.set_removed() {
-        Ok(()) => Error::Removed { member: own, witness },
+        Ok(()) => Error::Removed { member: own, reporter },
         Err(error) => error,
     }
 }

@@ -8,7 +8,8 @@ use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, DURABLE, PROMISE, RECOVERS};
 use bytes::Bytes;
 use replcore::{
-    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, Witness, check_message,
+    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, VouchingNode,
+    check_message,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -93,7 +94,7 @@ pub(crate) fn possible(state: &WorldState, actions: &mut Vec<Action>) {
             for configuration in own.into_iter().chain([state.configuration()]) {
                 let vouched = configuration
                     .primary()
-                    .zip(Witness { node: id, has_damaged_replica: false }.vouched_term(configuration));
+                    .zip(VouchingNode { node: id, has_damaged_replica: false }.vouched_term(configuration));
                 actions.extend(vouched.map(|(primary, term)| Action::Forward(primary, term)));
             }
         }

@@ -25,7 +25,7 @@ struct Sent {
     past: Past,
     checkpoints: u64,
     /// The fronts that could hear of it, each with its process.
-    witnesses: Vec<(usize, Option<u64>)>,
+    observers: Vec<(usize, Option<u64>)>,
 }
 
 struct Lease<'a> {
@@ -41,11 +41,11 @@ struct Lease<'a> {
 fn sent_now(stage: &Stage, tenant: &Tenant) -> Sent {
     let past = stage.past.get();
     let can_hear = past.lost_at.is_none_or(|at| at.elapsed() > DEAFNESS_MAX);
-    let witnesses = (0..stage.fronts()).filter(|front| can_hear && stage.calm_for(*front) > RECOVERY);
-    let witnesses = witnesses.map(|front| (front, stage.process(front))).collect();
+    let observers = (0..stage.fronts()).filter(|front| can_hear && stage.calm_for(*front) > RECOVERY);
+    let observers = observers.map(|front| (front, stage.process(front))).collect();
     // An outage may be under way.
     let past = Past { outages: past.outages - u64::from(past.down_since.is_some()), ..past };
-    Sent { uptime: stage.uptime(), past, checkpoints: tenant.checkpoints.get(), witnesses }
+    Sent { uptime: stage.uptime(), past, checkpoints: tenant.checkpoints.get(), observers }
 }
 
 pub(super) async fn keep_leasing(stage: &Stage, tenant: &Tenant) -> Infallible {
@@ -77,7 +77,7 @@ impl<'a> Lease<'a> {
                 Ok(_) if lease.is_in_its_era() && !lease.certain_time_left().is_zero() => lease.report_early_end(),
                 Ok(_) => return None,
                 // It may have been renewed, or be yet.
-                Err(_) => lease.sent.witnesses.clear(),
+                Err(_) => lease.sent.observers.clear(),
             }
         }
         Some(lease)
@@ -115,22 +115,22 @@ impl<'a> Lease<'a> {
 
     /// It must end when any one front has been undisturbed for its TTL.
     async fn judge_that_it_ends(&self) {
-        let (stage, mut witnesses) =
-            (self.stage, Vec::from_iter(self.sent.witnesses.iter().map(|it| (*it, Duration::ZERO))));
-        while witnesses.iter().all(|(_, counted)| *counted < self.ttl + LATENESS_MAX) {
+        let (stage, mut observers) =
+            (self.stage, Vec::from_iter(self.sent.observers.iter().map(|it| (*it, Duration::ZERO))));
+        while observers.iter().all(|(_, counted)| *counted < self.ttl + LATENESS_MAX) {
             sleep(STEP).await;
-            witnesses.retain(|((front, process), _)| stage.process(*front) == *process);
-            if witnesses.is_empty() || !self.is_in_its_era() {
+            observers.retain(|((front, process), _)| stage.process(*front) == *process);
+            if observers.is_empty() || !self.is_in_its_era() {
                 return;
             }
-            for (_, counted) in witnesses.iter_mut().filter(|((front, _), _)| stage.calm_for(*front) > RECOVERY) {
+            for (_, counted) in observers.iter_mut().filter(|((front, _), _)| stage.calm_for(*front) > RECOVERY) {
                 *counted += STEP;
             }
         }
         let was_interrupted = stage.past.get().interruptions > self.sent.past.interruptions;
         let has_checkpoint = self.tenant.checkpoints.get() > self.sent.checkpoints;
         // P50 (leases) leaves this out: a front that has missed some of the time may have written the checkpoint.
-        if has_checkpoint && (was_interrupted || self.sent.witnesses.len() < stage.fronts()) {
+        if has_checkpoint && (was_interrupted || self.sent.observers.len() < stage.fronts()) {
             return;
         }
         if stage.has_key(&self.tenant.name, &self.key) {

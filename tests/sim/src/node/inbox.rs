@@ -254,23 +254,25 @@ impl Node {
         ctx.send(Endpoint::Node(self.machine), Endpoint::Clients, what);
     }
 
-    fn witness(&self, ctx: &Context) -> Option<replcore::Witness> {
+    fn vouching_node(&self, ctx: &Context) -> Option<replcore::VouchingNode> {
         let process = self.process.as_ref().filter(|_| self.is_accepted())?;
         let has_damaged_replica = process.replicas.iter().any(Replica::is_out_of_service);
-        Some(replcore::Witness { node: ctx.disks[self.machine].id?, has_damaged_replica })
+        Some(replcore::VouchingNode { node: ctx.disks[self.machine].id?, has_damaged_replica })
     }
 
     /// P17 (confirmed reads): if this node can vouch for a get, the machine of the primary and what to send there.
     fn vouched_get(&self, ctx: &Context, request: &Request) -> Option<(usize, RequestBody)> {
         let RequestBody::Get(key) = &request.body else { return None };
         let configuration = ctx.disks[self.machine].view.as_ref()?.configuration(request.partition)?;
-        let term = self.witness(ctx)?.vouched_term(configuration)?;
+        let term = self.vouching_node(ctx)?.vouched_term(configuration)?;
         Some((*ctx.machine_of.get(&configuration.primary()?)?, RequestBody::VouchedGet(key.clone(), term)))
     }
 
     pub(crate) fn send_receipt(&self, ctx: &mut Context, client: usize, batch: u64) {
-        let witness = self.witness(ctx).zip(ctx.disks[self.machine].view.as_ref());
-        if let Some(receipt) = witness.and_then(|(witness, view)| witness.receipt(batch, view.map_digest())) {
+        let vouching_node = self.vouching_node(ctx).zip(ctx.disks[self.machine].view.as_ref());
+        if let Some(receipt) =
+            vouching_node.and_then(|(vouching_node, view)| vouching_node.receipt(batch, view.map_digest()))
+        {
             ctx.send(Endpoint::Node(self.machine), Endpoint::Clients, WorldEvent::Receipt { client, receipt });
         }
     }

@@ -19,7 +19,7 @@ use types::access::Users;
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// A front reads its token only when it starts. So after this time it ends, and its supervisor starts it with the present one.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-const WITNESSES_EVERY: Duration = Duration::from_secs(10);
+const PROCESSES_EVERY: Duration = Duration::from_secs(10);
 /// More denials between two reports are left out.
 const DENIALS_MAX: usize = 128;
 
@@ -81,15 +81,15 @@ impl ClusterUsers {
 /// P49 (revoked): older users come either from a deposed leader, or from a cluster that was put back from a cold copy.
 /// A cold copy restarts all viewleaders. So older users count only when none of these processes is left.
 #[derive(Default)]
-struct Witnesses {
+struct KnownProcesses {
     processes: BTreeSet<u64>,
     /// `None` after each answer that differed from the known users.
     asked_at: Option<Instant>,
 }
 
-impl Witnesses {
+impl KnownProcesses {
     fn are_wanted(&self) -> bool {
-        self.asked_at.is_none_or(|at| at.elapsed() >= WITNESSES_EVERY)
+        self.asked_at.is_none_or(|at| at.elapsed() >= PROCESSES_EVERY)
     }
 
     /// Whether `users` may replace `known`. `running` has the viewleader processes just before `users` was read. It is
@@ -101,7 +101,7 @@ impl Witnesses {
             return !is_older || (!running.is_empty() && running.is_disjoint(&self.processes));
         }
         if !running.is_empty() {
-            *self = Witnesses { processes: running, asked_at: Some(Instant::now()) };
+            *self = KnownProcesses { processes: running, asked_at: Some(Instant::now()) };
         }
         true
     }
@@ -110,7 +110,7 @@ impl Witnesses {
 async fn follow_users(store: Store, known: watch::Sender<KnownUsers>) -> String {
     let mut refused_since = None;
     let mut last_failure = String::new();
-    let mut witnesses = Witnesses::default();
+    let mut processes = KnownProcesses::default();
     loop {
         let refuse = |why: &str| {
             let refusal = Refusal::Unusable(format!("this front can't read the cluster's users: {why}"));
@@ -119,12 +119,12 @@ async fn follow_users(store: Store, known: watch::Sender<KnownUsers>) -> String 
                 tracing::error!("{refusal}");
             }
         };
-        let running = if witnesses.are_wanted() { store.viewleader_processes().await } else { BTreeSet::new() };
+        let running = if processes.are_wanted() { store.viewleader_processes().await } else { BTreeSet::new() };
         let answer = timeout(CALL_TIMEOUT, store.users_for_backup()).await;
         let since = refused_since.take();
         match answer {
             Ok(Ok(Some(users))) => known.send_modify(|known| {
-                if witnesses.accept(&users, known.as_deref().ok(), running) {
+                if processes.accept(&users, known.as_deref().ok(), running) {
                     *known = Ok(Arc::new(users));
                 }
             }),

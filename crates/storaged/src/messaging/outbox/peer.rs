@@ -482,18 +482,18 @@ mod tests {
     /// Guards P19 (failover) against a node that counts as healthy because it keeps sending, although it receives nothing.
     #[tokio::test]
     async fn a_peer_that_hears_nothing_is_silent() {
-        let (witness, deaf) = (outbox(), outbox());
+        let (hearing, deaf) = (outbox(), outbox());
         let stream = deaf.attach();
         deaf.open(stream, Incarnation(1));
         let (long, pong) = (Duration::from_secs(5), v1::PeerBatch { pong: true, ..Default::default() });
         let long_ago = Instant::now().checked_sub(long);
         let empty_batch = || deaf.batch(&mut deaf.lock(), Incarnation(1), Vec::new());
-        (witness.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
-        witness.heard(&empty_batch());
-        assert!(witness.silence() >= Some(long / 2));
+        (hearing.lock().answered, deaf.lock().heard) = (long_ago, long_ago);
+        hearing.heard(&empty_batch());
+        assert!(hearing.silence() >= Some(long / 2));
         deaf.heard(&pong);
-        witness.heard(&empty_batch());
-        assert!(witness.silence() < Some(long / 2));
+        hearing.heard(&empty_batch());
+        assert!(hearing.silence() < Some(long / 2));
     }
 
     /// Guards against an outbox that grows without limit, and against replicas that are never told to repeat messages.
