@@ -11,7 +11,7 @@
 //! | 0..4 | the length of the index |
 //! | 4..8 | the checksum of the index |
 //! | 8..24 | the salt |
-//! | 24..32 | the mark of the key, or zeros without encryption |
+//! | 24..32 | the key check, or zeros without encryption |
 //! | 32..36 | the format |
 //! | 36..40 | the checksum of the bytes before |
 
@@ -31,8 +31,8 @@ pub(crate) const RESERVE: &str = ".reserve";
 /// The second format adds the [moments](crate::Moment) and the viewleader processes of points, and the last two fields of a [`Label`].
 const FORMAT: u32 = 2;
 pub(crate) const TRAILER_BYTES: u64 = 40;
-/// The mark of a pack that is not encrypted.
-const NO_KEY_MARK: [u8; 8] = [0; 8];
+/// The key check of a pack that is not encrypted.
+const NO_KEY_CHECK: [u8; 8] = [0; 8];
 const KEY_BYTES_MIN: usize = 32;
 /// The end of the year 9999. RFC 3339 has no later dates.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -52,15 +52,15 @@ impl Key {
         Ok(Key(secret.into()))
     }
 
-    /// The cipher of one pack, and the mark by which a reader tells a wrong key from damage.
+    /// The cipher of one pack, and the key check by which a reader tells a wrong key from damage.
     fn derive(&self, salt: &[u8]) -> (LessSafeKey, [u8; 8]) {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         let cipher: UnboundKey = secret.expand(&[b"blocks"], &AES_256_GCM).expect("a key is short").into();
-        let marker: hmac::Key = secret.expand(&[b"mark"], hmac::HMAC_SHA256).expect("a key is short").into();
-        let signature = hmac::sign(&marker, &[]);
-        let mut mark = [0; 8];
-        mark.copy_from_slice(&signature.as_ref()[..8]);
-        (LessSafeKey::new(cipher), mark)
+        let signer: hmac::Key = secret.expand(&[b"mark"], hmac::HMAC_SHA256).expect("a key is short").into();
+        let signature = hmac::sign(&signer, &[]);
+        let mut key_check = [0; 8];
+        key_check.copy_from_slice(&signature.as_ref()[..8]);
+        (LessSafeKey::new(cipher), key_check)
     }
 }
 
@@ -170,12 +170,12 @@ pub(crate) fn is_merged(name: &str) -> bool {
 pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>, salt: [u8; 16]) -> Vec<u8> {
     // With the blocks of a partition side by side, one request can read them all.
     blocks.sort_by_key(|block| (block.chain, block.fact.partition()));
-    let (cipher, mark) = match key {
+    let (cipher, key_check) = match key {
         Some(key) => {
-            let (cipher, mark) = key.derive(&salt);
-            (Some(cipher), mark)
+            let (cipher, key_check) = key.derive(&salt);
+            (Some(cipher), key_check)
         }
-        None => (None, NO_KEY_MARK),
+        None => (None, NO_KEY_CHECK),
     };
     let expected_bytes = blocks.iter().map(|block| block.bytes.len() + 80).sum();
     let mut pack = Vec::with_capacity(expected_bytes);
@@ -201,7 +201,7 @@ pub(crate) fn encode(label: &Label, mut blocks: Vec<Block>, key: Option<&Key>, s
     trailer.extend(index_place.bytes.to_le_bytes());
     trailer.extend(index_place.checksum.to_le_bytes());
     trailer.extend(salt);
-    trailer.extend(mark);
+    trailer.extend(key_check);
     trailer.extend(FORMAT.to_le_bytes());
     pack.extend_from_slice(&trailer);
     pack.extend(crc32c::crc32c(&trailer).to_le_bytes());
@@ -229,7 +229,7 @@ impl Seal {
         let index_bytes = number(0);
         let index_checksum = number(4);
         let salt = &trailer[8..24];
-        let stored_mark = &trailer[24..32];
+        let stored_check = &trailer[24..32];
         let format = number(32);
         let checksum = number(36);
 
@@ -239,14 +239,14 @@ impl Seal {
         if format > FORMAT {
             return Err(Error::NewerFormat);
         }
-        let is_encrypted = stored_mark != NO_KEY_MARK;
+        let is_encrypted = stored_check != NO_KEY_CHECK;
         let cipher = match key {
             None if is_encrypted => return Err(Error::KeyNeeded),
             None => None,
             Some(_) if !is_encrypted => return Err(Error::NotEncrypted),
             Some(key) => {
-                let (cipher, mark) = key.derive(salt);
-                if mark != stored_mark {
+                let (cipher, key_check) = key.derive(salt);
+                if key_check != stored_check {
                     return Err(Error::WrongKey);
                 }
                 Some(cipher)

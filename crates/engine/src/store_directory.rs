@@ -94,7 +94,7 @@ impl StoreDirectory {
                     // Every store starts with a format file, so it was lost here, and the format is unknown.
                     return Err(EngineError::corrupt(format!("{} is missing", path.display())));
                 }
-                self.mark(&self.creating_line())?;
+                self.write_marker(&self.creating_line())?;
                 self.make_room()?;
                 Ok(Contents::Fresh)
             }
@@ -107,13 +107,13 @@ impl StoreDirectory {
 
     /// Marks the store as complete. From now on a missing file counts as damage.
     pub(crate) fn complete(&self) -> Result<(), EngineError> {
-        self.mark(&format!("{}\n", self.format.names[0]))
+        self.write_marker(&format!("{}\n", self.format.names[0]))
     }
 
     /// Call this before anything is written that earlier versions would misread. They refuse the store from then on.
     pub(crate) fn raise_format(&self) -> Result<(), EngineError> {
         if self.version.load(Ordering::Relaxed) < self.newest() {
-            self.mark(&format!("{}\n", self.format.names[self.newest()]))?;
+            self.write_marker(&format!("{}\n", self.format.names[self.newest()]))?;
             self.version.store(self.newest(), Ordering::Relaxed);
         }
         Ok(())
@@ -163,7 +163,7 @@ impl StoreDirectory {
         sync_file(&self.path)
     }
 
-    fn mark(&self, line: &str) -> Result<(), EngineError> {
+    fn write_marker(&self, line: &str) -> Result<(), EngineError> {
         self.write("format", line)
     }
 

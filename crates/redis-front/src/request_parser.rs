@@ -118,11 +118,11 @@ impl RequestParser {
     }
 }
 
-/// Takes a line with a mark and a number off the input. The inner `None` stands for an invalid number.
-fn take_number(input: &mut BytesMut, mark: u8) -> Result<Option<Option<i64>>, ProtocolError> {
+/// Takes a line with a type byte and a number off the input. The inner `None` stands for an invalid number.
+fn take_number(input: &mut BytesMut, type_byte: u8) -> Result<Option<Option<i64>>, ProtocolError> {
     take_line(input, NUMBER_BYTES_MAX, |line| match line.first().copied().unwrap_or(b' ') {
-        found if found == mark => Ok(number(&line[1..])),
-        found => error(format!("expected '{}', got '{}'", char::from(mark), found.escape_ascii())),
+        found if found == type_byte => Ok(number(&line[1..])),
+        found => error(format!("expected '{}', got '{}'", char::from(type_byte), found.escape_ascii())),
     })
 }
 

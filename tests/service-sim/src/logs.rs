@@ -32,12 +32,12 @@ pub(crate) fn append(text: &str) {
 }
 
 /// A place in the trace, for [`has_since`].
-pub(crate) fn mark() -> usize {
+pub(crate) fn position() -> usize {
     TRACE.with_borrow(String::len)
 }
 
-pub(crate) fn has_since(mark: usize, words: &str) -> bool {
-    TRACE.with_borrow(|trace| trace[mark..].contains(words))
+pub(crate) fn has_since(position: usize, words: &str) -> bool {
+    TRACE.with_borrow(|trace| trace[position..].contains(words))
 }
 
 pub(crate) fn end() -> String {

@@ -107,7 +107,7 @@ struct PartitionPages {
     records_max: usize,
     items: VecDeque<PageItem>,
     /// The next page is requested when only this many items are left.
-    low_mark: usize,
+    refill_at: usize,
     /// The key after which the next page begins. `None` if that page was already requested or does not exist.
     resume: Option<Bytes>,
     is_finished: bool,
@@ -124,7 +124,7 @@ impl Client {
             id,
             records_max: FIRST_PAGE_RECORDS,
             items: VecDeque::new(),
-            low_mark: 0,
+            refill_at: 0,
             resume: resume.clone(),
             is_finished: false,
         };
@@ -180,7 +180,7 @@ impl Scan {
         } else if !partition.is_finished {
             self.missing += 1;
         }
-        if partition.items.len() == partition.low_mark && partition.resume.is_some() {
+        if partition.items.len() == partition.refill_at && partition.resume.is_some() {
             self.to_request.push_back(index);
         }
         item
@@ -253,7 +253,7 @@ impl Scan {
         partition.is_finished = page.resume.is_none();
         partition.resume = page.resume;
         partition.items.extend(page.items);
-        partition.low_mark = partition.items.len() / 2;
+        partition.refill_at = partition.items.len() / 2;
         match partition.items.front() {
             Some(first) if was_empty => {
                 self.heads.push(Reverse((first.name.clone(), index)));

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::path::Path;
 
 const BUFFER_BYTES: usize = 64 << 10;
-const MARK: &str = "\u{feff}";
+const BOM: &str = "\u{feff}";
 
 /// Opens a file, or standard input for `-`.
 ///
@@ -27,7 +27,7 @@ pub fn peek<R: Read>(mut source: R, count: usize) -> io::Result<(Vec<u8>, impl R
     Ok((head.clone(), Cursor::new(head).chain(source)))
 }
 
-/// The encoding that the first bytes show, and the length of its mark.
+/// The encoding that the first bytes show, and the length of its byte order mark.
 fn recognise(head: &[u8]) -> Option<(&'static Encoding, usize)> {
     Encoding::for_bom(head).or(match head {
         [1..=255, 0, ..] => Some((UTF_16LE, 0)),
@@ -45,9 +45,9 @@ pub fn decode<'a>(source: impl Read + 'a, assumed: Option<&'static Encoding>) ->
     if matches!(head[..], [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff]) {
         return Err(invalid("it is UTF-32; save it as UTF-8".to_owned()));
     }
-    let (encoding, mark_bytes) = recognise(&head).unwrap_or((assumed.unwrap_or(UTF_8), 0));
+    let (encoding, bom_bytes) = recognise(&head).unwrap_or((assumed.unwrap_or(UTF_8), 0));
     let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
-    source.read_exact(&mut [0; 3][..mark_bytes])?;
+    source.read_exact(&mut [0; 3][..bom_bytes])?;
     if encoding == UTF_8 {
         return Ok(Box::new(source));
     }
@@ -129,8 +129,8 @@ impl<R: BufRead> TextLines<R> {
             self.source.consume(length + usize::from(end.is_some()));
             if end.is_some() || length == 0 {
                 self.follows_cr = end == Some(b'\r');
-                // Files that were joined have several marks.
-                return Ok(Some(line.strip_prefix(MARK.as_bytes()).map(<[u8]>::to_vec).unwrap_or(line)));
+                // Files that were joined have several byte order marks.
+                return Ok(Some(line.strip_prefix(BOM.as_bytes()).map(<[u8]>::to_vec).unwrap_or(line)));
             }
         }
     }
@@ -184,10 +184,10 @@ mod tests {
         fn lines_are_the_same_however_they_are_saved(
             expected in proptest::collection::vec("[a-z][ a-zé世😀]{0,9}", 1..5),
             end in "\n|\r|\r\n",
-            mark in "\u{feff}?",
+            bom in "\u{feff}?",
             has_last_end: bool,
         ) {
-            let text = mark + &expected.join(&end) + if has_last_end { &end } else { "" };
+            let text = bom + &expected.join(&end) + if has_last_end { &end } else { "" };
             let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<u8>>();
             for saved in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
                 prop_assert_eq!(&lines(&saved[..]).unwrap(), &expected);

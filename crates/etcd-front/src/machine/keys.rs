@@ -1,6 +1,6 @@
 //! All versions of all keys since the last compaction, by key for reads and by revision for watchers.
 //!
-//! A compaction only moves a mark, however much it drops. [`Keys::prune`] frees the memory later, in small steps that change no
+//! A compaction only stores the compacted revision, however much it drops. [`Keys::prune`] frees the memory later, in small steps that change no
 //! answer.
 
 use super::key_range::KeyRange;

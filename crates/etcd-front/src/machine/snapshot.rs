@@ -13,10 +13,10 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Write};
 
 const HASH_BYTES: u64 = 32;
-/// A revision is its number, this separator, and a number within it. A deletion has a mark after that.
+/// A revision is its number, this separator, and a number within it. A deletion has one more byte after that.
 const SEPARATOR: u8 = b'_';
 const DELETION: u8 = b't';
-/// Two numbers of 8 bytes and the separator come before the mark.
+/// Two numbers of 8 bytes and the separator come before that byte.
 const DELETION_OFFSET: usize = 17;
 
 fn revision_key(revision: i64, within: i64, is_deletion: bool) -> Vec<u8> {

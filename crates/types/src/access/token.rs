@@ -10,7 +10,7 @@ pub const TOKEN_BYTES: usize = 24;
 /// How new tokens begin, so that people and programs recognise them.
 const START: &str = "rl_";
 /// Separates the secret from the fingerprint of the cluster's authority.
-const AUTHORITY_MARK: char = '.';
+const AUTHORITY_SEPARATOR: char = '.';
 /// No token is shorter or longer than this.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=200;
 
@@ -29,12 +29,12 @@ impl Token {
     #[must_use]
     pub fn for_cluster(&self, authority: [u8; 32]) -> Token {
         let digits: String = authority.iter().map(|byte| format!("{byte:02x}")).collect();
-        Token(format!("{}{AUTHORITY_MARK}{digits}", self.0).into())
+        Token(format!("{}{AUTHORITY_SEPARATOR}{digits}", self.0).into())
     }
 
     /// The fingerprint of the cluster's authority; `None` for clusters without encryption.
     pub fn authority(&self) -> Option<[u8; 32]> {
-        let (_, digits) = self.0.split_once(AUTHORITY_MARK)?;
+        let (_, digits) = self.0.split_once(AUTHORITY_SEPARATOR)?;
         let mut authority = [0; 32];
         if digits.len() != 2 * authority.len() {
             return None;
@@ -65,7 +65,7 @@ impl Token {
     /// What servers keep of it. A fast hash is enough, because tokens are random and can't be guessed. The authority may be
     /// replaced, so it doesn't count.
     pub fn hash(&self) -> TokenHash {
-        let secret = self.0.split(AUTHORITY_MARK).next().unwrap_or_default();
+        let secret = self.0.split(AUTHORITY_SEPARATOR).next().unwrap_or_default();
         TokenHash(Sha256::digest(secret.as_bytes()).into())
     }
 }

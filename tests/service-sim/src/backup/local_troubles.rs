@@ -52,7 +52,7 @@ impl Story<'_> {
     pub(super) async fn damage_what_is_needed(&self) {
         let (world, bucket) = (&self.scene.world, &self.scene.bucket);
         self.outlast_doubt().await;
-        let mark = logs::mark();
+        let position = logs::position();
         for attempt in 0..40 {
             // Old packs come first, because they have the keys that never change.
             let picks = if attempt < 20 { 20 } else { 1 };
@@ -67,7 +67,7 @@ impl Story<'_> {
         self.let_it_heal().await;
         if !self.has_a_newest_point().await {
             world.violate("P67: damage is healed", format_args!("status says {:?}", self.scene.trouble()));
-        } else if logs::has_since(mark, "so those keys are copied again") {
+        } else if logs::has_since(position, "so those keys are copied again") {
             world.count(Moment::DamageHealed);
         }
     }
@@ -91,7 +91,7 @@ impl Story<'_> {
 
     pub(super) async fn silence_the_bucket(&self) {
         let (scene, world) = (self.scene, &self.scene.world);
-        let (mark, length) = (logs::mark(), Duration::from_secs(world.between(1, 400)));
+        let (position, length) = (logs::position(), Duration::from_secs(world.between(1, 400)));
         world.trace(format_args!("the bucket is silent for {length:?}"));
         scene.bucket.lock().silences += 1;
         if world.chance(500) {
@@ -100,7 +100,7 @@ impl Story<'_> {
         }
         sleep(length).await;
         scene.bucket.lock().silences -= 1;
-        if length >= NAMED_SILENCE_MIN && !logs::has_since(mark, "no answer within") {
+        if length >= NAMED_SILENCE_MIN && !logs::has_since(position, "no answer within") {
             world.violate("P68: the log names a silence", "it has no such line");
         }
         let end_ms = world.now_ms();

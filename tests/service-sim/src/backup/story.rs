@@ -157,7 +157,7 @@ impl Story<'_> {
             () = self.expect_in_status(bucket::FULL) => {}
             () = crowd => {}
         }
-        let mark = logs::mark();
+        let position = logs::position();
         let short = Duration::from_secs(40);
         let has_history = points.lock().present().count() > 20 && !bucket.lock().has_lost_something;
         let began_ms = world.now_ms();
@@ -172,7 +172,7 @@ impl Story<'_> {
                 format_args!("status says {:?}", self.scene.trouble()),
             );
         }
-        if has_history && !logs::has_since(mark, "will be deleted") {
+        if has_history && !logs::has_since(position, "will be deleted") {
             world.violate("P44: a shorter --keep says what it will delete", "its log has no such line");
         }
         bucket.lock().capacity_bytes = None;

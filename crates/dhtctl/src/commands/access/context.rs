@@ -85,10 +85,10 @@ fn list(globals: &GlobalFlags, contexts: &Contexts) -> Result<Exit, Failure> {
         || {
             let row = |(name, context): (&String, &Context)| {
                 let token = if context.token.is_some() { "yes" } else { "–" };
-                let mark = if is_current(name) { "*" } else { "" };
+                let prefix = if is_current(name) { "*" } else { "" };
                 let identity =
                     context.identity_dir.as_ref().map_or("–".to_owned(), |path| path.display().to_string());
-                vec![mark.to_owned(), name.clone(), context.leaders.join(","), token.to_owned(), identity]
+                vec![prefix.to_owned(), name.clone(), context.leaders.join(","), token.to_owned(), identity]
             };
             let rows: Vec<_> = contexts.contexts.iter().map(row).collect();
             match rows.is_empty() {

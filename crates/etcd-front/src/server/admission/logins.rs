@@ -3,8 +3,8 @@
 //! A token names its user, and is sealed with the key of the tenant CA. So it works at each front and after restarts,
 //! and a user of the cluster who may only read the namespace can't forge one.
 //!
-//! P49 (revoked): a stolen CA key is not enough to forge one either. A token also has a *mark*, which is derived from
-//! the salted hash of the user's password. The mark is short, so a front allows only a few wrong guesses.
+//! P49 (revoked): a stolen CA key is not enough to forge one either. A token also has a *tag*, which is derived from
+//! the salted hash of the user's password. The tag is short, so a front allows only a few wrong guesses.
 
 use super::sender::LOGIN_PREFIX;
 use crate::api::User;
@@ -29,34 +29,34 @@ const COST: u32 = 10;
 const COST_MAX: u32 = 14;
 /// bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// At this rate, guessing a mark takes a century.
+/// At this rate, guessing a tag takes a century.
 const GUESSES_MAX: usize = 32;
 const GUESS_WINDOW: Duration = Duration::from_secs(60);
 /// How often the tenant CA is read, because a restore can replace it.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// The mark changes with the password, and reveals nothing about it.
-fn mark_of(user: &User) -> u32 {
+/// The tag changes with the password, and reveals nothing about it.
+fn tag_of(user: &User) -> u32 {
     crc32c::crc32c(&user.password)
 }
 
-/// The wrong marks for each namespace and user, with the time of the first. A repeated mark counts once, because
+/// The wrong tags for each namespace and user, with the time of the first. A repeated tag counts once, because
 /// clients keep sending the token of an old password.
 #[derive(Debug, Default)]
 struct Guesses(BTreeMap<(Name, String), (Instant, BTreeSet<u32>)>);
 
 impl Guesses {
-    fn check(&mut self, user: (Name, String), mark: u32, right: u32) -> Result<(), Refusal> {
+    fn check(&mut self, user: (Name, String), tag: u32, right: u32) -> Result<(), Refusal> {
         let is_recent = |since: &Instant| since.elapsed() < GUESS_WINDOW;
         if self.0.get(&user).is_some_and(|(since, wrong)| is_recent(since) && wrong.len() >= GUESSES_MAX) {
             return Err(Refusal::TooManyRequests);
         }
-        if mark == right {
+        if tag == right {
             return Ok(());
         }
         self.0.retain(|_, (since, _)| is_recent(since));
         let (_, wrong) = self.0.entry(user).or_insert_with(|| (Instant::now(), BTreeSet::new()));
-        wrong.insert(mark);
+        wrong.insert(tag);
         Err(Refusal::InvalidToken)
     }
 }
@@ -116,15 +116,15 @@ impl Logins {
     }
 
     pub(crate) async fn token(&self, namespace: &Name, user: &User) -> Result<String, Refusal> {
-        let text = format!("{LOGIN_PREFIX}{}.{}", BASE64.encode(&user.name), mark_of(user));
+        let text = format!("{LOGIN_PREFIX}{}.{}", BASE64.encode(&user.name), tag_of(user));
         let seal = self.tenant_ca().await?.seal(format!("{namespace} {text}").as_bytes());
         Ok(format!("{text}.{}", BASE64.encode(seal)))
     }
 
-    /// The name and the mark in a token. `None` if it is forged, or if the tenant CA is not known yet.
+    /// The name and the tag in a token. `None` if it is forged, or if the tenant CA is not known yet.
     fn unseal(&self, token: &str, namespace: &Name) -> Option<(String, u32)> {
         let (text, seal) = token.rsplit_once('.')?;
-        let (user, mark) = text.strip_prefix(LOGIN_PREFIX)?.split_once('.')?;
+        let (user, tag) = text.strip_prefix(LOGIN_PREFIX)?.split_once('.')?;
         let tenant_ca = self.tenant_ca.borrow().clone()?;
         let seal = BASE64.decode(seal).ok()?;
         let is_sealed = tenant_ca.has_sealed(format!("{namespace} {text}").as_bytes(), &seal);
@@ -132,7 +132,7 @@ impl Logins {
             return None;
         }
         let name = String::from_utf8(BASE64.decode(user).ok()?).ok()?;
-        Some((name, mark.parse().ok()?))
+        Some((name, tag.parse().ok()?))
     }
 
     /// The user that a token names, even if the token is no longer valid.
@@ -141,11 +141,11 @@ impl Logins {
     }
 
     pub(crate) fn user_with<'a>(&self, token: &str, namespace: &Name, state: &'a State) -> Result<&'a User, Refusal> {
-        let (name, mark) = self.unseal(token, namespace).ok_or(Refusal::InvalidToken)?;
+        let (name, tag) = self.unseal(token, namespace).ok_or(Refusal::InvalidToken)?;
         let user =
             state.accounts.users.get(&name).filter(|user| !user.password.is_empty()).ok_or(Refusal::InvalidToken)?;
         let mut guesses = self.guesses.lock().unwrap_or_else(PoisonError::into_inner);
-        guesses.check((namespace.clone(), name), mark, mark_of(user))?;
+        guesses.check((namespace.clone(), name), tag, tag_of(user))?;
         Ok(user)
     }
 
@@ -193,14 +193,14 @@ impl Logins {
 mod tests {
     use super::*;
 
-    /// Guards against trying all marks, and against locking a user out because its clients still have an old token.
+    /// Guards against trying all tags, and against locking a user out because its clients still have an old token.
     #[tokio::test(start_paused = true)]
-    async fn only_a_few_marks_can_be_tried() {
+    async fn only_a_few_tags_can_be_tried() {
         let mut guesses = Guesses::default();
-        let mut check = |user: &str, mark| guesses.check(("a".parse().unwrap(), user.to_owned()), mark, 1000);
+        let mut check = |user: &str, tag| guesses.check(("a".parse().unwrap(), user.to_owned()), tag, 1000);
         assert!((0..1000).all(|_| check("ann", 7) == Err(Refusal::InvalidToken)));
         assert_eq!(check("ann", 1000), Ok(()));
-        assert!((0..=1000).all(|mark| check("ann", mark).is_err()));
+        assert!((0..=1000).all(|tag| check("ann", tag).is_err()));
         assert_eq!(check("bob", 1000), Ok(()));
         tokio::time::advance(GUESS_WINDOW).await;
         assert_eq!(check("ann", 1000), Ok(()));

@@ -56,11 +56,11 @@ pub(super) fn strings(lua: &Lua, strings: impl Iterator<Item = impl AsRef<[u8]>>
 }
 
 pub(super) fn from_reply(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
-    let marked = |mark: &str, text: &str| lua.create_table_from([(mark, text)]).map(Value::Table);
+    let tagged = |tag: &str, text: &str| lua.create_table_from([(tag, text)]).map(Value::Table);
     match reply {
-        Reply::Simple(text) => marked("ok", text),
-        Reply::Status(text) => marked("ok", text),
-        Reply::Error(text) => marked("err", text),
+        Reply::Simple(text) => tagged("ok", text),
+        Reply::Status(text) => tagged("ok", text),
+        Reply::Error(text) => tagged("err", text),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
         Reply::Bytes(bytes) => lua.create_string(bytes).map(Value::String),
         Reply::Null | Reply::NullList => Ok(Value::Boolean(false)),

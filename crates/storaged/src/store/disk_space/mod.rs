@@ -1,6 +1,6 @@
 //! Keeps a full disk from ending the node: it stops taking new values before the space runs out.
 //!
-//! [`monitor`] measures all [`volumes`] that the node writes to, and [`marks`] says how much [`Room`] that is. The
+//! [`monitor`] measures all [`volumes`] that the node writes to, and [`thresholds`] says how much [`Room`] that is. The
 //! viewleaders hear of it with the heartbeats, and tell all nodes which of them have little room. [`policy`] decides what
 //! follows. A node may always do less than it could, so safety depends on none of this.
 //!
@@ -42,12 +42,12 @@
 //! - News without viewleaders. While none can be reached, nodes go by what they last heard about each other. A follower
 //!   then protects itself by taking no entries once most of its reserve is gone.
 
-pub(crate) mod marks;
 pub(crate) mod monitor;
 pub(crate) mod policy;
+pub(crate) mod thresholds;
 pub(crate) mod volumes;
 
-pub(crate) use marks::Room;
+pub(crate) use thresholds::Room;
 
 use std::collections::BTreeSet;
 use types::NodeId;

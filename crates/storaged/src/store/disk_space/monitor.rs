@@ -1,7 +1,7 @@
 //! Measures the free space of all volumes that the node writes to, until the node ends.
 
 use super::volumes::{Layout, Volume, Volumes};
-use super::{DiskSpace, Room, marks};
+use super::{DiskSpace, Room, thresholds};
 use crate::basics::error::Error;
 use daemon::health::{Health, Source};
 use std::cmp::Reverse;
@@ -109,7 +109,7 @@ fn fullest(volumes: &Volumes, before: Room, reusable_bytes: u64) -> (Room, &Volu
         let has_store = volumes.of_store().iter().any(|of_store| of_store.device == volume.device);
         match volume.room {
             Room::Low if has_store && reusable_bytes >= volume.reserve_bytes / 2 => {
-                marks::room(before, volume.free_bytes, volume.reserve_bytes / 2).min(Room::Low)
+                thresholds::room(before, volume.free_bytes, volume.reserve_bytes / 2).min(Room::Low)
             }
             measured => measured,
         }
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn each_volume_keeps_its_own_reserve() {
         let volume = |device, free_bytes, reserve_bytes| {
-            let room = marks::room(Room::Enough, free_bytes, reserve_bytes);
+            let room = thresholds::room(Room::Enough, free_bytes, reserve_bytes);
             Volume { device, free_bytes, reserve_bytes, room, ..Volume::default() }
         };
         let room = |log, long_values, reusable_bytes| {

@@ -2,7 +2,7 @@
 //!
 //! New values need room on all of them. A copy of the store needs room only where it is written.
 
-use super::marks::{self, Room};
+use super::thresholds::{self, Room};
 use crate::basics::config::Config;
 use crate::basics::error::Error;
 use daemon::VolumeSpace;
@@ -66,9 +66,10 @@ impl Layout {
             let VolumeSpace { device, free_bytes, disk_bytes } = VolumeSpace::of(&folder).map_err(|error| {
                 Error::System { action: "measure the free space", reason: format!("{}: {error}", folder.display()) }
             })?;
-            let default = || marks::default_reserve_bytes(disk_bytes, self.segment_bytes, self.unapplied_bytes_max);
+            let default =
+                || thresholds::default_reserve_bytes(disk_bytes, self.segment_bytes, self.unapplied_bytes_max);
             let reserve_bytes = self.reserve_bytes.unwrap_or_else(default);
-            let room = marks::room(before.all()[index].room, free_bytes, reserve_bytes);
+            let room = thresholds::room(before.all()[index].room, free_bytes, reserve_bytes);
             Ok::<_, Error>(Volume { folder, device, free_bytes, reserve_bytes, room })
         };
         Ok(Volumes {
@@ -84,7 +85,7 @@ impl Layout {
 impl Volume {
     /// How much can be written before `room` gets worse.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        marks::spare_bytes(self.room, self.free_bytes, self.reserve_bytes)
+        thresholds::spare_bytes(self.room, self.free_bytes, self.reserve_bytes)
     }
 
     pub(crate) fn bytes_beyond_reserve(&self) -> u64 {

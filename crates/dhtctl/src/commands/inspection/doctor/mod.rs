@@ -86,8 +86,8 @@ fn text(checks: &[Check]) -> String {
         let state = if check.is_passed() { "ok" } else { "WRONG" };
         lines.push(format!("{state:<6} {:<13} {}", check.name, check.summary));
         for finding in &check.findings {
-            let mark = if finding.is_wrong { "" } else { "note: " };
-            lines.push(format!("         {mark}{}\n         → {}", finding.what, finding.advice));
+            let prefix = if finding.is_wrong { "" } else { "note: " };
+            lines.push(format!("         {prefix}{}\n         → {}", finding.what, finding.advice));
         }
     }
     lines.join("\n")

@@ -26,18 +26,18 @@ pub(crate) fn default_reserve_bytes(disk_bytes: u64, segment_bytes: u64, unappli
     (disk_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX).max(needed).min(disk_bytes / 2)
 }
 
-/// How much room `free_bytes` are. It only counts as more than `before` once it exceeds the mark by a quarter. Otherwise a node
+/// How much room `free_bytes` are. It only counts as more than `before` once it exceeds the threshold by a quarter. Otherwise a node
 /// at the edge would change its mind all the time.
 pub(crate) fn room(before: Room, free_bytes: u64, reserve_bytes: u64) -> Room {
-    let with_marks_at = |quarters: u64| {
-        let mark = |bytes: u64| bytes.saturating_mul(quarters) / 4;
+    let with_thresholds_at = |quarters: u64| {
+        let threshold = |bytes: u64| bytes.saturating_mul(quarters) / 4;
         match free_bytes {
-            free if free < mark(reserve_bytes / 4) => Room::NoneLeft,
-            free if free < mark(reserve_bytes) => Room::Low,
+            free if free < threshold(reserve_bytes / 4) => Room::NoneLeft,
+            free if free < threshold(reserve_bytes) => Room::Low,
             _ => Room::Enough,
         }
     };
-    with_marks_at(4).max(before.min(with_marks_at(5)))
+    with_thresholds_at(4).max(before.min(with_thresholds_at(5)))
 }
 
 /// How much can be written before the disk has less room than `now`.
