@@ -20,9 +20,9 @@
 //!
 //! P41 to P47 and P67 to P69 have the promises, and `tests/service-sim` checks them.
 
+mod agreed_time;
 mod archiver;
 mod block;
-mod calendar;
 mod catalog;
 mod choice;
 mod claim;

@@ -1,6 +1,6 @@
 //! When a point was made, and which point a time of day means. It has no I/O or clock.
 //!
-//! A calendar can be wrong, and can jump. So a date only names a point. The order and the age of points come from steady clocks.
+//! A wall clock can be wrong, and can jump. So a date only names a point. The order and the age of points come from steady clocks.
 
 use chrono::{DateTime, Local, SecondsFormat};
 use serde::{Deserialize, Serialize};
@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 pub const GAP_MS: u64 = 120_000;
 /// Points whose uptimes differ by more are in their true order. It exceeds the lag of a listing plus the pause of an idle archiver.
 pub(crate) const RECENT_UPTIME_MS: u64 = 180_000;
-/// Two calendars that differ by no more than this count as the same.
-const CALENDARS_AGREE_MS: i128 = 3_000;
+/// Two wall clocks that differ by no more than this count as the same.
+const CLOCKS_AGREE_MS: i128 = 3_000;
 
 /// P43 (true times). Of two moments, the greater is the later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Moment {
-    /// Orders points and packs. It advances like the calendar, but never goes back, and has no meaning as a date.
+    /// Orders points and packs. It advances like the wall clock, but never goes back, and has no meaning as a date.
     pub(crate) stamp: u64,
-    /// The cluster's calendar, in milliseconds since 1970. No other point of the archive has the same.
+    /// The agreed time, in milliseconds since 1970. No other point of the archive has the same.
     pub time_ms: u64,
     /// How long archivers have run in total, by their steady clocks. It counts on from the last point that a session found, so it
     /// falls back by a few seconds if a late listing hid the newest packs.
@@ -40,25 +40,25 @@ impl Moment {
         self.stamp.wrapping_sub(self.uptime_ms)
     }
 
-    /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls if the calendar is
+    /// The date minus the uptime. It stays the same while an archiver runs, and grows while none runs. It falls if the wall clock is
     /// set back, and between the points of two sessions of which the second did not see all of the first.
     fn offset_ms(self) -> i128 {
         i128::from(self.time_ms) - i128::from(self.uptime_ms)
     }
 
-    /// The sum of all steps by which the calendar has been set back.
+    /// The sum of all steps by which the wall clock has been set back.
     fn set_back_ms(self) -> i128 {
         i128::from(self.stamp) - i128::from(self.time_ms)
     }
 
-    /// Whether both dates can be right: between the two moments, the calendar was not set back, or was also set forward as much.
+    /// Whether both dates can be right: between the two moments, the wall clock was not set back, or was also set forward as much.
     fn fits_before(self, later: Moment) -> bool {
-        let was_set_back = later.set_back_ms() > self.set_back_ms() + CALENDARS_AGREE_MS;
-        !was_set_back || self.offset_ms() <= later.offset_ms() + CALENDARS_AGREE_MS
+        let was_set_back = later.set_back_ms() > self.set_back_ms() + CLOCKS_AGREE_MS;
+        !was_set_back || self.offset_ms() <= later.offset_ms() + CLOCKS_AGREE_MS
     }
 
-    pub(crate) fn shares_calendar_with(self, other: Moment) -> bool {
-        (self.offset_ms() - other.offset_ms()).abs() <= CALENDARS_AGREE_MS
+    pub(crate) fn shares_clock_setting_with(self, other: Moment) -> bool {
+        (self.offset_ms() - other.offset_ms()).abs() <= CLOCKS_AGREE_MS
     }
 }
 
@@ -66,7 +66,7 @@ impl Moment {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
     pub time_ms: u64,
-    /// Other points that are dated near the wanted time, but by a calendar that seems to have been wrong.
+    /// Other points that are dated near the wanted time, but by a wall clock that seems to have been wrong.
     pub rivals_ms: Vec<u64>,
 }
 
@@ -91,7 +91,7 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
         return Ok(Choice { time_ms: latest_ms, rivals_ms: Vec::new() });
     }
     let newest = moments[moments.len() - 1];
-    choose_among_calendars(&near_moments, newest).map_err(|times| {
+    choose_among_clock_settings(&near_moments, newest).map_err(|times| {
         format!(
             "a clock was set back, so the backup has at least two points for {}; in the order in which they were made: {times}; give \
              one of these to --at",
@@ -104,15 +104,15 @@ pub fn choose(moments: &[Moment], wanted_ms: u64) -> Result<Choice, String> {
 pub(crate) fn passes(moments: &[Moment], wanted_ms: u64) -> Vec<Vec<Moment>> {
     // A new run of points begins wherever the dates go back. So each run passes the wanted time at most once.
     let goes_forward =
-        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CALENDARS_AGREE_MS;
+        |before: &Moment, after: &Moment| i128::from(before.time_ms) <= i128::from(after.time_ms) + CLOCKS_AGREE_MS;
     let near = |run: &[Moment]| Vec::from_iter(run.iter().copied().filter(|moment| moment.is_near(wanted_ms)));
     moments.chunk_by(goes_forward).map(near).filter(|near| !near.is_empty()).collect()
 }
 
-/// Chooses among the points near a time that the calendar has passed more than once. The error lists the points that may be right.
-fn choose_among_calendars(near_moments: &[Moment], newest: Moment) -> Result<Choice, String> {
-    // Each setting of the calendar has one candidate: its last point.
-    let stretches = near_moments.chunk_by(|before, after| before.shares_calendar_with(*after));
+/// Chooses among the points near a time that the wall clock has passed more than once. The error lists the points that may be right.
+fn choose_among_clock_settings(near_moments: &[Moment], newest: Moment) -> Result<Choice, String> {
+    // Each setting of the wall clock has one candidate: its last point.
+    let stretches = near_moments.chunk_by(|before, after| before.shares_clock_setting_with(*after));
     let candidates: Vec<Moment> = stretches.filter_map(|stretch| stretch.last().copied()).collect();
 
     // The date of the newest point is trusted. A candidate that doesn't fit before it was dated ahead.
@@ -162,12 +162,12 @@ pub fn time_text(time_ms: u64) -> String {
 mod tests {
     use super::*;
 
-    /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the calendar is off by `wrong_by_s`.
+    /// A point every 10 s, from the true second 10,000 to 11,000. From 10,300 to 10,400, the wall clock is off by `wrong_by_s`.
     fn moments(wrong_by_s: i64) -> Vec<Moment> {
         let moment = |true_s: u64| {
             let error_s = if (10_300..10_400).contains(&true_s) { wrong_by_s } else { 0 };
             let time_ms = true_s.saturating_add_signed(error_s) * 1000;
-            // The stamp follows the calendar ahead, and never back.
+            // The stamp follows the wall clock ahead, and never back.
             let has_jumped_ahead = true_s >= if wrong_by_s > 0 { 10_300 } else { 10_400 };
             let stamp = true_s + if has_jumped_ahead { wrong_by_s.unsigned_abs() } else { 0 };
             Moment { stamp: stamp * 1000, time_ms, uptime_ms: (true_s - 10_000) * 1000 }
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(choose(&moments, 10_411_000).unwrap(), Choice { time_ms: 10_410_000, rivals_ms: Vec::new() });
     }
 
-    /// The archive can't know whether the calendar was behind from then on, or ahead until then.
+    /// The archive can't know whether the wall clock was behind from then on, or ahead until then.
     #[test]
     fn the_operator_chooses_if_either_date_may_be_true() {
         let error = choose(&moments(-203), 10_155_000).unwrap_err();

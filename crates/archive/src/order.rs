@@ -1,6 +1,6 @@
 //! P43 (true times): the order in which points were really made. It has no I/O.
 //!
-//! Stamps tell it, unless a session has not seen the newest packs when it began, and the calendar was set back. Positions then still
+//! Stamps tell it, unless a session has not seen the newest packs when it began, and the wall clock was set back. Positions then still
 //! tell it within one cluster's history. Between two histories, nothing may tell it.
 
 use crate::block::{Chain, Point};
@@ -50,7 +50,7 @@ pub(crate) fn is_certainly_before(earlier: &Point, later: &Point, catalog: &Cata
     has_seen_it && history.first_moment(later.chain).is_some_and(|first| earlier.stamp < first.stamp)
 }
 
-/// Whether the labels lead from one pack back to another. Stamps alone don't show that: a calendar that was ahead has raised them.
+/// Whether the labels lead from one pack back to another. Stamps alone don't show that: a wall clock that was ahead has raised them.
 /// They decide only where a pack between the two is lost.
 fn descends_from(pack: &Pack, ancestor: &Pack, catalog: &Catalog) -> bool {
     let mut links = pack.label.follows.clone();
@@ -86,14 +86,14 @@ pub(crate) fn restamped(moments: &[Moment], histories: &[Vec<Point>]) -> Vec<Mom
     }
     let mut restamped = vec![ordered[0]];
     for (index, (before, moment)) in ordered.iter().zip(&ordered[1..]).enumerate() {
-        let by_calendar_ms = moment.time_ms.saturating_sub(before.time_ms);
+        let by_wall_clock_ms = moment.time_ms.saturating_sub(before.time_ms);
         let running_ms = if moment.session() == before.session() {
-            by_calendar_ms.min(moment.uptime_ms.saturating_sub(before.uptime_ms))
+            by_wall_clock_ms.min(moment.uptime_ms.saturating_sub(before.uptime_ms))
         } else {
             0
         };
         let Moment { stamp, uptime_ms, .. } = restamped[index];
-        restamped.push(Moment { stamp: stamp + by_calendar_ms.max(1), uptime_ms: uptime_ms + running_ms, ..*moment });
+        restamped.push(Moment { stamp: stamp + by_wall_clock_ms.max(1), uptime_ms: uptime_ms + running_ms, ..*moment });
     }
     restamped
 }

@@ -9,7 +9,7 @@ use crate::moment::{GAP_MS, Moment, time_text};
 use crate::order::share_a_process;
 use crate::reader::Reader;
 
-/// The chains of one cluster seem to overlap if a late listing has hidden the end of the first, and the calendar was set back. But
+/// The chains of one cluster seem to overlap if a late listing has hidden the end of the first, and the wall clock was set back. But
 /// not for this long.
 const CERTAIN_MS: u64 = 45_000;
 
@@ -47,7 +47,7 @@ impl Overlap {
         let surrounds = |pair: &&[Moment]| {
             (pair[0].time_ms..pair[1].time_ms).contains(&moment.time_ms)
                 && pair[1].time_ms - pair[0].time_ms <= GAP_MS
-                && pair[0].shares_calendar_with(pair[1])
+                && pair[0].shares_clock_setting_with(pair[1])
         };
         let rival = others.windows(2).find(surrounds)?[0];
         Some(format!("{}, and {}", describe(moment, own[0]), describe(rival, others[0])))

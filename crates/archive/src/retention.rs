@@ -56,7 +56,7 @@ impl Retention {
     }
 }
 
-/// Only time that an archiver has measured counts. No calendar can make a point look older.
+/// Only time that an archiver has measured counts. No wall clock can make a point look older.
 fn age_ms(moment: Moment, last: Moment) -> u64 {
     last.uptime_ms.saturating_sub(moment.uptime_ms)
 }

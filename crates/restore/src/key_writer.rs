@@ -279,7 +279,7 @@ async fn write(store: &Store, line: KeyLine, existing: Existing) -> Result<bool,
 /// Redis clients can set a longer TTL than a put allows. A transaction allows that TTL, but not the largest values. So the value is
 /// put first, and this transaction then sets its TTL.
 async fn prolong(store: &Store, key: Bytes, version: Seq, ttl: Duration) -> Result<(), Error> {
-    let end = Duration::from_millis(store.calendar_ms()) + ttl;
+    let end = Duration::from_millis(store.wall_clock_ms()) + ttl;
     let end_ms = end.as_millis().min(i64::MAX as u128) as u64;
     let lifetime = Lifetime::until(end_ms);
     let edit = Edit::Expire { lifetime, only: OnlyIf::Always };

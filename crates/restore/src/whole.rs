@@ -70,7 +70,7 @@ impl Restore<'_> {
         if journal.is_continued {
             self.operator.note("continuing an unfinished restore; keys that exist stay as they are");
         } else {
-            let now_ms = self.store.calendar_ms();
+            let now_ms = self.store.wall_clock_ms();
             let last_retired = retired_tokens(self.source.tokens_issued(), now_ms);
             self.store.retire_tokens(last_retired).await?;
             let offset = version_offset(self.source.version_max(), now_ms);

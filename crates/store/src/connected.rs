@@ -236,7 +236,7 @@ impl Viewleaders for Connected {
 }
 
 impl Host for Connected {
-    fn calendar_ms(&self) -> u64 {
+    fn wall_clock_ms(&self) -> u64 {
         SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
     }
 

@@ -158,7 +158,7 @@ pub trait Viewleaders {
 /// The machine that the program runs on. Its steady clock is that of tokio.
 pub trait Host {
     /// The time of day, in milliseconds since 1970. It may be wrong, and may jump.
-    fn calendar_ms(&self) -> u64;
+    fn wall_clock_ms(&self) -> u64;
 
     /// For names and IDs. Secrets must come from the operating system.
     fn random(&self) -> u64;

@@ -1,16 +1,16 @@
 //! P30 (agreed time): what time it is, if some clocks may be wrong.
 //!
-//! A server asks the other servers for their calendars, and keeps each answer relative to its own steady clock, which never
+//! A server asks the other servers for their wall clocks, and keeps each answer relative to its own steady clock, which never
 //! jumps. The agreed time is the median. Servers with the same host share a clock, so each host has one vote: the median of
 //! its servers.
 //!
-//! If the server's own calendar jumps, either it is wrong now or the machine has slept. Only new answers can tell. Until they
+//! If the server's own wall clock jumps, either it is wrong now or the machine has slept. Only new answers can tell. Until they
 //! arrive, they may turn out to be anything, so the time is a range: see [`Time`]. The same holds after a start.
 
 use crate::{NodeId, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Clocks that differ by at most this much agree. A calendar that moves further against the steady clock has jumped.
+/// Clocks that differ by at most this much agree. A wall clock that moves further against the steady clock has jumped.
 const TOLERANCE_MS: i64 = 500;
 /// A clock that differs from the agreed time by more is reported to operators.
 pub const ODD_MS: u64 = 2_000;
@@ -63,13 +63,13 @@ impl LocalTime {
     }
 }
 
-/// A calendar minus the steady clock of this machine. That stays the same until the calendar jumps.
-fn offset(calendar_ms: u64, steady_ms: u64) -> i64 {
+/// A wall clock minus the steady clock of this machine. That stays the same until the wall clock jumps.
+fn offset(wall_clock_ms: u64, steady_ms: u64) -> i64 {
     // Leaves room for sums, whatever another server has answered.
-    calendar_ms.min(1 << 60) as i64 - steady_ms as i64
+    wall_clock_ms.min(1 << 60) as i64 - steady_ms as i64
 }
 
-/// What a server's calendar showed.
+/// What a server's wall clock showed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockReading {
     /// The server, as `host:port`.
@@ -110,7 +110,7 @@ struct Server {
     answer: Option<Answer>,
 }
 
-/// How far the agreed time is ahead of the own calendar.
+/// How far the agreed time is ahead of the own wall clock.
 #[derive(Clone, Copy, Debug)]
 struct Vote {
     taken_ms: u64,
@@ -123,7 +123,7 @@ struct Vote {
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
     own_address: String,
-    /// The offset of the own calendar since it last jumped, and when that was by the steady clock.
+    /// The offset of the own wall clock since it last jumped, and when that was by the steady clock.
     own_offset: Option<i64>,
     jumped_ms: u64,
     servers: BTreeMap<String, Server>,
@@ -190,7 +190,7 @@ impl Clocks {
         self.vote.take_if(|vote| vote.range != (0, 0));
     }
 
-    /// What the calendar of this server, or of one that it reaches, shows now.
+    /// What the wall clock of this server, or of one that it reaches, shows now.
     pub fn reading(&mut self, local: LocalTime, address: &str) -> Option<ClockReading> {
         self.notice_jump(local);
         let (least, greatest) = match address == self.own_address {
@@ -226,7 +226,7 @@ impl Clocks {
         odd.collect()
     }
 
-    /// Whether nothing speaks against the own calendar but old answers, which may never be replaced unless it is believed.
+    /// Whether nothing speaks against the own wall clock but old answers, which may never be replaced unless it is believed.
     pub fn is_cut_off(&mut self, local: LocalTime) -> bool {
         self.notice_jump(local);
         let mut votes = vec![(self.own_address.as_str(), (0, 0))];
@@ -316,7 +316,7 @@ mod tests {
     struct Machine {
         clocks: Clocks,
         steady_ms: u64,
-        /// How long it has slept, and how far its calendar is wrong.
+        /// How long it has slept, and how far its wall clock is wrong.
         slept_ms: u64,
         ahead_ms: i64,
     }

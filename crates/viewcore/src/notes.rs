@@ -10,7 +10,7 @@ use crate::stalls::Stalls;
 use serde::{Deserialize, Serialize};
 use types::NodeId;
 
-/// A calendar that has moved against the steady clock by less than this has not jumped.
+/// A wall clock that has moved against the steady clock by less than this has not jumped.
 const DRIFT_MAX_MS: u64 = 2_000;
 /// While a node is dead, notes are written at least this often. So much older ones show that no leader has watched it since.
 const REFRESH_MS: u64 = 60_000;
@@ -21,7 +21,7 @@ pub struct Moment {
     /// By the clock that the leader's methods expect. It must be large enough to express times before the member's start.
     pub steady_ms: u64,
     /// The agreed time of day, which relates the steady clocks of two members.
-    pub calendar_ms: u64,
+    pub agreed_ms: u64,
 }
 
 /// All times are by the steady clock of the member that wrote the notes.
@@ -60,7 +60,7 @@ pub struct FrontNotes {
 }
 
 impl Notes {
-    /// Whether these notes say anything that `stored` doesn't. A jump of the calendar is news, too.
+    /// Whether these notes say anything that `stored` doesn't. A jump of the wall clock is news, too.
     pub fn differ_from(&self, stored: &Notes) -> bool {
         let expected_ms = stored.written.convert(stored.written.steady_ms, self.written);
         let has_deaths = self.nodes.iter().any(|notes| notes.dead_since_ms.is_some());
@@ -76,7 +76,7 @@ impl Notes {
         if age_ms > 2 * REFRESH_MS { age_ms } else { 0 }
     }
 
-    /// Converts a time in these notes to the steady clock of `now`. A wrong calendar can't put it into the future.
+    /// Converts a time in these notes to the steady clock of `now`. A wrong wall clock can't put it into the future.
     pub(crate) fn clock(&self, now: Moment) -> impl Fn(u64) -> u64 + Copy {
         let written = self.written;
         move |at_ms| written.convert(at_ms, now).min(now.steady_ms)
@@ -85,7 +85,7 @@ impl Notes {
 
 impl Moment {
     fn convert(self, at_ms: u64, other: Moment) -> u64 {
-        let ahead = |moment: Moment| i128::from(moment.steady_ms) - i128::from(moment.calendar_ms);
+        let ahead = |moment: Moment| i128::from(moment.steady_ms) - i128::from(moment.agreed_ms);
         (i128::from(at_ms) - ahead(self) + ahead(other)).clamp(0, u64::MAX.into()) as u64
     }
 }

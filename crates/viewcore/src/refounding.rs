@@ -14,7 +14,7 @@ use types::access::Users;
 use types::limits::numbers_unused_at;
 use types::{Configuration, DirectoryKey, Duty, EntryId, Epoch, FencingToken, Incarnation, NodeId, PartitionId, View};
 
-/// More lease IDs and fencing tokens than a cluster issues while the calendar catches up with its first one.
+/// More lease IDs and fencing tokens than a cluster issues while the wall clock catches up with its first one.
 const NUMBERS_ISSUED_MAX: u64 = 1 << 32;
 
 /// What the disk of a stopped storage node says about its cluster. Summaries are passed around as JSON.

@@ -69,18 +69,18 @@ impl Roster {
         is_news
     }
 
-    fn set(&mut self, task: &Task, stage: Stage, calendar_ms: u64) -> bool {
+    fn set(&mut self, task: &Task, stage: Stage, agreed_ms: u64) -> bool {
         let known = self.get(&task.kind, &task.name);
         if known.is_some_and(|known| (known.stage, &known.note) == (stage, &task.note)) {
             return false;
         }
-        let changed_ms = known.map_or(0, |known| known.changed_ms.saturating_add(1)).max(calendar_ms);
+        let changed_ms = known.map_or(0, |known| known.changed_ms.saturating_add(1)).max(agreed_ms);
         self.put(&task.kind, &task.name, Entry { changed_ms, stage, note: task.note.clone() })
     }
 
     /// Ends a task if it is known. Returns whether the roster has changed.
-    pub fn finish(&mut self, task: &Task, calendar_ms: u64) -> bool {
-        self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, calendar_ms)
+    pub fn finish(&mut self, task: &Task, agreed_ms: u64) -> bool {
+        self.get(&task.kind, &task.name).is_some() && self.set(task, Stage::Done, agreed_ms)
     }
 
     /// The leader's [`Notes`] as text. It is empty if no leader has written notes yet.
@@ -89,18 +89,18 @@ impl Roster {
     }
 
     /// Returns whether the roster has changed.
-    pub fn set_notes(&mut self, note: String, calendar_ms: u64) -> bool {
-        self.set(&Task { note, ..Task::new(NOTES.0, NOTES.1) }, Stage::Done, calendar_ms)
+    pub fn set_notes(&mut self, note: String, agreed_ms: u64) -> bool {
+        self.set(&Task { note, ..Task::new(NOTES.0, NOTES.1) }, Stage::Done, agreed_ms)
     }
 
     /// Takes over what another member knows. Returns whether the roster has changed.
-    pub fn merge(&mut self, other: &Roster, calendar_ms: u64) -> bool {
+    pub fn merge(&mut self, other: &Roster, agreed_ms: u64) -> bool {
         let before = self.clone();
         for (kind, name, entry) in other.entries() {
             self.put(kind, name, entry.clone());
         }
         let is_needed =
-            |entry: &Entry| entry.stage != Stage::Done || calendar_ms.saturating_sub(entry.changed_ms) < DONE_KEPT_MS;
+            |entry: &Entry| entry.stage != Stage::Done || agreed_ms.saturating_sub(entry.changed_ms) < DONE_KEPT_MS;
         self.0.values_mut().for_each(|named| named.retain(|_, entry| is_needed(entry)));
         self.0.retain(|_, named| !named.is_empty());
         *self != before
@@ -111,7 +111,7 @@ impl Roster {
 #[derive(Clone, Debug, Default)]
 pub struct Programs {
     heard: BTreeMap<u64, (Program, u64)>,
-    /// The age of each backup, and when it was reported. The roster knows that only by the calendar, which may have jumped, and only
+    /// The age of each backup, and when it was reported. The roster knows that only by the wall clock, which may have jumped, and only
     /// to a [`BACKUP_NOTE_MS`].
     backups: BTreeMap<String, (u64, u64)>,
     /// Also those that are silent, by their ID.
@@ -137,8 +137,8 @@ impl Front {
 }
 
 impl Programs {
-    /// Takes a report. `now_ms` never jumps, and `calendar_ms` is the time of day. Returns whether the roster has changed.
-    pub fn report(&mut self, mut program: Program, roster: &mut Roster, now_ms: u64, calendar_ms: u64) -> bool {
+    /// Takes a report. `now_ms` never jumps, and `agreed_ms` is the time of day. Returns whether the roster has changed.
+    pub fn report(&mut self, mut program: Program, roster: &mut Roster, now_ms: u64, agreed_ms: u64) -> bool {
         self.heard.retain(|_, (_, heard_ms)| now_ms.saturating_sub(*heard_ms) <= SILENCE_MAX_MS);
         // An earlier report may have been overtaken by the last one.
         if self.heard.get(&program.id).is_some_and(|(known, _)| known.is_leaving) {
@@ -150,16 +150,16 @@ impl Programs {
         }
         let mut has_changed = false;
         for task in program.tasks.iter_mut().filter(|task| task.kind == Task::BACKUP) {
-            self.note_backup(task, roster, (now_ms, calendar_ms));
+            self.note_backup(task, roster, (now_ms, agreed_ms));
         }
         let staying = self.heard.values().filter(|(other, _)| program.is_leaving && !other.is_leaving);
         let shared: BTreeSet<_> = staying.flat_map(|(other, _)| &other.tasks).map(|it| (&it.kind, &it.name)).collect();
         for task in &program.tasks {
             let is_shared = || shared.contains(&(&task.kind, &task.name));
             has_changed |= match task.is_done {
-                true => roster.finish(task, calendar_ms),
-                false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, calendar_ms),
-                false => roster.set(task, Stage::Open, calendar_ms),
+                true => roster.finish(task, agreed_ms),
+                false if program.is_leaving && !is_shared() => roster.set(task, Stage::Left, agreed_ms),
+                false => roster.set(task, Stage::Open, agreed_ms),
             };
         }
         program.tasks.retain(|task| !task.is_done);
@@ -250,7 +250,7 @@ impl Programs {
     }
 
     /// Gives the task the note that the roster is to store.
-    fn note_backup(&mut self, task: &mut Task, roster: &Roster, (now_ms, calendar_ms): (u64, u64)) {
+    fn note_backup(&mut self, task: &mut Task, roster: &Roster, (now_ms, agreed_ms): (u64, u64)) {
         if task.is_done {
             self.backups.remove(&task.name);
             task.note = String::new();
@@ -264,7 +264,7 @@ impl Programs {
         if known_ms.is_some() || self.backups.len() < PROGRAMS_MAX {
             self.backups.insert(task.name.clone(), (age_ms, now_ms));
         }
-        let current_ms = calendar_ms.saturating_sub(age_ms);
+        let current_ms = agreed_ms.saturating_sub(age_ms);
         task.note = (current_ms - current_ms % BACKUP_NOTE_MS).to_string();
     }
 
@@ -272,10 +272,10 @@ impl Programs {
         self.backups.get(name).map(|(age_ms, heard_ms)| age_ms.saturating_add(now_ms.saturating_sub(*heard_ms)))
     }
 
-    /// P46 (trouble is seen): a note from a calendar that was ahead must not make a backup look current until that date.
-    fn backup_age_ms(&self, name: &str, note: &str, (now_ms, calendar_ms): (u64, u64)) -> Option<u64> {
+    /// P46 (trouble is seen): a note from a wall clock that was ahead must not make a backup look current until that date.
+    fn backup_age_ms(&self, name: &str, note: &str, (now_ms, agreed_ms): (u64, u64)) -> Option<u64> {
         // Without a note, the backup was forgotten, perhaps through another member.
-        let by_note_ms = calendar_ms.abs_diff(note.parse().ok()?);
+        let by_note_ms = agreed_ms.abs_diff(note.parse().ok()?);
         Some(self.reported_age_ms(name, now_ms).map_or(by_note_ms, |age_ms| age_ms.min(by_note_ms)))
     }
 
@@ -290,7 +290,7 @@ impl Programs {
 
     /// The tasks that are not done. Each trouble is a whole line for operators. Programs report only to the leader, so their
     /// absence means something only if it `has_listened` for [`SILENCE_MAX_MS`].
-    pub fn tasks(&self, roster: &Roster, (now_ms, calendar_ms): (u64, u64), has_listened: bool) -> Vec<Task> {
+    pub fn tasks(&self, roster: &Roster, (now_ms, agreed_ms): (u64, u64), has_listened: bool) -> Vec<Task> {
         let mut reports: BTreeMap<(&str, &str), Vec<Report<'_>>> = BTreeMap::new();
         for program in self.running(now_ms) {
             for task in &program.tasks {
@@ -301,7 +301,7 @@ impl Programs {
         let task = |(kind, name, entry): (&String, &String, &Entry)| {
             let reports = reports.get(&(kind.as_str(), name.as_str()));
             let usage = reports.into_iter().flatten().filter_map(|(_, task)| task.usage).reduce(Usage::and);
-            let age_ms = self.backup_age_ms(name, &entry.note, (now_ms, calendar_ms)).filter(|_| kind == Task::BACKUP);
+            let age_ms = self.backup_age_ms(name, &entry.note, (now_ms, agreed_ms)).filter(|_| kind == Task::BACKUP);
             let trouble = match (kind.as_str(), reports) {
                 (Task::BACKUP, _) => backup_trouble(name, age_ms, reports).filter(|_| has_listened),
                 (Task::RESTORE, _) => None,

@@ -10,7 +10,7 @@ use crate::raft::Group;
 use bytes::Bytes;
 use daemon::browser_guard::HostNames;
 use daemon::connections::ConnectionHandle;
-use daemon::{Calendar, DataDirectory};
+use daemon::{AgreedClock, DataDirectory};
 use std::sync::Arc;
 use std::time::Duration;
 use tls::{Authority, Credentials, Identity, Peer, PrivateKey, Request};
@@ -121,7 +121,7 @@ pub(crate) struct Issuance {
     /// The dates of the holder's certificate.
     held: Option<Dates>,
     failed_at: Option<Instant>,
-    calendar: Calendar,
+    agreed_clock: AgreedClock,
 }
 
 impl Issuance {
@@ -129,18 +129,18 @@ impl Issuance {
         state: watch::Receiver<Arc<ClusterState>>,
         holder: Holder,
         proof: Option<Proof>,
-        calendar: Calendar,
+        agreed_clock: AgreedClock,
     ) -> Issuance {
         let revoked_before = state.borrow().security.revoked_until(&holder.identity.to_string());
         let held = proof.as_ref().map(|proof| inherited(&holder.identity, &proof.identity, proof.dates));
-        Issuance { state, holder, proof, revoked_before, generation: None, held, failed_at: None, calendar }
+        Issuance { state, holder, proof, revoked_before, generation: None, held, failed_at: None, agreed_clock }
     }
 
     /// Waits until the holder needs other credentials than it has. In a cluster without encryption, that is never. Nothing is
     /// lost if the caller stops waiting.
     pub(crate) async fn next(&mut self) -> Issued {
-        let calendar = self.calendar.clone();
-        self.next_by(|| calendar.now_ms() / 1000).await
+        let agreed_clock = self.agreed_clock.clone();
+        self.next_by(|| agreed_clock.now_ms() / 1000).await
     }
 
     /// As [`Issuance::next`], by a clock that tells the seconds since 1970.
@@ -196,7 +196,7 @@ pub(crate) struct OwnCertificate {
     pub(crate) credentials: Credentials,
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) hosts: Vec<String>,
-    pub(crate) calendar: Calendar,
+    pub(crate) agreed_clock: AgreedClock,
 }
 
 impl OwnCertificate {
@@ -208,7 +208,7 @@ impl OwnCertificate {
     pub(crate) fn begin(&self, member: MemberId, authority: &Authority) -> Result<(), Error> {
         let holder = self.holder(member)?;
         let trust = Trust { authorities: vec![authority.certificate().to_vec().into()], ..Trust::default() };
-        let dates = holder.1.terms(&Security::default()).dates(self.held(&holder.1), self.calendar.now_ms() / 1000);
+        let dates = holder.1.terms(&Security::default()).dates(self.held(&holder.1), self.agreed_clock.now_ms() / 1000);
         let certificate = signed_by(authority, &holder.1, dates)?;
         let chain = vec![certificate, authority.certificate().to_vec().into()];
         Ok(self.credentials.install(trust, holder.0, chain)?)
@@ -239,7 +239,7 @@ impl OwnCertificate {
             Err(error) => return error,
         };
         let held = self.held(&holder);
-        let mut issuance = Issuance { held, ..Issuance::new(state, holder, None, self.calendar.clone()) };
+        let mut issuance = Issuance { held, ..Issuance::new(state, holder, None, self.agreed_clock.clone()) };
         loop {
             let (trust, chain) = issuance.next().await;
             tracing::info!(generation = trust.generation, "this viewleader has a new certificate");
@@ -310,7 +310,7 @@ mod tests {
             let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
             let holder = Holder { identity: Identity::User("ann".to_owned()), public_key, hosts: Vec::new() };
             let proof = Some(Proof { identity: "user/ann".to_owned(), dates: Dates { issued_s, expires_s: issued_s } });
-            let (_, chain) = Issuance::new(receiver.clone(), holder, proof, Environment::default().calendar())
+            let (_, chain) = Issuance::new(receiver.clone(), holder, proof, Environment::default().agreed_clock())
                 .due(&state.security, now_s())?;
             Some(tls::Certificate::read(&chain[0]).unwrap().issued_s)
         };
@@ -327,7 +327,7 @@ mod tests {
         let public_key = PrivateKey::generate().unwrap().public_key().to_vec().into();
         let holder = Holder { identity: Identity::Viewleader(1), public_key, hosts: Vec::new() };
         let lifetime = holder.identity.certificate_lifetime();
-        let mut issuance = Issuance::new(state, holder, None, Environment::default().calendar());
+        let mut issuance = Issuance::new(state, holder, None, Environment::default().agreed_clock());
         let (begun_s, begun) = (now_s(), Instant::now());
         let mut due_s = begun_s;
         for _ in 0..3 {

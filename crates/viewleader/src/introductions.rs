@@ -161,7 +161,7 @@ impl Introductions {
         loop {
             ticks.tick().await;
             let addresses = self.group.addresses();
-            self.environment.calendar().expect(self.group.address(), addresses.values().map(String::as_str));
+            self.environment.agreed_clock().expect(self.group.address(), addresses.values().map(String::as_str));
             let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
             self.known.send_modify(|known| {
                 known.retain(|member, _| addresses.contains_key(member));
@@ -201,8 +201,8 @@ impl Introductions {
             return Ok(self.own());
         }
         let mut client = ConsoleClient::new(self.channels.channel(address).map_err(|_| NoIntroduction::Silence)?);
-        let calendar = self.environment.calendar();
-        let question = calendar.ask();
+        let agreed_clock = self.environment.agreed_clock();
+        let question = agreed_clock.ask();
         let request = Request::new(v1::IntroduceRequest { roster_checksum: crc32c::crc32c(&self.tasks.to_json()) });
         let answer =
             timeout(ANSWER_TIMEOUT, client.introduce(foreign_servers::for_cluster(self.group.cluster(), request)));
@@ -214,8 +214,8 @@ impl Introductions {
             Ok(Err(_)) | Err(_) => return Err(NoIntroduction::Silence),
         };
         match answer.time_ms {
-            0 => calendar.abstains(address),
-            time_ms => calendar.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
+            0 => agreed_clock.abstains(address),
+            time_ms => agreed_clock.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
         }
         self.tasks.merge(&std::mem::take(&mut answer.roster));
         Ok(answer)

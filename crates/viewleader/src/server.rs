@@ -145,7 +145,7 @@ async fn run_member(
         credentials: credentials.clone(),
         directory: directory.clone(),
         hosts: certificates::hosts(addresses),
-        calendar: config.environment.calendar(),
+        agreed_clock: config.environment.agreed_clock(),
     };
     let authority = given_authority(&config)?;
     if let Some(authority) = &authority
@@ -174,7 +174,7 @@ async fn run_member(
     let stopping = CancellationToken::new();
     let (publish, leader) = watch::channel(None);
     let history = HistoryKeeper::begin(&group, config.environment.wall_clock_ms());
-    let tasks = TaskKeeper::open(&directory, config.environment.calendar());
+    let tasks = TaskKeeper::open(&directory, config.environment.agreed_clock());
     let lead = leader_task::lead(group.clone(), settings, history.clone(), tasks.clone(), publish, stopping.clone());
     let lead = tokio::spawn(lead);
     let started_by = daemon::started_by(&config.data_dir, &config.advertise);

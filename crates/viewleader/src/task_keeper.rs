@@ -3,7 +3,7 @@
 //! Nothing waits for the file. A member that loses it gets the roster back from the others.
 
 use daemon::DataDirectory;
-use daemon::calendar::Calendar;
+use daemon::agreed_clock::AgreedClock;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -21,19 +21,19 @@ const CLOCK_BEGINS_MS: u64 = 1 << 40;
 pub(crate) struct TaskKeeper {
     known: Arc<Mutex<(Roster, Programs)>>,
     changed: Arc<Notify>,
-    calendar: Calendar,
+    agreed_clock: AgreedClock,
     began: Instant,
 }
 
 impl TaskKeeper {
-    pub(crate) fn open(directory: &DataDirectory, calendar: Calendar) -> TaskKeeper {
+    pub(crate) fn open(directory: &DataDirectory, agreed_clock: AgreedClock) -> TaskKeeper {
         let roster = directory.read_small(FILE).map_err(|error| error.to_string()).and_then(|content| {
             content
                 .map_or(Ok(Roster::default()), |content| serde_json::from_slice(&content).map_err(|it| it.to_string()))
         });
         let roster = roster.inspect_err(|why| tracing::warn!(why, "ignored the file `{FILE}`; it is written again"));
         let known = Arc::new(Mutex::new((roster.unwrap_or_default(), Programs::default())));
-        TaskKeeper { known, changed: Arc::default(), calendar, began: Instant::now() }
+        TaskKeeper { known, changed: Arc::default(), agreed_clock, began: Instant::now() }
     }
 
     fn lock(&self) -> MutexGuard<'_, (Roster, Programs)> {
@@ -46,7 +46,7 @@ impl TaskKeeper {
     }
 
     fn moment(&self) -> Moment {
-        Moment { steady_ms: self.now_ms(), calendar_ms: self.calendar.now_ms() }
+        Moment { steady_ms: self.now_ms(), agreed_ms: self.agreed_clock.now_ms() }
     }
 
     /// P62 (lasting knowledge): this member begins to lead. Returns the notes of earlier leaders, and the present moment.
@@ -59,31 +59,31 @@ impl TaskKeeper {
 
     /// P39 (an address is no identity): a copy of a cluster must not miss the fronts of the original.
     pub(crate) fn forget_notes(&self) {
-        self.change(|roster, _, calendar_ms| roster.set_notes(String::new(), calendar_ms));
+        self.change(|roster, _, agreed_ms| roster.set_notes(String::new(), agreed_ms));
     }
 
     /// P62 (lasting knowledge): brings the notes up to date. Only the leader does that.
     pub(crate) fn note(&self, nodes: Vec<NodeNotes>) {
-        self.change(|roster, programs, calendar_ms| {
+        self.change(|roster, programs, agreed_ms| {
             let notes = Notes { written: self.moment(), nodes, fronts: programs.notes(self.now_ms()) };
             let text = || serde_json::to_string(&notes).expect("notes have only numbers and text");
-            notes.differ_from(&stored_notes(roster)) && roster.set_notes(text(), calendar_ms)
+            notes.differ_from(&stored_notes(roster)) && roster.set_notes(text(), agreed_ms)
         });
     }
 
     /// `change` gets the time of day, and returns whether it has changed the roster.
     fn change(&self, change: impl FnOnce(&mut Roster, &mut Programs, u64) -> bool) {
         let (roster, programs) = &mut *self.lock();
-        if change(roster, programs, self.calendar.now_ms()) {
+        if change(roster, programs, self.agreed_clock.now_ms()) {
             self.changed.notify_one();
         }
     }
 
     /// Returns [`Programs::all_note_callers`].
     pub(crate) fn report(&self, program: Program, notes_callers: bool) -> bool {
-        self.change(|roster, programs, calendar_ms| {
+        self.change(|roster, programs, agreed_ms| {
             let id = program.id;
-            let has_changed = programs.report(program, roster, self.now_ms(), calendar_ms);
+            let has_changed = programs.report(program, roster, self.now_ms(), agreed_ms);
             programs.set_notes_callers(id, notes_callers);
             has_changed
         });
@@ -91,13 +91,13 @@ impl TaskKeeper {
     }
 
     pub(crate) fn finish(&self, task: &Task) {
-        self.change(|roster, _, calendar_ms| roster.finish(task, calendar_ms));
+        self.change(|roster, _, agreed_ms| roster.finish(task, agreed_ms));
     }
 
     /// Takes the roster of another member, as [`TaskKeeper::to_json`] gives it.
     pub(crate) fn merge(&self, json: &[u8]) {
         if let Ok(other) = serde_json::from_slice(json) {
-            self.change(|roster, _, calendar_ms| roster.merge(&other, calendar_ms));
+            self.change(|roster, _, agreed_ms| roster.merge(&other, agreed_ms));
         }
     }
 
@@ -110,7 +110,7 @@ impl TaskKeeper {
         let ((roster, programs), now_ms) = (&*self.lock(), self.now_ms());
         (
             programs.running(now_ms).into_iter().cloned().collect(),
-            programs.tasks(roster, (now_ms, self.calendar.now_ms()), has_listened),
+            programs.tasks(roster, (now_ms, self.agreed_clock.now_ms()), has_listened),
         )
     }
 

@@ -8,8 +8,8 @@ use tokio::task::JoinHandle;
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     pub(crate) is_cut_off: bool,
-    /// How far its calendar is ahead.
-    pub(crate) calendar_error_ms: i64,
+    /// How far its wall clock is ahead.
+    pub(crate) clock_error_ms: i64,
     is_paused: bool,
     /// Of the processes that wait for the end of the pause. One may be ending while the next has begun.
     wakers: Vec<Waker>,

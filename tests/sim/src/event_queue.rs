@@ -11,7 +11,7 @@ pub(crate) const SECOND: Micros = 1_000 * MS;
 /// What clocks show at the start. Large enough that a clock that is slow never becomes negative.
 pub(crate) const BEGINNING_MS: u64 = 1_000_000;
 /// The same for the times at which values expire, which can't be so early.
-pub(crate) const CALENDAR_MS: u64 = 1_600_000_000_000;
+pub(crate) const WALL_CLOCK_MS: u64 = 1_600_000_000_000;
 
 /// Events that are due at the same time come out in the order in which they were put in.
 #[derive(Debug)]

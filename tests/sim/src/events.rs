@@ -401,7 +401,7 @@ pub(crate) enum Fault {
     Damage(usize, PartitionId),
     Operate(Operation),
     Wipe(usize),
-    /// The calendar of a machine is ahead by so many milliseconds.
+    /// The wall clock of a machine is ahead by so many milliseconds.
     Clock(usize, i64),
 }
 

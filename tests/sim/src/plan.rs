@@ -96,7 +96,7 @@ pub(crate) struct FaultWeights {
     pub(crate) no_leader: u64,
     /// A replica is damaged.
     pub(crate) damage: u64,
-    /// The calendar of the first machine jumps.
+    /// The wall clock of the first machine jumps.
     pub(crate) wrong_clock: u64,
 }
 

@@ -6,7 +6,7 @@
 
 use crate::checker::{Action, Operation, Response};
 use crate::context::Context;
-use crate::event_queue::{BEGINNING_MS, CALENDAR_MS, MS, Micros};
+use crate::event_queue::{BEGINNING_MS, MS, Micros, WALL_CLOCK_MS};
 use crate::events::{Request, RequestBody, Subscription, WorldEvent};
 use crate::network::Endpoint;
 use bytes::Bytes;
@@ -154,7 +154,7 @@ impl Reader {
                 MutationKind::PutExpiring { value, lifetime: Lifetime::Lease(lease) }
             }
             5 | 6 => {
-                let lifetime = Lifetime::until(CALENDAR_MS + ctx.now / MS + ttl_ms);
+                let lifetime = Lifetime::until(WALL_CLOCK_MS + ctx.now / MS + ttl_ms);
                 MutationKind::PutExpiring { value, lifetime }
             }
             _ => MutationKind::PutExpiring { value, lifetime: Lifetime::Milliseconds(ttl_ms) },

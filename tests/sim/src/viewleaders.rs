@@ -3,7 +3,7 @@
 //! or may not be applied, and its proposer never learns which.
 
 use crate::context::Context;
-use crate::event_queue::{CALENDAR_MS, MS, Micros};
+use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use crate::events::{Fault, FromViewleaders, Proposer, ToViewleaders, ViewleaderEvent, WorldEvent};
 use crate::network::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
@@ -63,7 +63,7 @@ impl Viewleaders {
     }
 
     fn moment(&self, ctx: &Context) -> Moment {
-        Moment { steady_ms: self.ahead_ms + ctx.now / MS, calendar_ms: CALENDAR_MS + ctx.now / MS }
+        Moment { steady_ms: self.ahead_ms + ctx.now / MS, agreed_ms: WALL_CLOCK_MS + ctx.now / MS }
     }
 
     /// What `status` is based on, and the fronts that it reports as dead. `None` without a leader.
@@ -82,9 +82,9 @@ impl Viewleaders {
 
     /// A front reports to the leader.
     pub(crate) fn hear(&mut self, ctx: &Context, program: Program) {
-        let Moment { steady_ms, calendar_ms } = self.moment(ctx);
+        let Moment { steady_ms, agreed_ms } = self.moment(ctx);
         if self.has_leader() {
-            self.programs.report(program, &mut Roster::default(), steady_ms, calendar_ms);
+            self.programs.report(program, &mut Roster::default(), steady_ms, agreed_ms);
         }
     }
 

@@ -30,7 +30,7 @@ fn record_of(event: WatchEvent, now_ms: u64) -> Option<Record> {
 
 impl Session<'_> {
     fn records_of(&self, events: Vec<WatchEvent>) -> impl Iterator<Item = Record> + use<> {
-        let now_ms = self.state().calendar.time_ms(Instant::now());
+        let now_ms = self.state().agreed_time.time_ms(Instant::now());
         events.into_iter().filter_map(move |event| record_of(event, now_ms))
     }
 

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`copying`] | reads changes and bases from the cluster |
 //! | [`points`] | takes instants, and makes points of them |
-//! | [`writing`] | confirms the cluster's history and calendar, and writes packs |
+//! | [`writing`] | confirms the cluster's history and time, and writes packs |
 //! | [`tidying`] | expires points, and runs the [upkeep](crate::upkeep). Before that, [`inspecting`] looks for lost objects and other writers |
 //! | [`reading_back`] | verifies all that the newest point needs |
 //!

@@ -106,13 +106,13 @@ impl Session<'_> {
         self.state().recording.reach(positions) == Reach::Reached
     }
 
-    /// P43 (true times): a point gets the calendar's date, even if an earlier point has a later date. The date is moved only by
+    /// P43 (true times): a point gets the wall clock's date, even if an earlier point has a later date. The date is moved only by
     /// milliseconds, so that no two points share one.
     fn unused_moment(&self, at: Instant) -> Moment {
         let mut moment = self.moment_at(at);
         let state = self.state();
         moment.stamp = moment.stamp.max(state.recording.last_stamp + 1);
-        // Two readings of the calendar differ a little.
+        // Two readings of the wall clock differ a little.
         if let Some(before) = &state.newest_point {
             moment.time_ms = moment.time_ms.max(before.moment.time_ms + 1);
         }

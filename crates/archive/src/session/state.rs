@@ -1,7 +1,7 @@
 //! What the parts of a session share, and how a session begins.
 
+use crate::agreed_time::AgreedTime;
 use crate::block::{Chain, Point};
-use crate::calendar::Calendar;
 use crate::continuity::ViewleaderProcesses;
 use crate::error::Error;
 use crate::history::BlockId;
@@ -94,7 +94,7 @@ pub(crate) struct Session<'a> {
 
 pub(super) struct State {
     pub(super) recording: Recording,
-    pub(super) calendar: Calendar,
+    pub(super) agreed_time: AgreedTime,
     /// As the cluster last reported it.
     pub(super) lineage: Lineage,
     pub(super) processes: ViewleaderProcesses,
@@ -115,11 +115,11 @@ pub(super) struct NewPoint {
     pub(super) setup: String,
 }
 
-pub(super) async fn read_lineage(store: &Store) -> Result<(Lineage, Calendar), Error> {
+pub(super) async fn read_lineage(store: &Store) -> Result<(Lineage, AgreedTime), Error> {
     let asked = Instant::now();
     let lineage = store.lineage().await?;
-    let calendar = Calendar::read(lineage.time_ms, asked, store.calendar_ms());
-    Ok((lineage, calendar))
+    let agreed_time = AgreedTime::read(lineage.time_ms, asked, store.wall_clock_ms());
+    Ok((lineage, agreed_time))
 }
 
 pub(super) async fn read_positions(store: &Store) -> Result<Vec<u64>, Error> {
@@ -145,10 +145,10 @@ fn continues(last: &Point, lineage: &Lineage, positions: &[u64]) -> bool {
 /// The moment at which a session begins, after all that the archive has.
 fn first_moment(reader: &Reader, time_ms: u64) -> Moment {
     let last = reader.moments().last().copied().unwrap_or(Moment::of_time(time_ms));
-    // The calendar keeps the order right even if a late listing hides the newest packs.
-    let by_calendar = last.stamp + time_ms.saturating_sub(last.time_ms);
+    // The wall clock keeps the order right even if a late listing hides the newest packs.
+    let by_wall_clock = last.stamp + time_ms.saturating_sub(last.time_ms);
     let newest_stamp = reader.catalog().packs.values().map(|pack| pack.label.span.1).max().unwrap_or_default();
-    Moment { stamp: by_calendar.max(newest_stamp + 1), time_ms, uptime_ms: last.uptime_ms }
+    Moment { stamp: by_wall_clock.max(newest_stamp + 1), time_ms, uptime_ms: last.uptime_ms }
 }
 
 impl<'a> Session<'a> {
@@ -159,7 +159,7 @@ impl<'a> Session<'a> {
         let running = ViewleaderProcesses::ask(store, &ViewleaderProcesses::default()).await?;
         // P42 (one history): only a viewleader process that still runs shows that a point is this cluster's. Later points may be a clone's.
         let last = last_points.into_iter().find(|point| point.processes.vouch_for(&running));
-        let (lineage, calendar) = read_lineage(store).await?;
+        let (lineage, agreed_time) = read_lineage(store).await?;
         check_origin(context.origin, &lineage)?;
         // Another archiver may have found damage, and have ended before it could heal it.
         if last.as_ref().map(|last| last.time_ms) != context.progress.borrow().point.map(|(time_ms, _)| time_ms) {
@@ -167,7 +167,7 @@ impl<'a> Session<'a> {
         }
         let positions = read_positions(store).await?;
         let now = Instant::now();
-        let first = first_moment(reader, calendar.time_ms(now));
+        let first = first_moment(reader, agreed_time.time_ms(now));
 
         let block_bytes = reader.target().block_bytes();
         let (recording, mut processes) = match last {
@@ -190,7 +190,7 @@ impl<'a> Session<'a> {
         };
         let state = State {
             recording,
-            calendar,
+            agreed_time,
             processes,
             newest_point: None,
             written_point: None,
@@ -217,7 +217,7 @@ impl<'a> Session<'a> {
         let elapsed_ms = (at - self.began_at).as_millis() as u64;
         Moment {
             stamp: first.stamp + elapsed_ms,
-            time_ms: self.state().calendar.time_ms(at),
+            time_ms: self.state().agreed_time.time_ms(at),
             uptime_ms: first.uptime_ms + elapsed_ms,
         }
     }

@@ -1,6 +1,6 @@
 //! Writes what the recording has collected, as packs.
 //!
-//! P42 (one history): nothing is written before the cluster has confirmed that it still has the history and the calendar that the
+//! P42 (one history): nothing is written before the cluster has confirmed that it still has the history and the agreed time that the
 //! session began with. Otherwise the session ends, and what it has read is dropped.
 
 use super::state::{RETRY_PAUSE, Session, check_origin, read_lineage};
@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A calendar that jumps and returns within this time goes unnoticed.
+/// A wall clock that jumps and returns within this time goes unnoticed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 fn interrupted(why: &str) -> Result<(), Error> {
@@ -35,13 +35,13 @@ impl Session<'_> {
 
     pub(super) async fn confirm_history(&self) -> Result<(), Error> {
         let store = self.context.store;
-        let (lineage, calendar) = read_lineage(store).await?;
+        let (lineage, agreed_time) = read_lineage(store).await?;
         check_origin(self.context.origin, &lineage)?;
         if lineage.recovered_at.0 != self.recovered_at {
             return interrupted("the cluster was recovered, so its history begins anew");
         }
-        if self.state().calendar.has_jumped_to(calendar) {
-            return interrupted("the cluster's calendar has jumped");
+        if self.state().agreed_time.has_jumped_to(agreed_time) {
+            return interrupted("the cluster's clock has jumped");
         }
         let known = self.state().processes.clone();
         let running = ViewleaderProcesses::ask(store, &known).await?;
@@ -50,7 +50,7 @@ impl Session<'_> {
         }
         self.change(|state| {
             state.lineage = lineage;
-            state.calendar.update(calendar);
+            state.agreed_time.update(agreed_time);
             state.processes.add(running);
         });
         Ok(())

@@ -4,7 +4,7 @@
 //! [`Environment::default`] is the real machine. Tests put another environment into a server's settings, for example
 //! one whose clock jumps or whose disk fails.
 
-use crate::process::calendar::{Calendar, KnownClocks, WallClock};
+use crate::process::agreed_clock::{AgreedClock, KnownClocks, WallClock};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -48,11 +48,11 @@ impl Environment {
     }
 
     /// The time of day for all decisions.
-    pub fn calendar(&self) -> Calendar {
-        Calendar { wall_clock: self.wall_clock.clone(), known: self.known_clocks.clone() }
+    pub fn agreed_clock(&self) -> AgreedClock {
+        AgreedClock { wall_clock: self.wall_clock.clone(), known: self.known_clocks.clone() }
     }
 
-    /// The wall clock in milliseconds since 1970; 0 for earlier dates. It may be wrong: see [`Environment::calendar`].
+    /// The wall clock in milliseconds since 1970; 0 for earlier dates. It may be wrong: see [`Environment::agreed_clock`].
     pub fn wall_clock_ms(&self) -> u64 {
         (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
     }

@@ -1,6 +1,6 @@
 //! A process and its machine: settings, the data directory, clocks, its health, and how the process starts and ends.
 
-pub mod calendar;
+pub mod agreed_clock;
 pub mod data_directory;
 pub mod environment;
 pub mod health;

@@ -47,12 +47,12 @@ pub struct Server<'a> {
 /// [`Error`]: one line that says what is missing.
 pub async fn begin(environment: &Environment, server: Server<'_>) -> Result<(), Error> {
     let credentials = &environment.credentials;
-    let calendar = environment.calendar();
+    let agreed_clock = environment.agreed_clock();
     credentials.set_clock(move || {
         // P30 (agreed time): after a jump, either this machine's clock is right or the one that it had before.
-        let time = calendar.time();
+        let time = agreed_clock.time();
         let (agreed_s, other_s) = (time.now_ms / 1000, if time.is_settled { time.now_ms / 1000 } else { now_s() });
-        let cut_off_s = calendar.is_cut_off().then(now_s);
+        let cut_off_s = agreed_clock.is_cut_off().then(now_s);
         tls::KnownTime { possible_s: agreed_s.min(other_s)..=agreed_s.max(other_s), cut_off_s }
     });
     check_format(server.data_dir)?;

@@ -94,7 +94,7 @@ impl Namespace {
                 tokio::time::sleep(RECHECK_PAUSE).await;
             }
         };
-        let left = Duration::from_secs(credential.expires_s.saturating_sub(self.shared.log.calendar_s()));
+        let left = Duration::from_secs(credential.expires_s.saturating_sub(self.shared.log.wall_clock_s()));
         let _expired = tokio::time::timeout(left, revoked).await;
     }
 

@@ -102,7 +102,7 @@ impl Replica {
         let has_work = self.has_offer() || self.known.as_ref().is_some_and(|known| known.state.keys.needs_pruning());
         let is_busy = has_work && self.shared.published.borrow().is_ok();
         let compaction = self.known.as_ref().and_then(|known| known.head.compactions(&known.state).next());
-        let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(self.shared.log.calendar_s()).min(3600));
+        let compacts_in_s = compaction.map(|(due_s, _)| due_s.saturating_sub(self.shared.log.wall_clock_s()).min(3600));
         let compacts_at = (Instant::now() + Duration::from_secs(compacts_in_s.unwrap_or(0))).max(self.expires_after);
         let newer_head = self.newer_head();
         tokio::select! {

@@ -193,7 +193,7 @@ impl Writer {
         let mut jobs = std::mem::take(&mut self.jobs);
         let keep_revisions = known.head.settings.keep_revisions;
         let known = known.clone();
-        let now_s = self.shared.log.calendar_s();
+        let now_s = self.shared.log.wall_clock_s();
         let aged = known.head.compactions(&known.state).filter(|(due_s, _)| *due_s <= now_s).last();
         let expires = self.replica.expires_at() <= Instant::now();
         blocking::run_if(expires || !jobs.is_empty(), move || {

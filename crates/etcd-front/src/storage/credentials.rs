@@ -32,7 +32,7 @@ impl Namespaces {
             if let Some(stored) = self.stored_authority().await? {
                 return decode(&stored);
             }
-            let new = TenantAuthority::create(self.store().calendar_ms() / 1000).map_err(unusable)?;
+            let new = TenantAuthority::create(self.store().wall_clock_ms() / 1000).map_err(unusable)?;
             self.store().put(AUTHORITY.into(), new.to_pem().into(), Condition::Absent).await?;
         }
     }
@@ -72,7 +72,7 @@ impl Namespaces {
     /// # Errors
     /// [`Error::Credentials`], [`Error::Missing`], [`Error::Store`].
     pub async fn admit(&self, name: &Name, credential: &Credential) -> Result<Summary, Error> {
-        let now_s = self.store().calendar_ms() / 1000;
+        let now_s = self.store().wall_clock_ms() / 1000;
         self.try_change(name, |head| {
             if head.credentials.is_none() && head.settings.keep_revisions == 0 {
                 head.settings.keep_for_s.get_or_insert(TENANTS_KEEP_FOR_S);

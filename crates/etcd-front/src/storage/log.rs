@@ -82,8 +82,8 @@ impl Log {
     }
 
     /// Seconds since 1970, by this machine.
-    pub(crate) fn calendar_s(&self) -> u64 {
-        self.store.calendar_ms() / 1000
+    pub(crate) fn wall_clock_s(&self) -> u64 {
+        self.store.wall_clock_ms() / 1000
     }
 
     /// A number from 1 to 2^63 - 1, which fits every kind of ID.
@@ -93,7 +93,7 @@ impl Log {
 
     /// A revision that no client has seen, if the last known one is `revision`.
     pub(crate) fn unused_revision_after(&self, revision: i64) -> i64 {
-        revisions::unused_at(revision, self.store.calendar_ms())
+        revisions::unused_at(revision, self.store.wall_clock_ms())
     }
 
     fn key(&self, path: &str) -> String {
@@ -185,7 +185,7 @@ impl Log {
             head.end = head.end.after(piece);
             slots.push(put(self.slot_key(head.id, head.end.slot), changes.slice_ref(piece)));
         }
-        head.complete(self.calendar_s());
+        head.complete(self.wall_clock_s());
         let value = head.encode();
         swap.then.push(put(self.key(HEAD), value.clone()));
         swap.then.push(TransactionOperation::Delete { key: self.key(CONTENDED).into() });

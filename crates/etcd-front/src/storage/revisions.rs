@@ -1,6 +1,6 @@
 //! Where revisions continue when clients may know some that the log lacks: after a restore, and in a namespace that is created again.
 //!
-//! A front can't know how many revisions the log lacks. So it derives the next revision from the calendar, at a rate
+//! A front can't know how many revisions the log lacks. So it derives the next revision from the wall clock, at a rate
 //! that is faster than any namespace is written.
 
 use crate::machine::NUMBER_MAX;
@@ -8,9 +8,9 @@ use types::limits::numbers_unused_at;
 
 /// APISIX writes numbers with 14 digits.
 const EXACT_MAX: i64 = 100_000_000_000_000;
-/// The calendar's number stays below this until 2067, and stands still then.
-const CALENDAR_MAX: i64 = EXACT_MAX / 10 * 9;
-/// The calendar's number is 0 at the beginning of 2024.
+/// The wall clock's number stays below this until 2067, and stands still then.
+const CLOCK_NUMBER_MAX: i64 = EXACT_MAX / 10 * 9;
+/// The wall clock's number is 0 at the beginning of 2024.
 const FIRST_MS: u64 = 1_704_067_200_000;
 const PER_MILLISECOND: i64 = 65;
 /// More revisions than a namespace makes between two backups.
@@ -18,14 +18,14 @@ const JUMP_MIN: i64 = 1 << 32;
 
 /// A revision that no client has seen, if the last known one is `revision`.
 pub(crate) fn unused_at(revision: i64, now_ms: u64) -> i64 {
-    let age_ms_max = (CALENDAR_MAX / PER_MILLISECOND).cast_unsigned();
+    let age_ms_max = (CLOCK_NUMBER_MAX / PER_MILLISECOND).cast_unsigned();
     let age_ms = now_ms.saturating_sub(FIRST_MS).min(age_ms_max).cast_signed();
     match age_ms * PER_MILLISECOND {
-        by_calendar if by_calendar > revision => by_calendar,
+        by_wall_clock if by_wall_clock > revision => by_wall_clock,
         // Version 0.3 has jumped this far, and may have done so again since the backup.
         _ if revision >= EXACT_MAX - 2 => {
-            let by_calendar = i64::try_from(numbers_unused_at(now_ms)).unwrap_or(0);
-            (revision + JUMP_MIN).max(by_calendar).min(NUMBER_MAX)
+            let by_wall_clock = i64::try_from(numbers_unused_at(now_ms)).unwrap_or(0);
+            (revision + JUMP_MIN).max(by_wall_clock).min(NUMBER_MAX)
         }
         // The namespace is ahead of this clock. The age keeps two restores of one backup apart.
         _ => revision + (JUMP_MIN + age_ms).min((EXACT_MAX - revision) / 2),

@@ -1,7 +1,7 @@
-//! The two clocks of a node. One only moves forward, and serves deadlines. The calendar may jump, and serves TTLs and the
+//! The two clocks of a node. One only moves forward, and serves deadlines. The agreed time may jump, and serves TTLs and the
 //! stamps of requests: P30 (agreed time).
 
-use daemon::{Calendar, Environment};
+use daemon::{AgreedClock, Environment};
 use std::time::Instant;
 use types::Time;
 
@@ -18,12 +18,12 @@ impl Moment {
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     started: Instant,
-    calendar: Calendar,
+    agreed_clock: AgreedClock,
 }
 
 impl Clock {
     pub(crate) fn start(environment: &Environment) -> Clock {
-        Clock { started: Instant::now(), calendar: environment.calendar() }
+        Clock { started: Instant::now(), agreed_clock: environment.agreed_clock() }
     }
 
     /// Never moves backwards.
@@ -33,11 +33,11 @@ impl Clock {
 
     /// The time of day on which most hosts agree. It may jump.
     pub(crate) fn time(&self) -> Time {
-        self.calendar.time()
+        self.agreed_clock.time()
     }
 
     /// The best guess of [`Clock::time`], in milliseconds since 1970.
-    pub(crate) fn calendar_ms(&self) -> u64 {
-        self.calendar.now_ms()
+    pub(crate) fn agreed_ms(&self) -> u64 {
+        self.agreed_clock.now_ms()
     }
 }

@@ -65,7 +65,7 @@ impl Leaders for KnownView {
         let v1::GetViewRequest { have_epoch, linearizable } = request.into_inner();
         let view = self.view.borrow().clone();
         let mut reply = v1::GetViewReply {
-            server_time_ms: self.environment.calendar().now_ms(),
+            server_time_ms: self.environment.agreed_clock().now_ms(),
             member_addresses: self.viewleaders.borrow().clone(),
             ..Default::default()
         };

@@ -59,7 +59,7 @@ impl PeerStreams {
             }
             self.suspect_late_peers();
             // P30 (agreed time).
-            if self.calendar.ask_again(&mut clock_question) != 0 {
+            if self.agreed_clock.ask_again(&mut clock_question) != 0 {
                 self.outboxes.all().iter().for_each(|outbox| outbox.ask_clock(clock_question));
             }
         }

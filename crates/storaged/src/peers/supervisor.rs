@@ -11,7 +11,7 @@ use crate::messaging::reports::Reports;
 use crate::messaging::shard_inbox::{ShardInput, Shards};
 use crate::peers::stream::{self, Inbound, Outbound};
 use crate::store::disk::own_history::OwnHistory;
-use daemon::{Calendar, KnownMarks};
+use daemon::{AgreedClock, KnownMarks};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) struct PeerStreams {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) connector: Connector,
     pub(crate) routes: Routes,
-    pub(crate) calendar: Calendar,
+    pub(crate) agreed_clock: AgreedClock,
     pub(crate) history: Arc<OwnHistory>,
     pub(crate) marks: KnownMarks,
     pub(crate) redis_port: Option<u16>,
@@ -184,7 +184,7 @@ impl PeerStreams {
             return Err("it proves that this node runs on a stale copy".to_owned());
         }
         if greeting.synced == 0 {
-            self.calendar.abstains(&address);
+            self.agreed_clock.abstains(&address);
         }
         outbox.introduce(greeting);
         Ok(from)
@@ -200,17 +200,17 @@ impl PeerStreams {
     ) -> String {
         self.reports.incidents.trust(outbox.peer());
         tracing::info!(peer = %outbox.peer(), address = self.address(outbox.peer()), "the stream with a peer is up");
-        outbox.ask_clock(self.calendar.ask());
+        outbox.ask_clock(self.agreed_clock.ask());
         let take_news = |batch: &v1::PeerBatch| {
             // Not from the greeting: a copy must hear the old mark before its own can replace it.
             self.marks.note(outbox.peer(), LogMark { start: from, position: batch.synced });
-            if let Some(answer) = self.calendar.answer(batch.clock_question, &[]) {
+            if let Some(answer) = self.agreed_clock.answer(batch.clock_question, &[]) {
                 outbox.tell_clock(answer);
             }
             if let Some(answer) = &batch.clock_answer
                 && let Some(address) = self.address(outbox.peer())
             {
-                self.calendar.hear(&address, answer);
+                self.agreed_clock.hear(&address, answer);
             }
         };
         stream::run(outbox, number, from, inbound, &self.shards, &self.promises, take_news).await

@@ -190,7 +190,7 @@ async fn live(
         routes: routes.clone(),
         identity: disk.identity,
         inquiry: Inquiry::new(disk.history.clone()),
-        clocks: ClockExchange::new(config.environment.calendar()),
+        clocks: ClockExchange::new(config.environment.agreed_clock()),
         view: known,
         users,
         first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,

@@ -1,6 +1,6 @@
 //! P37 (sick servers): the troubles that only storage nodes can have. [`daemon::health`] watches the rest.
 
-use daemon::Calendar;
+use daemon::AgreedClock;
 use daemon::health::{Health, Source};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use wire::routes::Routes;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Works until the node ends.
-pub(super) async fn watch(health: Health, calendar: Calendar, routes: Routes) {
+pub(super) async fn watch(health: Health, agreed_clock: AgreedClock, routes: Routes) {
     loop {
-        health.set(Source::Time, doubtful(calendar.time()));
+        health.set(Source::Time, doubtful(agreed_clock.time()));
         health.set(Source::Detours, detour(&routes.relays()));
         tokio::time::sleep(LOOK_EVERY).await;
     }

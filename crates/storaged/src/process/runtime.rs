@@ -142,7 +142,7 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             connector: connector.clone(),
             routes: routes.clone(),
-            calendar: config.environment.calendar(),
+            agreed_clock: config.environment.agreed_clock(),
             history,
             marks,
             redis_port,
@@ -227,7 +227,7 @@ impl NodeRuntime {
         helpers.spawn(compactor.run(to_compact));
         helpers.spawn(progress.watch());
         helpers.spawn(disk_monitor.run(health.clone()));
-        helpers.spawn(own_troubles::watch(health, config.environment.calendar(), routes));
+        helpers.spawn(own_troubles::watch(health, config.environment.agreed_clock(), routes));
         admission.open(Arc::new(node));
         let engine_threads = [applier_thread, snapshot_thread, scan_thread];
         Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, scrub, log, engine })

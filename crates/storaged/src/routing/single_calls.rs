@@ -38,7 +38,7 @@ impl dispatcher::Node for Admission {
     }
 
     fn now_ms(&self) -> u64 {
-        self.node().map_or(0, |node| node.clock.calendar_ms())
+        self.node().map_or(0, |node| node.clock.agreed_ms())
     }
 
     fn attempt<'a>(

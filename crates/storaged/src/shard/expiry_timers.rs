@@ -1,7 +1,7 @@
 //! When keys expire: one timer for each version with a lifetime.
 //!
 //! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so
-//! those timers follow the calendar when it jumps. If there are too many, those that end last move to a
+//! those timers follow the wall clock when it jumps. If there are too many, those that end last move to a
 //! [file](super::distant_timers). One that is replaced meanwhile still fires, and its replica ignores it.
 //!
 //! A timer stays until its replica says that it is over, and until then it fires again and again: a refused proposal to
@@ -21,7 +21,7 @@ use types::{Expiry, LeaseId, Lifetime, Seq, Time};
 const KEYS_MAX: usize = 256;
 /// A key whose deletion was proposed, but not settled, is proposed again after this.
 const AGAIN_MS: u64 = 5_000;
-/// The calendar may jump, so the shard looks at it this often while a TTL runs.
+/// The wall clock may jump, so the shard looks at it this often while a TTL runs.
 const SLEEP_MAX_MS: u64 = 1_000;
 /// The memory of a timer, without its key.
 const TIMER_BYTES: usize = 224;
@@ -226,7 +226,7 @@ impl ExpiryTimers {
             let Some((slot, key)) = first else { break };
             let Some(timer) = self.keys.get_mut(&slot).and_then(|timers| timers.get_mut(&key)) else { continue };
             match timer.lifetime {
-                // The calendar has gone back since the timer first fired.
+                // The wall clock has gone back since the timer first fired.
                 Lifetime::Until(end_ms) if end_ms >= passed_ms => {
                     timer.due = None;
                     self.ends.insert((end_ms, slot, key));
@@ -322,20 +322,20 @@ impl ExpiryTimers {
 mod tests {
     use super::*;
 
-    const CALENDAR_MS: u64 = 1_800_000_000_000;
+    const WALL_CLOCK_MS: u64 = 1_800_000_000_000;
 
-    /// Guards against a TTL that starts over when another node takes over, or that ignores a jump of the calendar.
+    /// Guards against a TTL that starts over when another node takes over, or that ignores a jump of the wall clock.
     #[test]
     fn a_ttl_ends_at_its_time_of_day() {
         let mut timers = ExpiryTimers::default();
         for (key, left_ms) in [("a", 300), ("b", -1)] {
-            let lifetime = Lifetime::until(CALENDAR_MS.saturating_add_signed(left_ms));
+            let lifetime = Lifetime::until(WALL_CLOCK_MS.saturating_add_signed(left_ms));
             timers.begin(3, &Bytes::from(key), Expiry { version: Seq(7), lifetime }, Moment(50));
         }
-        assert_eq!(timers.take_due(Moment(50), CALENDAR_MS)[&3], [(Bytes::from("b"), Seq(7))]);
-        assert_eq!(timers.next(Moment(50), || CALENDAR_MS), Some(Moment(351)));
-        assert_eq!(timers.take_due(Moment(51), CALENDAR_MS + 301)[&3], [(Bytes::from("a"), Seq(7))]);
-        let corrected = timers.take_due(Moment(51 + AGAIN_MS), CALENDAR_MS);
+        assert_eq!(timers.take_due(Moment(50), WALL_CLOCK_MS)[&3], [(Bytes::from("b"), Seq(7))]);
+        assert_eq!(timers.next(Moment(50), || WALL_CLOCK_MS), Some(Moment(351)));
+        assert_eq!(timers.take_due(Moment(51), WALL_CLOCK_MS + 301)[&3], [(Bytes::from("a"), Seq(7))]);
+        let corrected = timers.take_due(Moment(51 + AGAIN_MS), WALL_CLOCK_MS);
         assert_eq!(corrected[&3], [(Bytes::from("b"), Seq(7))]);
     }
 
@@ -357,7 +357,7 @@ mod tests {
         timers.begin(4, &b, bound(8, 1), Moment(0));
         assert_eq!(timers.take_lease_changes(), [(LeaseId(1), true)]);
         timers.leases_ended(&[LeaseId(2)], Moment(5));
-        assert!(timers.next(Moment(0), || CALENDAR_MS).is_none() && timers.len() == 2);
+        assert!(timers.next(Moment(0), || WALL_CLOCK_MS).is_none() && timers.len() == 2);
         timers.begin(4, &b, bound(9, 2), Moment(6));
         assert_eq!(
             timers.take_lease_changes(),
@@ -366,13 +366,13 @@ mod tests {
         );
         timers.leases_ended(&[LeaseId(1), LeaseId(1)], Moment(10));
         assert_eq!(
-            timers.take_due(Moment(10), CALENDAR_MS),
+            timers.take_due(Moment(10), WALL_CLOCK_MS),
             BTreeMap::from([(3, vec![(a.clone(), Seq(7))])]),
             "b has another lease"
         );
         timers.begin(3, &c, bound(10, 1), Moment(11));
         assert_eq!(
-            timers.take_due(Moment(11), CALENDAR_MS),
+            timers.take_due(Moment(11), WALL_CLOCK_MS),
             BTreeMap::from([(3, vec![(c.clone(), Seq(10))])]),
             "lease 1 is known to have ended"
         );
@@ -394,14 +394,14 @@ mod tests {
         timers.begin(3, &a, expiry(9, 500), Moment(10));
         timers.begin(3, &a, expiry(7, 1), Moment(10));
         assert_eq!(
-            (timers.next(Moment(0), || CALENDAR_MS), timers.len()),
+            (timers.next(Moment(0), || WALL_CLOCK_MS), timers.len()),
             (Some(Moment(50)), 2),
             "the later version counts"
         );
-        assert!(timers.take_due(Moment(49), CALENDAR_MS).is_empty());
-        assert_eq!(timers.take_due(Moment(50), CALENDAR_MS), BTreeMap::from([(3, vec![(b.clone(), Seq(8))])]));
-        assert!(timers.take_due(Moment(50), CALENDAR_MS).is_empty(), "it does not fire again at once");
-        let later = timers.take_due(Moment(50 + AGAIN_MS), CALENDAR_MS);
+        assert!(timers.take_due(Moment(49), WALL_CLOCK_MS).is_empty());
+        assert_eq!(timers.take_due(Moment(50), WALL_CLOCK_MS), BTreeMap::from([(3, vec![(b.clone(), Seq(8))])]));
+        assert!(timers.take_due(Moment(50), WALL_CLOCK_MS).is_empty(), "it does not fire again at once");
+        let later = timers.take_due(Moment(50 + AGAIN_MS), WALL_CLOCK_MS);
         assert_eq!(later[&3], [(a.clone(), Seq(9)), (b.clone(), Seq(8))]);
         timers.over(3, &[(b.clone(), Seq(7)), (a.clone(), Seq(9))]);
         assert_eq!(timers.len(), 1, "the end of another version changes nothing");
@@ -409,11 +409,11 @@ mod tests {
         assert!(timers.len() == 0 && timers.keys.is_empty());
         timers.begin(3, &a, expiry(1, 1), Moment(0));
         timers.end(3);
-        assert!(timers.next(Moment(0), || CALENDAR_MS).is_none() && timers.keys.is_empty());
+        assert!(timers.next(Moment(0), || WALL_CLOCK_MS).is_none() && timers.keys.is_empty());
     }
 
     fn begin_bounded(timers: &mut ExpiryTimers, slot: usize, key: u64, version: u64, left_ms: u64) {
-        let expiry = Expiry { version: Seq(version), lifetime: Lifetime::Until(CALENDAR_MS + left_ms) };
+        let expiry = Expiry { version: Seq(version), lifetime: Lifetime::Until(WALL_CLOCK_MS + left_ms) };
         timers.begin(slot, &key.to_string().into(), expiry, Moment(0));
         timers.make_room(Moment(0), || 5_000);
         assert!(timers.bytes <= timers.bytes_max);
@@ -442,7 +442,7 @@ mod tests {
         }
         timers.end(1);
         for from in (0..20_000).step_by(500) {
-            assert_eq!(fire(&mut timers, CALENDAR_MS + from + 500), (from..from + 500).step_by(2).collect());
+            assert_eq!(fire(&mut timers, WALL_CLOCK_MS + from + 500), (from..from + 500).step_by(2).collect());
         }
         assert_eq!((timers.len(), timers.bytes), (0, 0));
     }
@@ -456,7 +456,7 @@ mod tests {
             timers.sift(Moment(0), |_, _, old| old.0 + 5_000 <= version).unwrap();
             assert!(timers.len() < 25_000);
         }
-        assert!(fire(&mut timers, CALENDAR_MS + 60_000).is_superset(&(55_000..60_000).collect()));
+        assert!(fire(&mut timers, WALL_CLOCK_MS + 60_000).is_superset(&(55_000..60_000).collect()));
     }
 
     /// Guards against a burst that does nothing but delete expired keys.
@@ -467,7 +467,7 @@ mod tests {
             timers.begin(0, &Bytes::from(number.to_string()), expiry(number + 1, 5), Moment(0));
         }
         let sizes: Vec<usize> =
-            (0..5).map(|_| timers.take_due(Moment(5), CALENDAR_MS).values().map(Vec::len).sum()).collect();
+            (0..5).map(|_| timers.take_due(Moment(5), WALL_CLOCK_MS).values().map(Vec::len).sum()).collect();
         assert_eq!(sizes, [256, 256, 256, 232, 0]);
     }
 }

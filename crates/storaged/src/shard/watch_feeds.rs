@@ -289,7 +289,7 @@ pub(crate) struct LogReader<'a> {
 
 impl LogReader<'_> {
     fn read(self, replica: &Replica, after: Seq) -> Result<CommittedChanges, FeedError> {
-        let (mut fed, now_ms) = (self.offset.committed_after(replica, after, READ_BYTES)?, self.clock.calendar_ms());
+        let (mut fed, now_ms) = (self.offset.committed_after(replica, after, READ_BYTES)?, self.clock.agreed_ms());
         fed.changes.iter_mut().for_each(|change| change.lifetime = change.lifetime.map(|it| it.left_at(now_ms)));
         Ok(fed)
     }

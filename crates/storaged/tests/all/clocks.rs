@@ -1,4 +1,4 @@
-//! P30 (agreed time) and P31 (expired keys): three nodes whose calendars jump.
+//! P30 (agreed time) and P31 (expired keys): three nodes whose wall clocks jump.
 
 use crate::support::cluster::TestCluster;
 use crate::support::redis::{Redis, configured_cluster};
@@ -10,31 +10,31 @@ use types::NodeId;
 const KEYS: usize = 24;
 const HOUR_S: i64 = 3_600;
 
-/// How many seconds the calendar of each node is ahead.
+/// How many seconds the wall clock of each node is ahead.
 #[derive(Clone, Default)]
-struct Calendars(Arc<[AtomicI64; 3]>);
+struct WallClocks(Arc<[AtomicI64; 3]>);
 
-impl Calendars {
+impl WallClocks {
     fn set(&self, ahead_s: [i64; 3]) {
-        self.0.iter().zip(ahead_s).for_each(|(calendar, ahead_s)| calendar.store(ahead_s, Ordering::SeqCst));
+        self.0.iter().zip(ahead_s).for_each(|(wall_clock, ahead_s)| wall_clock.store(ahead_s, Ordering::SeqCst));
     }
 }
 
 /// The fourth start and all later ones must be of node 1.
-async fn cluster() -> (TestCluster, Vec<String>, Calendars) {
-    let (calendars, starts) = (Calendars::default(), AtomicUsize::new(0));
-    let of_nodes = calendars.clone();
+async fn cluster() -> (TestCluster, Vec<String>, WallClocks) {
+    let (wall_clocks, starts) = (WallClocks::default(), AtomicUsize::new(0));
+    let of_nodes = wall_clocks.clone();
     let (cluster, addresses) = configured_cluster(3, 8, move |mut config| {
-        let (calendars, start) = (of_nodes.clone(), starts.fetch_add(1, Ordering::SeqCst));
+        let (wall_clocks, start) = (of_nodes.clone(), starts.fetch_add(1, Ordering::SeqCst));
         config.environment.wall_clock = Arc::new(move || {
-            let ahead_s = calendars.0[if start < 3 { start } else { 0 }].load(Ordering::SeqCst);
+            let ahead_s = wall_clocks.0[if start < 3 { start } else { 0 }].load(Ordering::SeqCst);
             let shift = Duration::from_secs(ahead_s.unsigned_abs());
             if ahead_s < 0 { SystemTime::now() - shift } else { SystemTime::now() + shift }
         });
         config
     })
     .await;
-    (cluster, addresses, calendars)
+    (cluster, addresses, wall_clocks)
 }
 
 /// Sends the command for each key, and expects the same reply for all.
@@ -47,11 +47,11 @@ async fn for_all(redis: &mut Redis, command: &str, reply: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_clock_neither_ends_nor_prolongs_a_ttl() {
-    let (mut cluster, addresses, calendars) = cluster().await;
+    let (mut cluster, addresses, wall_clocks) = cluster().await;
     let mut redis = Redis::connect(&addresses[0]).await;
     for_all(&mut redis, "SET before# v EX 3600", "OK").await;
     for (ahead_s, restarts) in [(48 * HOUR_S, false), (-48 * HOUR_S, false), (48 * HOUR_S, true)] {
-        calendars.set([ahead_s, 0, 0]);
+        wall_clocks.set([ahead_s, 0, 0]);
         if restarts {
             cluster.take(1).stop().await;
             cluster.restart(1).await;
@@ -60,7 +60,7 @@ async fn one_wrong_clock_neither_ends_nor_prolongs_a_ttl() {
         }
         for_all(&mut redis, "GET before#", "v").await;
         for_all(&mut redis, "SET during# v EX 3600", "OK").await;
-        calendars.set([0; 3]);
+        wall_clocks.set([0; 3]);
         for key in (0..KEYS).flat_map(|key| [format!("before{key}"), format!("during{key}")]) {
             let left_s: i64 = redis.ask(&format!("TTL {key}")).await.parse().unwrap();
             assert!((HOUR_S - 300..=HOUR_S + 5).contains(&left_s), "{key} has {left_s} s after a jump of {ahead_s} s");
@@ -70,7 +70,7 @@ async fn one_wrong_clock_neither_ends_nor_prolongs_a_ttl() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_expired_during_sleep_are_gone_for_every_request_and_stay_gone() {
-    let (mut cluster, addresses, calendars) = cluster().await;
+    let (mut cluster, addresses, wall_clocks) = cluster().await;
     let mut redis = Redis::connect(&addresses[1]).await;
     let requests = [
         ("GET k#", "nil"),
@@ -83,10 +83,10 @@ async fn keys_that_expired_during_sleep_are_gone_for_every_request_and_stay_gone
     ];
     for (round, (command, reply)) in (1..).zip(requests) {
         for_all(&mut redis, "SET k# v EX 3600", "OK").await;
-        calendars.set([2 * round * HOUR_S; 3]);
+        wall_clocks.set([2 * round * HOUR_S; 3]);
         for_all(&mut redis, command, reply).await;
     }
-    calendars.set([0; 3]);
+    wall_clocks.set([0; 3]);
     cluster.take(1).crash().await;
     cluster.leaders.depose(NodeId(1));
     for_all(&mut redis, "GET k#", "nil").await;
@@ -94,14 +94,14 @@ async fn keys_that_expired_during_sleep_are_gone_for_every_request_and_stay_gone
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gateways_write_again_after_all_clocks_were_ahead() {
-    let (cluster, addresses, calendars) = cluster().await;
+    let (cluster, addresses, wall_clocks) = cluster().await;
     let mut redis = Redis::connect(&addresses[0]).await;
-    calendars.set([HOUR_S; 3]);
+    wall_clocks.set([HOUR_S; 3]);
     // A write with a TTL waits until its primary is sure of the time.
     for _ in 0..2 {
         for_all(&mut redis, "SET k# v EX 3600", "OK").await;
     }
-    calendars.set([0; 3]);
+    wall_clocks.set([0; 3]);
     for_all(&mut redis, "SET k# v EX 3600", "OK").await;
     for_all(&mut redis, "INCR counter#", "1").await;
     let http = crate::http::Http::of(&cluster.leaders, 2).await;

@@ -1,7 +1,7 @@
 //! How long ago each lease was renewed, as far as leaders have told the group. The next leader continues from there.
 //!
 //! A leader reports how long it has led since its last report. A renewal begins to age with the first report whose leader had
-//! seen it. So an age is never too high, contains no time without a leader, and does not depend on any calendar.
+//! seen it. So an age is never too high, contains no time without a leader, and does not depend on any wall clock.
 //!
 //! Members of version 0.2 ignore the reports. Members may therefore know different ages, and applying a request must never
 //! depend on them. Only the leader's [`LeaseClock`](super::LeaseClock) reads them.

@@ -98,10 +98,10 @@ fn a_backup_is_judged_by_its_age() {
     assert_eq!(at(&Programs::default(), &roster, 700_000), (Some(100_000), Some(Severity::Warning)));
 }
 
-/// Guards against a dead archiver that looks current until the date of a wrong calendar, and against a lasting trouble that the
+/// Guards against a dead archiver that looks current until the date of a wrong wall clock, and against a lasting trouble that the
 /// backup's age hides.
 #[test]
-fn neither_a_wrong_calendar_nor_new_points_hide_the_trouble_of_a_backup() {
+fn neither_a_wrong_clock_nor_new_points_hide_the_trouble_of_a_backup() {
     const DAY_MS: u64 = 86_400_000;
     let severity_after = |reported: Option<Severity>, later_ms: u64| {
         let (mut programs, mut roster) = (Programs::default(), Roster::default());

@@ -22,7 +22,7 @@ impl LeadersService {
         (programs, tasks): (&[Program], &[Task]),
         dead_fronts: &[String],
     ) -> Vec<Trouble> {
-        let now_s = self.environment.calendar().now_ms() / 1_000;
+        let now_s = self.environment.agreed_clock().now_ms() / 1_000;
         let (mut alarms, mut troubles) = (cluster_alarms(state, memory, now_s), Vec::new());
         alarms.extend(self.odd_clocks(state));
         for (member, known) in self.introductions.members() {
@@ -59,7 +59,7 @@ impl LeadersService {
             let member = members.iter().find(|(_, of)| **of == address).map(|(id, _)| format!("viewleader {id}"));
             Some(verdict::odd_clock(&node.or(member)?, &address, ahead_ms))
         };
-        self.environment.calendar().odd_clocks().into_iter().filter_map(alarm).collect()
+        self.environment.agreed_clock().odd_clocks().into_iter().filter_map(alarm).collect()
     }
 }
 

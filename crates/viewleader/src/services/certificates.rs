@@ -73,7 +73,7 @@ impl LeadersService {
 
     /// The time for a decision that stays in the group's state.
     fn certain_time(&self) -> Result<Time, v1::Error> {
-        let time = self.environment.calendar().time();
+        let time = self.environment.agreed_clock().time();
         if time.latest_ms - time.earliest_ms > TIME_RANGE_MAX_MS {
             let why = "no majority of the servers agrees on the time; start those that are down, or correct their clocks (dhtctl \
                        status), and try again";
@@ -85,7 +85,7 @@ impl LeadersService {
     /// Credentials from the newest state.
     fn issue(&self, identity: Identity, public_key: bytes::Bytes) -> Result<v1::Credentials, v1::Error> {
         let state = self.group.state().borrow().clone();
-        let now_s = self.environment.calendar().now_ms() / 1000;
+        let now_s = self.environment.agreed_clock().now_ms() / 1000;
         let issued = sign(&state.security, &Holder { identity, public_key, hosts: Vec::new() }, now_s);
         let not_encrypted = || error(ErrorCode::Refused, "this cluster is not encrypted, so nobody needs a token");
         issued.map_err(|why| broken(&why))?.as_ref().map(to_wire).ok_or_else(not_encrypted)
@@ -218,7 +218,7 @@ impl v1::identity_server::Identity for LeadersService {
         };
         let proof = Proof::of(&request);
         let holder = Holder { identity, public_key: request.into_inner().public_key, hosts: Vec::new() };
-        let issuance = Issuance::new(self.group.state(), holder, proof, self.environment.calendar());
+        let issuance = Issuance::new(self.group.state(), holder, proof, self.environment.agreed_clock());
         let updates = stream::unfold(issuance, |mut issuance| async move {
             let issued = issuance.next().await;
             Some((Ok(to_wire(&issued)), issuance))

@@ -15,7 +15,7 @@ use crate::certificates::{self, Holder, Issuance, Proof};
 use crate::leader_task::{LeaderHandle, LeaderInput, SessionNumber, Start};
 use crate::raft::{Group, MemberList};
 use daemon::gate::Principal;
-use daemon::{Calendar, KnownMarks};
+use daemon::{AgreedClock, KnownMarks};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
@@ -162,7 +162,7 @@ impl LeadersService {
                 state,
                 Holder { identity: Identity::Node(node), public_key, hosts },
                 proof,
-                self.environment.calendar(),
+                self.environment.agreed_clock(),
             )
         };
         let (clock_question, has_crashed) = (register.clock_question, register.crashed);
@@ -182,7 +182,7 @@ impl LeadersService {
         let leader = self.leadership().await.ok_or_else(|| End::not_leader(None))?;
         let applicant = Applicant { registration, key, started_by, troubles, has_crashed };
         let (mut session, registered) = self.register(applicant, leader, issuance, out.clone()).await?;
-        let clock_answer = self.environment.calendar().answer(clock_question, &registered.member_addresses);
+        let clock_answer = self.environment.agreed_clock().answer(clock_question, &registered.member_addresses);
         let ended = match session.send(ToNode::Registered(v1::Registered { clock_answer, ..registered })).await {
             Ok(()) => session.run(&mut inbound, &self.stopping).await,
             Err(ended) => ended,
@@ -268,7 +268,7 @@ impl LeadersService {
             incarnation,
             marks: self.marks.clone(),
             address,
-            calendar: self.environment.calendar(),
+            agreed_clock: self.environment.agreed_clock(),
             clock_question: 0,
             number,
             group: self.group.clone(),
@@ -325,7 +325,7 @@ struct Session {
     incarnation: Incarnation,
     marks: KnownMarks,
     address: String,
-    calendar: Calendar,
+    agreed_clock: AgreedClock,
     /// P30 (agreed time): the last question that the node was asked.
     clock_question: u64,
     number: SessionNumber,
@@ -470,7 +470,7 @@ impl Session {
                         news.may_compact == Some(self.node),
                     )
                 };
-                let clock_question = self.calendar.ask_again(&mut self.clock_question);
+                let clock_question = self.agreed_clock.ask_again(&mut self.clock_question);
                 let reply = v1::HeartbeatReply {
                     member_addresses,
                     tokens_issued,
@@ -529,13 +529,13 @@ impl Session {
     /// P30 (agreed time): notes the node's clock, and tells it those of the viewleaders if it has asked.
     fn compare_clocks(&self, heartbeat: &v1::Heartbeat) -> Option<v1::ClockAnswer> {
         if let Some(answer) = &heartbeat.clock_answer {
-            self.calendar.hear(&self.address, answer);
+            self.agreed_clock.hear(&self.address, answer);
         }
         if heartbeat.clock_question == 0 {
             return None;
         }
         let members: Vec<String> = self.group.addresses().into_values().collect();
-        self.calendar.answer(heartbeat.clock_question, &members)
+        self.agreed_clock.answer(heartbeat.clock_question, &members)
     }
 
     /// P16 (starting a term): only a term's primary knows whether it holds everything that the prior members committed. If

@@ -29,7 +29,7 @@ impl LeadersService {
             |asked| async move { Ok(v1::GetViewReply { ticket: self.issue_ticket(), ..self.known_view(&asked) }) },
             |mut leader, request| async move { leader.get_view(request).await },
         );
-        let server_time_ms = self.environment.calendar().now_ms();
+        let server_time_ms = self.environment.agreed_clock().now_ms();
         reply.await.unwrap_or_else(|error| v1::GetViewReply {
             error: Some(error),
             server_time_ms,
@@ -42,7 +42,7 @@ impl LeadersService {
         let is_moving = self.group.is_moving();
         let state = self.group.state().borrow().clone();
         let mut reply = v1::GetViewReply {
-            server_time_ms: self.environment.calendar().now_ms(),
+            server_time_ms: self.environment.agreed_clock().now_ms(),
             process: self.process,
             recovered_at: state.recovered_at().0,
             member_addresses: self.group.addresses().into_values().collect(),

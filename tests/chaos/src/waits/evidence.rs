@@ -16,10 +16,10 @@ pub(super) struct Logs(Vec<Vec<(Instant, String)>>);
 impl Logs {
     /// A log that can't be read counts as empty.
     pub(super) fn read(facts: &Facts) -> Logs {
-        let (now, calendar) = (Instant::now(), SystemTime::now());
+        let (now, wall_clock) = (Instant::now(), SystemTime::now());
         let timed = |line: &str| {
             let written = humantime::parse_rfc3339(line.split(' ').next()?).ok()?;
-            let time = now.checked_sub(calendar.duration_since(written).unwrap_or_default())?;
+            let time = now.checked_sub(wall_clock.duration_since(written).unwrap_or_default())?;
             Some((time, line.chars().take(LINE_CHARACTERS_MAX).collect()))
         };
         let logs = facts.servers.iter().map(|server| std::fs::read(&server.log).unwrap_or_default());

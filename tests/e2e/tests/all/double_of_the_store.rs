@@ -27,10 +27,10 @@ struct Script {
 }
 
 /// In whole hours.
-fn left(lifetime: Option<Lifetime>, calendar_ms: u64) -> String {
+fn left(lifetime: Option<Lifetime>, wall_clock_ms: u64) -> String {
     match lifetime {
         Some(Lifetime::Milliseconds(left_ms)) => format!("{} h", left_ms.div_ceil(HOUR_MS)),
-        Some(Lifetime::Until(time_ms)) => format!("until {} h", (time_ms - calendar_ms).div_ceil(HOUR_MS)),
+        Some(Lifetime::Until(time_ms)) => format!("until {} h", (time_ms - wall_clock_ms).div_ceil(HOUR_MS)),
         other => format!("{other:?}"),
     }
 }
@@ -108,7 +108,7 @@ impl Script {
                 let items =
                     store.scan(ScanOptions { prefix, limit, keys_only, with_lifetimes, ..ScanOptions::default() });
                 let texts = items.map_ok(|item| {
-                    format!("{:?} {:?} {};", item.key, item.value, left(item.lifetime, store.calendar_ms()))
+                    format!("{:?} {:?} {};", item.key, item.value, left(item.lifetime, store.wall_clock_ms()))
                 });
                 texts.try_collect::<String>().await?
             }
@@ -139,7 +139,7 @@ impl Script {
                     by_key
                         .entry(key)
                         .or_default()
-                        .push_str(&format!("{value:?} {};", left(lifetime, self.store.calendar_ms())));
+                        .push_str(&format!("{value:?} {};", left(lifetime, self.store.wall_clock_ms())));
                 }
             }
             heard.extend(through.map(|through| (partition, through)));
@@ -155,7 +155,7 @@ impl Script {
                     if let WatchEvent::Present { key, value, lifetime, .. } = event {
                         self.answers.push(format!(
                             "{partition} {key:?} {value:?} {}",
-                            left(lifetime, self.store.calendar_ms())
+                            left(lifetime, self.store.wall_clock_ms())
                         ));
                     }
                 }

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const LENGTH_MAX: Duration = Duration::from_secs(240);
 const OUTAGE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// P43 (true times) leaves out a calendar that returns before an archiver's next look at it.
-const WRONG_CALENDAR_MIN: Duration = Duration::from_secs(15);
+/// P43 (true times) leaves out a wall clock that returns before an archiver's next look at it.
+const WRONG_CLOCK_MIN: Duration = Duration::from_secs(15);
 const YEAR_MS: u64 = 365 * 86_400_000;
 
 pub(crate) struct Faults<'a> {
@@ -68,19 +68,19 @@ impl Faults<'_> {
             Fault::ArchiverStopped => {}
             Fault::SecondArchiver => self.archivers.set_enabled(1, true),
             Fault::OtherKeep => drop(self.archivers.change_keep(Duration::from_secs(world.between(60, 360))).await),
-            Fault::ClusterCalendar => {
-                let (error_ms, is_everywhere) = (self.calendar_error_ms(), world.chance(500));
+            Fault::ClusterClock => {
+                let (error_ms, is_everywhere) = (self.clock_error_ms(), world.chance(500));
                 let set = |step: i32| {
-                    cluster.lock().calendar_error_ms += i64::from(step) * error_ms;
+                    cluster.lock().clock_error_ms += i64::from(step) * error_ms;
                     for host in (0..2).filter(|_| is_everywhere) {
-                        self.archivers.machine(host).lock().calendar_error_ms += i64::from(step) * error_ms;
+                        self.archivers.machine(host).lock().clock_error_ms += i64::from(step) * error_ms;
                     }
                 };
-                lasting(length.max(WRONG_CALENDAR_MIN), set).await;
+                lasting(length.max(WRONG_CLOCK_MIN), set).await;
             }
-            Fault::HostCalendar => {
-                let error_ms = self.calendar_error_ms();
-                lasting(length, |step| machine.lock().calendar_error_ms += i64::from(step) * error_ms).await;
+            Fault::HostClock => {
+                let error_ms = self.clock_error_ms();
+                lasting(length, |step| machine.lock().clock_error_ms += i64::from(step) * error_ms).await;
             }
             Fault::RestartInThePast => self.restart_in_the_past(length).await,
             Fault::RestartAfterTheFuture => self.restart_after_the_future().await,
@@ -104,7 +104,7 @@ impl Faults<'_> {
         world.trace(format_args!("{fault:?} ends"));
     }
 
-    /// The calendar is set back while the archivers restart, and a late listing hides their last packs from them.
+    /// The wall clock is set back while the archivers restart, and a late listing hides their last packs from them.
     async fn restart_in_the_past(&self, length: Duration) {
         let Scene { world, cluster, bucket, .. } = self.scene;
         bucket.lock().listing_lag_ms = world.between(1, LISTING_LAG_MAX.as_millis() as u64);
@@ -114,19 +114,19 @@ impl Faults<'_> {
         if world.chance(300) {
             cluster.lock().restart_everything();
         }
-        let error_ms = self.calendar_error_ms().abs();
-        let set = |step: i32| cluster.lock().calendar_error_ms -= i64::from(step) * error_ms;
-        lasting(length.max(WRONG_CALENDAR_MIN), set).await;
+        let error_ms = self.clock_error_ms().abs();
+        let set = |step: i32| cluster.lock().clock_error_ms -= i64::from(step) * error_ms;
+        lasting(length.max(WRONG_CLOCK_MIN), set).await;
         bucket.lock().listing_lag_ms = 0;
     }
 
-    /// The calendar is ahead for a moment, and right again. Then the archivers restart, and a late listing hides all that from them.
+    /// The wall clock is ahead for a moment, and right again. Then the archivers restart, and a late listing hides all that from them.
     async fn restart_after_the_future(&self) {
         let Scene { world, cluster, bucket, .. } = self.scene;
         bucket.lock().listing_lag_ms = LISTING_LAG_MAX.as_millis() as u64;
-        let error_ms = self.calendar_error_ms().abs();
-        lasting(WRONG_CALENDAR_MIN, |step| cluster.lock().calendar_error_ms += i64::from(step) * error_ms).await;
-        world.wait_up_to(WRONG_CALENDAR_MIN).await;
+        let error_ms = self.clock_error_ms().abs();
+        lasting(WRONG_CLOCK_MIN, |step| cluster.lock().clock_error_ms += i64::from(step) * error_ms).await;
+        world.wait_up_to(WRONG_CLOCK_MIN).await;
         self.archivers.kill(0);
         self.archivers.kill(1);
         sleep(LISTING_LAG_MAX).await;
@@ -134,7 +134,7 @@ impl Faults<'_> {
     }
 
     /// Minutes or years, ahead or behind.
-    fn calendar_error_ms(&self) -> i64 {
+    fn clock_error_ms(&self) -> i64 {
         let world = &self.scene.world;
         let most_ms = world.pick([90_000, 600_000, 3 * 86_400_000, 5 * YEAR_MS]).unwrap_or_default();
         let error_ms = world.between(30_000, most_ms).cast_signed();

@@ -3,7 +3,7 @@
 //! ```text
 //! operator ──► archive, restore ──► store: a simulated cluster ◄── clients
 //!                    └────────────► bucket
-//! faults break the store, the bucket, the processes and their calendars; the judge keeps the truth
+//! faults break the store, the bucket, the processes and their wall clocks; the judge keeps the truth
 //! ```
 
 mod bucket;

@@ -29,7 +29,7 @@ pub(crate) struct Disks {
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) true_ms: u64,
-    pub(crate) calendar_ms: u64,
+    pub(crate) agreed_ms: u64,
     /// How often the cluster had lost writes before.
     pub(crate) losses: u64,
     pub(crate) is_of_clone: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Cluster {
     /// By name: the holder, and when that has last renewed it.
     pub(super) locks: BTreeMap<String, (u64, u64)>,
     /// How far the agreed time is ahead.
-    pub(crate) calendar_error_ms: i64,
+    pub(crate) clock_error_ms: i64,
     /// A cluster that is restored into keeps its keys, so that the judge can see them.
     pub(crate) expires_keys: bool,
     losses: u64,
@@ -96,7 +96,7 @@ impl Cluster {
             programs: Programs::default(),
             stale_users: None,
             locks: BTreeMap::new(),
-            calendar_error_ms: 0,
+            clock_error_ms: 0,
             expires_keys: true,
             losses: 0,
             outages: 0,
@@ -129,8 +129,8 @@ impl Cluster {
         self.count.partition_of(key)
     }
 
-    pub(crate) fn calendar_ms(&self) -> u64 {
-        self.world.now_ms().saturating_add_signed(self.calendar_error_ms)
+    pub(crate) fn agreed_ms(&self) -> u64 {
+        self.world.now_ms().saturating_add_signed(self.clock_error_ms)
     }
 
     pub(super) fn partition(&self, id: PartitionId) -> &Partition {
@@ -163,7 +163,7 @@ impl Cluster {
 
     /// P31 (expired keys).
     pub(crate) fn expire(&mut self) {
-        let now_ms = self.calendar_ms();
+        let now_ms = self.agreed_ms();
         for partition in self.disks.partitions.iter_mut().filter(|_| self.expires_keys) {
             let expired = partition.keys.iter().filter(|(_, entry)| entry.deadline_ms().is_some_and(|ms| ms <= now_ms));
             let deletions: Writes = expired.map(|(key, _)| (key.clone(), None)).collect();
@@ -186,7 +186,7 @@ impl Cluster {
 
     /// The value that the next entry of the key's partition would write.
     fn entry(&self, key: &[u8], value: Bytes, mut lifetime: Option<Lifetime>) -> Entry {
-        let written_ms = self.calendar_ms();
+        let written_ms = self.agreed_ms();
         if let Some(lifetime) = &mut lifetime {
             lifetime.begin(written_ms);
         }
@@ -295,10 +295,10 @@ impl Cluster {
 
     pub(super) fn take_snapshot(&mut self) -> Cursor {
         let partitions = self.disks.partitions.iter().map(|partition| partition.keys.clone()).collect();
-        let (true_ms, calendar_ms) = (self.world.now_ms(), self.calendar_ms());
+        let (true_ms, agreed_ms) = (self.world.now_ms(), self.agreed_ms());
         self.snapshots.push(Snapshot {
             true_ms,
-            calendar_ms,
+            agreed_ms,
             losses: self.losses,
             is_of_clone: self.is_clone,
             processes: self.processes.clone(),
@@ -313,18 +313,18 @@ impl Cluster {
         lineage.epoch = Epoch(self.disks.epoch);
         lineage.recovered_at = Epoch(self.disks.recovered_at);
         lineage.viewleaders = vec![self.address.to_owned()];
-        lineage.time_ms = self.calendar_ms();
+        lineage.time_ms = self.agreed_ms();
         lineage
     }
 
     pub(crate) fn report(&mut self, program: Program) {
-        let calendar_ms = self.calendar_ms();
-        self.programs.report(program, &mut self.disks.roster, self.world.now_ms(), calendar_ms);
+        let agreed_ms = self.agreed_ms();
+        self.programs.report(program, &mut self.disks.roster, self.world.now_ms(), agreed_ms);
     }
 
     /// What `dhtctl status` shows.
     pub(crate) fn tasks(&self) -> Vec<Task> {
-        self.programs.tasks(&self.disks.roster, (self.world.now_ms(), self.calendar_ms()), true)
+        self.programs.tasks(&self.disks.roster, (self.world.now_ms(), self.agreed_ms()), true)
     }
 
     /// A node restarts, or has had no memory for the history of its watchers.

@@ -239,7 +239,7 @@ impl Nodes for Connection {
             let item = |(key, entry): (Bytes, Entry)| ScanItem {
                 key,
                 version: Seq(entry.version),
-                lifetime: entry.lifetime_at(cluster.calendar_ms()).filter(|_| with_lifetimes),
+                lifetime: entry.lifetime_at(cluster.agreed_ms()).filter(|_| with_lifetimes),
                 value: if keys_only { Bytes::new() } else { entry.value },
             };
             let listed = cluster.keys().into_iter().filter(|(key, _)| is_listed(key));
@@ -274,7 +274,7 @@ impl Nodes for Connection {
                 key: key.clone(),
                 value: entry.value.clone(),
                 version: Seq(entry.version),
-                lifetime: entry.lifetime_at(cluster.calendar_ms()),
+                lifetime: entry.lifetime_at(cluster.agreed_ms()),
             };
             (page.into_iter().filter(|(key, _)| !namespaces::is_secret(key)).map(present).collect(), resume)
         })
@@ -423,8 +423,8 @@ impl Viewleaders for Connection {
 }
 
 impl Host for Connection {
-    fn calendar_ms(&self) -> u64 {
-        self.world.now_ms().saturating_add_signed(self.machine.lock().calendar_error_ms)
+    fn wall_clock_ms(&self) -> u64 {
+        self.world.now_ms().saturating_add_signed(self.machine.lock().clock_error_ms)
     }
 
     fn random(&self) -> u64 {

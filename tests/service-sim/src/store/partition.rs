@@ -10,9 +10,9 @@ use types::{Lifetime, Seq, namespaces};
 pub(crate) struct Entry {
     pub(crate) value: Bytes,
     pub(crate) version: u64,
-    /// `Until` a time of the cluster's calendar, or a lease.
+    /// `Until` a time of the agreed time, or a lease.
     pub(crate) lifetime: Option<Lifetime>,
-    /// By the cluster's calendar.
+    /// By the agreed time.
     pub(crate) written_ms: u64,
 }
 

@@ -2,7 +2,7 @@
 
 use super::committed_logs::CommittedLogs;
 use super::site::Verdict;
-use crate::event_queue::{CALENDAR_MS, MS, Micros};
+use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use bytes::Bytes;
 use replcore::{ChangedKey, CommittedChanges};
 use std::collections::BTreeMap;
@@ -52,7 +52,8 @@ pub(super) fn scanned(
         }
     }
     if let Some(now) = counted_at {
-        let is_over = |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms <= CALENDAR_MS + now / MS);
+        let is_over =
+            |lifetime| matches!(lifetime, Some(Lifetime::Until(end_ms)) if end_ms <= WALL_CLOCK_MS + now / MS);
         state.retain(|key, (_, _, lifetime)| !is_over(*lifetime) || page.items.iter().any(|item| item.name == key));
     }
     let covered = |key: &Bytes| query.covers(key) && page.resume.as_ref().is_none_or(|resume| key <= resume);
@@ -135,7 +136,7 @@ impl ExpiringKeys {
                             }
                             value.lives_until = Some(match expiry.lifetime {
                                 Lifetime::Milliseconds(ttl_ms) => value.committed_at + ttl_ms * MS,
-                                Lifetime::Until(time_ms) => time_ms.saturating_sub(CALENDAR_MS) * MS,
+                                Lifetime::Until(time_ms) => time_ms.saturating_sub(WALL_CLOCK_MS) * MS,
                                 Lifetime::Lease(lease) => lease.0 * MS,
                             });
                         }

@@ -1,17 +1,17 @@
-//! P30 (agreed time): a node compares its calendar with those of the other nodes and of the viewleaders.
+//! P30 (agreed time): a node compares its wall clock with those of the other nodes and of the viewleaders.
 //!
 //! Only seeds with wrong clocks do so. In the others, every node simply knows the time.
 
 use super::Node;
 use crate::context::Context;
-use crate::event_queue::{CALENDAR_MS, MS};
+use crate::event_queue::{MS, WALL_CLOCK_MS};
 use crate::events::{NodeInput, ProcessEvent, WorldEvent};
 use crate::network::Endpoint;
 use types::clocks::{ClockReading, LocalTime};
 use types::{Time, View};
 
 fn true_ms(ctx: &Context) -> u64 {
-    CALENDAR_MS + ctx.now / MS
+    WALL_CLOCK_MS + ctx.now / MS
 }
 
 impl Node {
@@ -19,7 +19,7 @@ impl Node {
         LocalTime { calendar_ms: true_ms(ctx).saturating_add_signed(self.ahead_ms), steady_ms: 1 + ctx.now / MS }
     }
 
-    /// The agreed time. Whatever the node's calendar shows, the true time must lie within it.
+    /// The agreed time. Whatever the node's wall clock shows, the true time must lie within it.
     pub(super) fn time(&mut self, ctx: &mut Context) -> Time {
         let local = self.local_time(ctx);
         let (Some(process), 1..) = (&mut self.process, ctx.plan.faults.wrong_clock) else {

@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) slow_disk: Micros,
     /// How far the node's clock is off.
     skew_ms: i64,
-    /// How far a fault has moved its calendar.
+    /// How far a fault has moved its wall clock.
     pub(crate) ahead_ms: i64,
 }
 

@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::context::Context;
-use crate::event_queue::{CALENDAR_MS, MS, Micros};
+use crate::event_queue::{MS, Micros, WALL_CLOCK_MS};
 use crate::events::{NodeInput, ProcessEvent, Subscription, WorldEvent};
 use crate::network::Endpoint;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ impl Node {
         let Expiry { version, lifetime } = expiry;
         let after = match lifetime {
             Lifetime::Milliseconds(ttl_ms) => ttl_ms * MS,
-            Lifetime::Until(time_ms) => (time_ms.saturating_sub(CALENDAR_MS) * MS).saturating_sub(ctx.now),
+            Lifetime::Until(time_ms) => (time_ms.saturating_sub(WALL_CLOCK_MS) * MS).saturating_sub(ctx.now),
             // In the simulator, a lease ID is the time when the lease ends.
             Lifetime::Lease(lease) => (lease.0 * MS).saturating_sub(ctx.now),
         };

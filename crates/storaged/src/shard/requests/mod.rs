@@ -258,7 +258,7 @@ impl Shard {
                 return self.output.answer(request.reply_to, Response { node: self.context.identity.node, result });
             }
             Answer::Page(page) => {
-                let now_ms = self.context.clock.calendar_ms();
+                let now_ms = self.context.clock.agreed_ms();
                 page.items.retain(|item| !types::namespaces::is_secret(&item.name));
                 page.items.iter_mut().for_each(|item| item.lifetime = item.lifetime.map(|it| it.left_at(now_ms)));
             }

@@ -233,7 +233,7 @@ mod tests {
 
     /// Guards against a node that is never verified because it restarts often, or because its clock was wrong.
     #[test]
-    fn a_pass_is_due_by_the_calendar() {
+    fn a_pass_is_due_by_the_wall_clock() {
         let mut record = ScrubRecord::default();
         assert!(record.is_due(5, DAY) && !record.is_due(5, Duration::ZERO));
         record.begin_pass(None);

@@ -17,7 +17,7 @@ use types::health::Severity;
 use types::{NodeId, View};
 use wal::SegmentCheck;
 
-/// How often to look at the calendar. The first look leaves the node time to catch up after its start.
+/// How often to look at the wall clock. The first look leaves the node time to catch up after its start.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
 const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_secs(1);

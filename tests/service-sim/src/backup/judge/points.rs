@@ -34,7 +34,7 @@ pub(crate) async fn keys_at(reader: &Reader, time_ms: u64) -> Result<Restored, E
 fn identify(scene: &Scene, time_ms: u64, keys: &Restored) -> Option<Snapshot> {
     let cluster = scene.cluster.lock();
     let of_clone = scene.clone.lock().as_ref().map(|clone| clone.lock().snapshots.clone()).unwrap_or_default();
-    let distance = |snapshot: &&Snapshot| snapshot.calendar_ms.abs_diff(time_ms);
+    let distance = |snapshot: &&Snapshot| snapshot.agreed_ms.abs_diff(time_ms);
     let is_shown = |snapshot: &&Snapshot| difference(keys, snapshot, |_, _| true).is_none();
     let of_its_time =
         || cluster.snapshots.iter().chain(&of_clone).filter(|snapshot| distance(snapshot) <= CLOCK_TOLERANCE_MS);
@@ -48,8 +48,7 @@ fn identify(scene: &Scene, time_ms: u64, keys: &Restored) -> Option<Snapshot> {
     let at = seconds(time_ms);
     match (cluster.snapshots.iter().rfind(has_its_values), of_its_time().min_by_key(distance)) {
         (Some(shown), _) if distance(&shown) > CLOCK_TOLERANCE_MS => {
-            let what =
-                format!("the point {at} shows the instant that the cluster dated {}", seconds(shown.calendar_ms));
+            let what = format!("the point {at} shows the instant that the cluster dated {}", seconds(shown.agreed_ms));
             scene.world.violate("P43: a point has the cluster's time", what);
         }
         (Some(shown), _) => {

@@ -22,7 +22,7 @@ pub(crate) fn difference(
         return Some(format!("{key:?} did not exist"));
     }
     for (key, entry) in truth.into_iter().filter(|(key, entry)| meant(key, Some(entry))) {
-        let left_ms = entry.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(snapshot.calendar_ms));
+        let left_ms = entry.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(snapshot.agreed_ms));
         let Some((value, lifetime)) = restored.get(key) else {
             if left_ms.is_some_and(|left_ms| left_ms <= CLOCK_TOLERANCE_MS) {
                 continue;

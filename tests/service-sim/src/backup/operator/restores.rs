@@ -183,7 +183,7 @@ impl Job<'_> {
         let is_ending = |entry: Option<&Entry>| {
             entry
                 .and_then(Entry::deadline_ms)
-                .is_some_and(|ms| ms <= snapshot.calendar_ms + crate::backup::judge::CLOCK_TOLERANCE_MS)
+                .is_some_and(|ms| ms <= snapshot.agreed_ms + crate::backup::judge::CLOCK_TOLERANCE_MS)
         };
         let mut names = Vec::new();
         let (moment, why) = match &self.what {

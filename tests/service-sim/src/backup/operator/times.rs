@@ -9,7 +9,7 @@ use restore::Backup;
 /// `--at` takes no point that is older.
 const GAP_MS: u64 = 120_000;
 
-/// Asks for a moment at which the cluster's calendar was right, in an archive whose newest point has the right time.
+/// Asks for a moment at which the agreed time was right, in an archive whose newest point has the right time.
 pub(super) async fn ask_for_a_time(scene: &Scene) {
     let world = &scene.world;
     audit(scene).await;
@@ -31,7 +31,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     }
     let is_near =
         |point: &KnownPoint| point.snapshot.true_ms.abs_diff(near.snapshot.true_ms) <= 2_000 + 2 * CLOCK_TOLERANCE_MS;
-    // No archive can show that the calendar was set back by less than the time since the last point or two.
+    // No archive can show that the wall clock was set back by less than the time since the last point or two.
     let is_traceless = |point: &KnownPoint| {
         let between = present
             .iter()
@@ -43,7 +43,7 @@ pub(super) async fn ask_for_a_time(scene: &Scene) {
     };
     let is_right = match &chosen {
         Ok(source) => present.iter().any(|point| Some(point.time_ms) == source.time_ms() && is_meant(point)),
-        // If the archive can't tell which calendar was right, the operator must be able to choose.
+        // If the archive can't tell which wall clock was right, the operator must be able to choose.
         Err(error) => {
             has_rivals
                 && present.iter().any(|point| is_near(point) && error.to_string().contains(&time_text(point.time_ms)))

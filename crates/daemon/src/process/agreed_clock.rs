@@ -27,19 +27,22 @@ impl Default for KnownClocks {
     }
 }
 
-/// Made by [`Environment::calendar`](crate::Environment::calendar). All calendars of a process show the same time.
+/// Made by [`Environment::agreed_clock`](crate::Environment::agreed_clock). All agreed clocks of a process show the same time.
 #[derive(Clone)]
-pub struct Calendar {
+pub struct AgreedClock {
     pub(crate) wall_clock: WallClock,
     pub(crate) known: KnownClocks,
 }
 
-impl Calendar {
+impl AgreedClock {
     fn with<T>(&self, work: impl FnOnce(&mut Clocks, LocalTime) -> T) -> T {
         // Nothing that runs under the lock leaves the clocks half-changed.
         let mut clocks = self.known.clocks.lock().unwrap_or_else(PoisonError::into_inner);
-        let calendar_ms = (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        work(&mut clocks, LocalTime { calendar_ms, steady_ms: 1 + self.known.began.elapsed().as_millis() as u64 })
+        let wall_clock_ms = (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        work(
+            &mut clocks,
+            LocalTime { calendar_ms: wall_clock_ms, steady_ms: 1 + self.known.began.elapsed().as_millis() as u64 },
+        )
     }
 
     /// The time on which most hosts agree, even if this machine's clock is wrong.
@@ -47,7 +50,7 @@ impl Calendar {
         self.with(Clocks::time)
     }
 
-    /// The best guess of [`Calendar::time`], in milliseconds since 1970.
+    /// The best guess of [`AgreedClock::time`], in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.time().now_ms
     }
@@ -118,7 +121,7 @@ impl Calendar {
     }
 }
 
-impl fmt::Debug for Calendar {
+impl fmt::Debug for AgreedClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.known.fmt(f)
     }
