@@ -149,7 +149,7 @@ enum Command {
     Cert(cert::CertAction),
     /// Create tokens that let new hosts join an encrypted cluster.
     #[command(subcommand)]
-    Token(cert::TokenAction),
+    Token(cert::JoinTokenAction),
     /// Serve etcd's API, for Kubernetes, Patroni, etcdctl and other clients of etcd.
     Etcd(front::EtcdFlags),
     /// Give tenants an etcd each: create, show, change and remove namespaces.

@@ -43,7 +43,7 @@ pub(crate) enum Refusal {
     #[error("etcdserver: authentication is not enabled")]
     AuthenticationOff,
     #[error("etcdserver: invalid auth token")]
-    InvalidToken,
+    InvalidAuthToken,
     #[error("etcdserver: permission denied")]
     PermissionDenied,
     #[error("etcdserver: root user does not exist")]
@@ -138,7 +138,7 @@ impl Refusal {
             SessionNotFound | PlaceLost | NotElected | NobodyElected | LeaderMissing => Code::Unknown,
             NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
             | PermissionNotGranted | LeaseExists | AuthenticationOff | Unusable(_) => Code::FailedPrecondition,
-            InvalidToken => Code::Unauthenticated,
+            InvalidAuthToken => Code::Unauthenticated,
             PermissionDenied | Uncertified(_) => Code::PermissionDenied,
             NoLeader | Timeout => Code::Unavailable,
             Unimplemented(_) => Code::Unimplemented,

@@ -9,15 +9,15 @@ use types::{
     RecordKey, RecordKind, Seq, Term, TransactionOutcome, WriteOutcome,
 };
 
-/// Identifies a client's request until it is answered. The driver chooses the tokens; two open requests never share
+/// Identifies a client's request until it is answered. The driver chooses the handles; two open requests never share
 /// one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Token(pub u64);
+pub struct RequestHandle(pub u64);
 
-impl Token {
-    /// The token under which a primary scans its own records of this kind. Drivers count from 0 and never reach it.
-    pub(crate) fn own(term: Term, kind: RecordKind) -> Token {
-        Token(u64::MAX - (term.0 << 8 | kind as u64))
+impl RequestHandle {
+    /// The handle under which a primary scans its own records of this kind. Drivers count from 0 and never reach it.
+    pub(crate) fn own(term: Term, kind: RecordKind) -> RequestHandle {
+        RequestHandle(u64::MAX - (term.0 << 8 | kind as u64))
     }
 }
 
@@ -43,7 +43,7 @@ pub enum Effect {
     /// Answer a client.
     Reply {
         /// The client's request.
-        token: Token,
+        handle: RequestHandle,
         answer: Answer,
     },
     /// P16 (starting a term): tell the viewleaders that a majority of the new replicas has the log, so that they can
@@ -99,7 +99,7 @@ pub enum Effect {
     /// [`Event::Scanned`](crate::Event::Scanned). Include values that are too long for the page.
     ScanState {
         /// To be repeated in the answer.
-        token: Token,
+        handle: RequestHandle,
         /// The generation to read.
         generation: Generation,
         /// Which records.

@@ -1,6 +1,6 @@
 //! Events: everything that can happen to a replica.
 
-use crate::effect::{PersistIndex, Token};
+use crate::effect::{PersistIndex, RequestHandle};
 use crate::message::{Message, SnapshotId};
 use crate::request_digest::RequestDigest;
 use crate::transaction_message::TransactionMessage;
@@ -68,20 +68,20 @@ pub enum Event {
     /// A client wants to write.
     Mutate {
         /// The request to answer.
-        token: Token,
+        handle: RequestHandle,
         /// The write.
         proposal: Proposal,
     },
     /// A client wants a transaction whose home is this partition.
     Transact {
         /// The request to answer.
-        token: Token,
+        handle: RequestHandle,
         proposal: Box<TransactionProposal>,
     },
     /// A client wants several keys as of one instant.
     ReadKeys {
         /// The request to answer.
-        token: Token,
+        handle: RequestHandle,
         /// The clients' keys.
         keys: Vec<Bytes>,
     },
@@ -90,25 +90,25 @@ pub enum Event {
     /// A client wants the value of a key.
     Read {
         /// The request to answer.
-        token: Token,
+        handle: RequestHandle,
         /// The client's key.
         key: Bytes,
     },
     /// A read whose sender makes sure that this term is still the newest; see [`VouchingNode`](crate::VouchingNode).
-    VouchedRead { token: Token, key: Bytes, term: Term },
+    VouchedRead { handle: RequestHandle, key: Bytes, term: Term },
     /// A client wants a page of the partition's records.
     ReadPage {
         /// The request to answer.
-        token: Token,
+        handle: RequestHandle,
         /// Which records.
         query: PageQuery,
     },
     /// As [`Event::ReadPage`], but the page leaves out the keys whose TTL is over, and doesn't wait until they are deleted.
-    ReadPageToCount { token: Token, query: PageQuery },
+    ReadPageToCount { handle: RequestHandle, query: PageQuery },
     /// The answer to [`Effect::ScanState`](crate::Effect::ScanState).
     Scanned {
-        /// The token of that effect.
-        token: Token,
+        /// The handle of that effect.
+        handle: RequestHandle,
         /// The last applied entry when the records were read.
         applied: Seq,
         /// The records that match the query, ordered by name. All were read at the same instant.
@@ -128,8 +128,8 @@ pub enum Event {
     },
     /// The clients of these requests wait no longer. Each request that is still open gets its last answer.
     RequestsTimedOut {
-        /// The requests' tokens. Tokens of finished requests are ignored.
-        tokens: Vec<Token>,
+        /// The requests' handles. Handles of finished requests are ignored.
+        handles: Vec<RequestHandle>,
     },
     /// No more events are at hand. What has gathered since the last flush now leaves together, in few messages and one
     /// log record. Every replica gets a flush after its events, if [`Replica::needs_flush`](crate::Replica::needs_flush)
@@ -208,15 +208,15 @@ impl Event {
     }
 
     /// The client's request that begins with this event, if it is one.
-    pub(crate) fn request(&self) -> Option<Token> {
+    pub(crate) fn request(&self) -> Option<RequestHandle> {
         match self {
-            Event::Mutate { token, .. }
-            | Event::Transact { token, .. }
-            | Event::Read { token, .. }
-            | Event::VouchedRead { token, .. }
-            | Event::ReadKeys { token, .. }
-            | Event::ReadPage { token, .. }
-            | Event::ReadPageToCount { token, .. } => Some(*token),
+            Event::Mutate { handle, .. }
+            | Event::Transact { handle, .. }
+            | Event::Read { handle, .. }
+            | Event::VouchedRead { handle, .. }
+            | Event::ReadKeys { handle, .. }
+            | Event::ReadPage { handle, .. }
+            | Event::ReadPageToCount { handle, .. } => Some(*handle),
             _ => None,
         }
     }

@@ -98,7 +98,7 @@ mod wal_record;
 mod tests;
 
 pub use change_feed::{ChangedKey, CommittedChanges, FeedError};
-pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, Token};
+pub use effect::{Answer, Apply, Effect, FailedStep, KeyVersion, PersistIndex, RequestHandle};
 pub use event::{Event, Proposal, TransactionProposal};
 pub use memory_budget::{MemoryBudget, MemoryUse, even_limit};
 pub use message::{Body, Chunk, Message, PromiseCount, SnapshotId};

@@ -3,7 +3,7 @@
 //! All effects of a replica leave through its outbox. Most leave at the end of the step. An answer to a primary waits
 //! until everything that the replica has asked to persist so far is on disk.
 
-use crate::effect::{Answer, Effect, PersistIndex, Token};
+use crate::effect::{Answer, Effect, PersistIndex, RequestHandle};
 use crate::message::{Body, Message};
 use crate::wal_record::PersistRecord;
 use std::collections::VecDeque;
@@ -66,8 +66,8 @@ impl Outbox {
         self.push(Effect::Send { to, message: Message { term, body } });
     }
 
-    pub(crate) fn reply(&mut self, token: Token, answer: Answer) {
-        self.push(Effect::Reply { token, answer });
+    pub(crate) fn reply(&mut self, handle: RequestHandle, answer: Answer) {
+        self.push(Effect::Reply { handle, answer });
     }
 
     pub(crate) fn persist(&mut self, record: PersistRecord) {

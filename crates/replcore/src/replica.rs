@@ -10,7 +10,7 @@
 //! committed.
 
 use crate::early_messages::EarlyMessages;
-use crate::effect::{Answer, Apply, Effect, PersistIndex, Token};
+use crate::effect::{Answer, Apply, Effect, PersistIndex, RequestHandle};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
 use crate::memory_budget::MemoryUse;
@@ -122,7 +122,7 @@ impl Replica {
         if self.handle(event, state).is_err() {
             self.go_out_of_service();
             // The request that has found the damage is the only one without an answer.
-            request.into_iter().for_each(|token| self.refuse(token));
+            request.into_iter().for_each(|handle| self.refuse(handle));
         }
         if let Role::Primary(primary) = &mut self.role
             && primary.after_event(&mut self.local, state).is_err()
@@ -169,7 +169,7 @@ impl Replica {
             // The rest concerns only a primary.
             event => match &mut self.role {
                 Role::Primary(primary) => return primary.on_event(local, state, event),
-                _ => event.request().into_iter().for_each(|token| self.refuse(token)),
+                _ => event.request().into_iter().for_each(|handle| self.refuse(handle)),
             },
         }
         Ok(())
@@ -356,9 +356,9 @@ impl Replica {
     }
 
     /// Answers a client whose request this replica can't take.
-    fn refuse(&mut self, token: Token) {
+    fn refuse(&mut self, handle: RequestHandle) {
         let code = self.refusal();
-        self.local.outbox.reply(token, Answer::Error(code));
+        self.local.outbox.reply(handle, Answer::Error(code));
     }
 
     /// Why this replica can't take requests.
@@ -487,7 +487,7 @@ impl Replica {
 
     /// Whether a write with this fencing token may be passed on without asking the viewleaders whether they have issued
     /// the token. A replica that is not the primary refuses the write anyway, and so does one whose state is damaged.
-    pub fn has_seen_token(&self, fence: &Fence, state: &dyn State) -> bool {
+    pub fn has_seen_fence(&self, fence: &Fence, state: &dyn State) -> bool {
         !matches!(self.role, Role::Primary(_)) || fencing::has_seen(&self.local.data, state, fence).unwrap_or(true)
     }
 

@@ -1,6 +1,6 @@
 //! What a replica reads of its state, which the storage engine keeps.
 
-use crate::effect::Token;
+use crate::effect::RequestHandle;
 use bytes::Bytes;
 use types::{Generation, Record, RecordKey, RecordKind, Seq, Time};
 
@@ -24,7 +24,7 @@ pub trait State {
 
     /// Whether the client of this request can take a value now. If not, nothing is read for it, and it is answered as
     /// overloaded. So a driver can bound the memory of answers although it does not know the size of a value before.
-    fn has_room_for_answer(&self, _token: Token) -> bool {
+    fn has_room_for_answer(&self, _token: RequestHandle) -> bool {
         true
     }
 

@@ -79,7 +79,7 @@ pub use leader::{Effect, Event, Leader, LeaderSettings};
 pub use order_tickets::OrderTickets;
 pub use refounding::{NodeSummary, Refounding, ReplicaSummary};
 pub use security::Security;
-pub use security_order::{AuthorityKeys, SecurityOrder, TokenHash};
+pub use security_order::{AuthorityKeys, JoinTokenHash, SecurityOrder};
 pub use sickness::{Sickness, Symptoms};
 pub use traffic::Traffic;
 pub use verdict::{Verdict, verdict};

@@ -12,7 +12,7 @@
 //! The leader takes the next step only when all servers have carried out the one before.
 
 use crate::command::{Done, Outcome, Refusal};
-use crate::security_order::{AuthorityKeys, SecurityOrder, TokenHash};
+use crate::security_order::{AuthorityKeys, JoinTokenHash, SecurityOrder};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::Trust;
@@ -33,7 +33,7 @@ pub struct Security {
     /// Whether the newest authority signs certificates, and not the oldest.
     newest_signs: bool,
     revoked: BTreeMap<String, u64>,
-    tokens: BTreeMap<TokenHash, JoinToken>,
+    tokens: BTreeMap<JoinTokenHash, JoinToken>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ impl Security {
     ///
     /// # Errors
     /// [`Refusal::Security`].
-    pub fn check_token(&self, hash: &TokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
+    pub fn check_join_token(&self, hash: &JoinTokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
         self.check_uses(hash, host, now_ms)?;
         // A revoked host still knows its token, and could return with its old key or with a new one.
         let admitted = self.tokens.get(hash).into_iter().flat_map(|token| &token.hosts);
@@ -86,7 +86,7 @@ impl Security {
         Ok(())
     }
 
-    fn check_uses(&self, hash: &TokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
+    fn check_uses(&self, hash: &JoinTokenHash, host: &str, now_ms: u64) -> Result<(), Refusal> {
         let refuse = |why: &str| Err(Refusal::Security(why.to_owned()));
         match self.tokens.get(hash).filter(|token| token.expires_ms > now_ms) {
             None => refuse("the join token is unknown or has expired; create another: dhtctl token create --join"),
@@ -244,10 +244,14 @@ mod tests {
         assert!(redeem(&mut security, 1, "a", 50));
         security.apply(&SecurityOrder::Revoke { identity: "host/a".to_owned(), until_s: 1 }).unwrap();
         for (token, host, is_admitted) in [(1, "a", false), (1, "b", false), (2, "a", false), (2, "b", true)] {
-            assert_eq!(security.check_token(&[token; 32], host, 50).is_ok(), is_admitted, "{host} with token {token}");
+            assert_eq!(
+                security.check_join_token(&[token; 32], host, 50).is_ok(),
+                is_admitted,
+                "{host} with token {token}"
+            );
         }
         security.apply(&SecurityOrder::AddAuthority(authority("new"))).unwrap();
         security.apply(&SecurityOrder::UseNewAuthority).unwrap();
-        assert!(security.check_token(&[2; 32], "b", 50).is_err(), "a token outlives its authority");
+        assert!(security.check_join_token(&[2; 32], "b", 50).is_err(), "a token outlives its authority");
     }
 }

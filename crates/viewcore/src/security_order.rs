@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The SHA-256 of a join token's secret.
-pub type TokenHash = [u8; 32];
+pub type JoinTokenHash = [u8; 32];
 
 /// An authority's certificate, DER-encoded, and its private key in the format PKCS #8.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,14 +40,14 @@ pub enum SecurityOrder {
         until_s: u64,
     },
     CreateToken {
-        hash: TokenHash,
+        hash: JoinTokenHash,
         uses_max: u32,
         expires_ms: u64,
         now_ms: u64,
     },
     /// Admits a host, if the token is valid.
     Redeem {
-        hash: TokenHash,
+        hash: JoinTokenHash,
         host: String,
         now_ms: u64,
     },

@@ -118,19 +118,19 @@ fn holders(name: &str, operations: &[&Operation], anomalies: &mut Vec<Anomaly<An
     }
 }
 
-type Token<'a> = (u64, &'a Operation);
+type Grant<'a> = (u64, &'a Operation);
 
 /// Operations that were called after a greater token had been answered, each with that earlier operation.
-fn overtaken<'a>(operations: impl Iterator<Item = Token<'a>>) -> Vec<(Token<'a>, Token<'a>)> {
-    let mut by_call: Vec<Token<'a>> = operations.collect();
-    let mut by_answer: Vec<(u64, Token<'a>)> = by_call
+fn overtaken<'a>(operations: impl Iterator<Item = Grant<'a>>) -> Vec<(Grant<'a>, Grant<'a>)> {
+    let mut by_call: Vec<Grant<'a>> = operations.collect();
+    let mut by_answer: Vec<(u64, Grant<'a>)> = by_call
         .iter()
         .filter_map(|token| Some((token.1.outcome.done_by(token.1.called_at, token.1.answered_at)?, *token)))
         .collect();
     by_call.sort_by_key(|(_, operation)| operation.called_at);
     by_answer.sort_by_key(|(answered_at, _)| *answered_at);
     let mut answered = by_answer.into_iter().peekable();
-    let mut newest: Option<Token<'a>> = None;
+    let mut newest: Option<Grant<'a>> = None;
     let mut found = Vec::new();
     for later in by_call {
         while let Some((_, earlier)) = answered.next_if(|(answered_at, _)| *answered_at < later.1.called_at) {

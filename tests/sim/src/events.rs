@@ -3,7 +3,9 @@
 use crate::event_queue::Micros;
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{Answer, Apply, Body, CommittedChanges, FeedError, Message, SnapshotId, Token, TransactionMessage};
+use replcore::{
+    Answer, Apply, Body, CommittedChanges, FeedError, Message, RequestHandle, SnapshotId, TransactionMessage,
+};
 use std::sync::Arc;
 use types::{
     Epoch, Generation, Incarnation, Mutation, NodeId, Operation, PageQuery, PartitionId, Record, RecordKey, RequestId,
@@ -171,7 +173,7 @@ pub(crate) enum NodeInput {
     Request(Request),
     Expire {
         partition: PartitionId,
-        token: Token,
+        handle: RequestHandle,
     },
     /// The process `start` on the machine `from` asks for the time.
     ClockQuestion {
@@ -192,7 +194,7 @@ pub(crate) enum NodeInput {
     GrantsEnded(PartitionId),
     Scanned {
         partition: PartitionId,
-        token: Token,
+        handle: RequestHandle,
         applied: Seq,
         records: Vec<(Bytes, Record)>,
         ended: bool,
@@ -233,7 +235,7 @@ pub(crate) enum StateJob {
     /// Read a page for a scan.
     Scan {
         partition: PartitionId,
-        token: Token,
+        handle: RequestHandle,
         generation: Generation,
         query: PageQuery,
     },

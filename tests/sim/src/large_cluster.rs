@@ -121,9 +121,9 @@ impl StorageNode {
                         let term = term.unwrap_or_default();
                         self.serving.push(Serving { partition, term, ..Serving::default() });
                     }
-                    Effect::ScanState { token, .. } => {
+                    Effect::ScanState { handle, .. } => {
                         let applied = replica.applied().seq;
-                        events.push_back(Event::Scanned { token, applied, records: Vec::new(), ended: true });
+                        events.push_back(Event::Scanned { handle, applied, records: Vec::new(), ended: true });
                     }
                     Effect::ReportActivated { .. }
                     | Effect::ReportStuck { .. }

@@ -10,7 +10,7 @@
 //! it.
 //!
 //! The partition believes every token. So the driver must only pass on tokens that the viewleaders have issued, or that
-//! the partition has seen before ([`Replica::has_seen_token`](crate::Replica::has_seen_token)). A partition that had
+//! the partition has seen before ([`Replica::has_seen_fence`](crate::Replica::has_seen_fence)). A partition that had
 //! seen an invented token would reject all later holders of the lock. The other partitions of a transaction rely on its
 //! home.
 //!
@@ -38,7 +38,7 @@ use types::encoding::{put_varint, take_varint};
 use types::{Batch, Change, EndedGrants, Fence, FencingToken, Page, RecordKey, RecordKind, Seq};
 
 /// How a write's token compares with the newest one.
-pub(super) enum TokenCheck {
+pub(super) enum FenceCheck {
     /// Older, or its grant has ended: the write is rejected. This depends on the log up to `seen`.
     Outdated {
         newest: FencingToken,
@@ -80,31 +80,31 @@ pub(crate) fn has_seen(data: &PartitionData, state: &dyn State, fence: &Fence) -
 
 impl Primary {
     /// Compares a write's token with the newest one that the partition has seen.
-    pub(super) fn check_token(
+    pub(super) fn check_fence(
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
         fence: &Fence,
-    ) -> Result<TokenCheck, StateDamaged> {
+    ) -> Result<FenceCheck, StateDamaged> {
         let data = &local.data;
         let key = record_of(fence.name.clone());
         let (record, seen) = data.newest(&key, state)?;
         let is_first = record.is_none();
         let newest = record.map_or(Ok(FencingToken(0)), |record| decode(record.value))?;
         if fence.token < newest {
-            return Ok(TokenCheck::Outdated { newest, seen });
+            return Ok(FenceCheck::Outdated { newest, seen });
         }
         if fence.token == newest {
-            return Ok(TokenCheck::Current);
+            return Ok(FenceCheck::Current);
         }
         let (ended, seen) = ended_grants(data, state)?;
         if ended.contains(fence.token) {
-            return Ok(TokenCheck::Outdated { newest: ended.through(), seen });
+            return Ok(FenceCheck::Outdated { newest: ended.through(), seen });
         }
         if is_first {
             self.count_fence_record(local);
         }
-        Ok(TokenCheck::Newer(Change { key, value: Some(encode(fence.token)) }))
+        Ok(FenceCheck::Newer(Change { key, value: Some(encode(fence.token)) }))
     }
 
     /// A lock is about to get its first record.

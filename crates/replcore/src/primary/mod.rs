@@ -25,7 +25,7 @@ pub(crate) mod scans;
 pub(crate) mod snapshot_sender;
 pub(crate) mod transactions;
 
-use crate::effect::{Answer, Effect, Token};
+use crate::effect::{Answer, Effect, RequestHandle};
 use crate::event::Event;
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
@@ -74,7 +74,7 @@ pub(crate) struct Primary {
 #[derive(Clone, Hash, Debug)]
 struct PendingWrite {
     seq: Seq,
-    token: Token,
+    handle: RequestHandle,
     outcome: Outcome,
 }
 
@@ -148,25 +148,25 @@ impl Primary {
             }
             event if !self.is_serving => {
                 let refusal = Answer::Error(ErrorCode::Unavailable);
-                event.request().into_iter().for_each(|token| local.outbox.reply(token, refusal.clone()));
+                event.request().into_iter().for_each(|handle| local.outbox.reply(handle, refusal.clone()));
             }
-            Event::Mutate { token, proposal } => self.on_mutate(local, state, token, proposal)?,
-            Event::Transact { token, proposal } => self.on_transact(local, state, token, *proposal)?,
+            Event::Mutate { handle, proposal } => self.on_mutate(local, state, handle, proposal)?,
+            Event::Transact { handle, proposal } => self.on_transact(local, state, handle, *proposal)?,
             Event::FromPartition { message } => self.on_transaction_message(local, state, message)?,
             Event::NewPrimaries { partitions } => self.repeat_transactions(local, |it| partitions.contains(&it)),
-            Event::Read { token, key } => self.on_read(local, token, ReadKind::Key(key)),
-            Event::VouchedRead { token, key, term } => self.on_vouched_read(local, state, token, key, term)?,
-            Event::ReadKeys { token, keys } => self.on_read(local, token, ReadKind::Keys(keys)),
-            Event::ReadPage { token, query } => {
-                self.on_read(local, token, ReadKind::Page(scans::Scan { query, is_for_count: false }));
+            Event::Read { handle, key } => self.on_read(local, handle, ReadKind::Key(key)),
+            Event::VouchedRead { handle, key, term } => self.on_vouched_read(local, state, handle, key, term)?,
+            Event::ReadKeys { handle, keys } => self.on_read(local, handle, ReadKind::Keys(keys)),
+            Event::ReadPage { handle, query } => {
+                self.on_read(local, handle, ReadKind::Page(scans::Scan { query, is_for_count: false }));
             }
-            Event::ReadPageToCount { token, query } => {
-                self.on_read(local, token, ReadKind::Page(scans::Scan { query, is_for_count: true }));
+            Event::ReadPageToCount { handle, query } => {
+                self.on_read(local, handle, ReadKind::Page(scans::Scan { query, is_for_count: true }));
             }
-            Event::Scanned { token, applied, records, ended } => {
-                self.on_scanned(local, state, token, (applied, records, ended))?;
+            Event::Scanned { handle, applied, records, ended } => {
+                self.on_scanned(local, state, handle, (applied, records, ended))?;
             }
-            Event::RequestsTimedOut { tokens } => self.on_requests_timed_out(local, tokens),
+            Event::RequestsTimedOut { handles } => self.on_requests_timed_out(local, handles),
             Event::KeysExpired { keys } => self.on_keys_expired(local, state, keys)?,
             Event::GrantsEnded { ended } => self.on_grants_ended(local, state, &ended)?,
             Event::Forget { before } => self.on_forget(local, before),
@@ -226,7 +226,7 @@ impl Primary {
             // P29 (honest outcomes): the next primary may have the entry, unless it never left this node.
             let has_left = write.seq <= self.flushed;
             let answer = if has_left { Answer::Error(ErrorCode::Unknown) } else { refusal.clone() };
-            local.outbox.reply(write.token, answer);
+            local.outbox.reply(write.handle, answer);
         }
         self.reads.refuse_all(&refusal, &mut local.outbox);
         self.transactions.refuse_all(&refusal, &mut local.outbox);
@@ -242,8 +242,8 @@ impl Primary {
         self.resume_transactions(local, state)?;
         self.run_unlocked(local, state)?;
         self.answer_reads(local, state)?;
-        for (token, read) in self.scans.resume(local, &self.transactions.locks) {
-            self.on_scanned(local, state, token, read)?;
+        for (handle, read) in self.scans.resume(local, &self.transactions.locks) {
+            self.on_scanned(local, state, handle, read)?;
         }
         self.send_due_votes(local);
         Ok(())
@@ -255,19 +255,19 @@ impl Primary {
     }
 
     /// The clients of these requests wait no longer.
-    fn on_requests_timed_out(&mut self, local: &mut LocalReplica, tokens: Vec<Token>) {
-        let tokens: FxHashSet<Token> = tokens.into_iter().collect();
+    fn on_requests_timed_out(&mut self, local: &mut LocalReplica, handles: Vec<RequestHandle>) {
+        let handles: FxHashSet<RequestHandle> = handles.into_iter().collect();
         self.writes.retain(|write| {
-            let is_over = tokens.contains(&write.token);
+            let is_over = handles.contains(&write.handle);
             if is_over {
                 // P29 (honest outcomes): the entry may still be committed.
-                local.outbox.reply(write.token, Answer::Error(ErrorCode::Unknown));
+                local.outbox.reply(write.handle, Answer::Error(ErrorCode::Unknown));
             }
             !is_over
         });
-        self.reads.time_out(&tokens, &mut local.outbox);
-        self.scans.time_out(&tokens, &mut local.outbox);
-        self.time_out_transactions(local, &tokens);
+        self.reads.time_out(&handles, &mut local.outbox);
+        self.scans.time_out(&handles, &mut local.outbox);
+        self.time_out_transactions(local, &handles);
     }
 
     // ------------------------------------------------------------------------------------------ status

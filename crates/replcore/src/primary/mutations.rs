@@ -1,10 +1,10 @@
 //! Writes: the primary evaluates them and appends the result to its log.
 
-use super::fencing::TokenCheck;
+use super::fencing::FenceCheck;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::transactions::{Conflict, LockWaiter, holds, holds_at};
 use super::{Outcome, PendingWrite, Primary, key_expiry};
-use crate::effect::{Answer, Token};
+use crate::effect::{Answer, RequestHandle};
 use crate::event::Proposal;
 use crate::local_replica::LocalReplica;
 use crate::state::{State, StateDamaged};
@@ -22,7 +22,7 @@ impl Primary {
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         proposal: Proposal,
     ) -> Result<(), StateDamaged> {
         // P28 (request IDs): a retry gets the first answer, once its entry is committed.
@@ -34,42 +34,42 @@ impl Primary {
                 true => Answer::ReusedId,
                 false => Answer::Written { outcome, durable_on: self.majority(), term: self.term },
             };
-            self.answer_as_read(token, answer, outcome.version);
+            self.answer_as_read(handle, answer, outcome.version);
             return Ok(());
         }
         if proposal.stamp < local.data.requests.refused_before() {
-            local.outbox.reply(token, Answer::Error(ErrorCode::StampTooOld));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::StampTooOld));
             return Ok(());
         }
         if self.is_overloaded(local) {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
             return Ok(());
         }
         let mutation = &proposal.mutation;
         if let Some(Conflict { key, .. }) = self.transactions.locks.conflict([(&mutation.key, true)]) {
             // P22 (lock lifetime): the outcome of the transaction decides what this write is evaluated against.
-            self.transactions.wait_for(key, LockWaiter::Mutate(token, proposal));
+            self.transactions.wait_for(key, LockWaiter::Mutate(handle, proposal));
             return Ok(());
         }
-        let check = mutation.fence.as_ref().map(|fence| self.check_token(local, state, fence)).transpose()?;
-        let new_token = match check {
-            None | Some(TokenCheck::Current) => None,
-            Some(TokenCheck::Outdated { newest, seen }) => {
-                self.answer_as_read(token, Answer::Fenced { newest }, seen);
+        let check = mutation.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
+        let new_fence = match check {
+            None | Some(FenceCheck::Current) => None,
+            Some(FenceCheck::Outdated { newest, seen }) => {
+                self.answer_as_read(handle, Answer::Fenced { newest }, seen);
                 return Ok(());
             }
-            Some(TokenCheck::Newer(change)) => Some(change),
+            Some(FenceCheck::Newer(change)) => Some(change),
         };
-        if let Some(change) = &new_token
+        if let Some(change) = &new_fence
             && let Some(Conflict { key, .. }) = self.transactions.locks.fence_conflict(&change.key.name)
         {
             // Transactions with an older token write first.
-            self.transactions.wait_for(key, LockWaiter::Mutate(token, proposal));
+            self.transactions.wait_for(key, LockWaiter::Mutate(handle, proposal));
             return Ok(());
         }
         // P31 (expired keys). The key is not locked, so only the time can be in the way.
         if self.delete_expired(local, state, [&mutation.key])?.is_some() {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable));
             return Ok(());
         }
         let key = RecordKey::user(mutation.key.clone());
@@ -82,14 +82,14 @@ impl Primary {
         let is_delete = mutation.kind == MutationKind::Delete;
         if !holds || is_delete && version.is_none() {
             // Nothing changes, except that a newer fencing token must be kept.
-            let token_seq =
-                new_token.map(|change| self.append(local, Batch { changes: vec![change], ..Batch::default() }));
+            let fence_seq =
+                new_fence.map(|change| self.append(local, Batch { changes: vec![change], ..Batch::default() }));
             let answer = if holds { Answer::NotFound } else { Answer::ConditionFailed { version } };
-            self.answer_as_read(token, answer, token_seq.unwrap_or(seen));
+            self.answer_as_read(handle, answer, fence_seq.unwrap_or(seen));
             return Ok(());
         }
         if !self.can_remember(local, proposal.forget_before) {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
             return Ok(());
         }
         let value = match &mutation.kind {
@@ -102,14 +102,14 @@ impl Primary {
             _ => None,
         };
         let batch = Batch {
-            changes: new_token.into_iter().chain([Change { key, value }]).chain(expiry).collect(),
+            changes: new_fence.into_iter().chain([Change { key, value }]).chain(expiry).collect(),
             request: Some(Remembered { id: proposal.id, stamp: proposal.stamp, outcome }),
             forgotten_before: Primary::due_to_forget(local, proposal.forget_before),
             transaction: None,
         };
         let seq = self.append(local, batch);
         local.data.requests.set_last_digest(proposal.digest);
-        self.await_commit(seq, token, Outcome::Write(outcome));
+        self.await_commit(seq, handle, Outcome::Write(outcome));
         Ok(())
     }
 
@@ -121,13 +121,13 @@ impl Primary {
 
     /// P12 (conditions see appended entries): an answer that changes nothing is a read. It leaves once its round is
     /// confirmed and everything up to `seen` is committed.
-    pub(super) fn answer_as_read(&mut self, token: Token, answer: Answer, seen: Seq) {
-        self.reads.push(WaitingRead::new(token, ReadKind::Answer { answer, seen }));
+    pub(super) fn answer_as_read(&mut self, handle: RequestHandle, answer: Answer, seen: Seq) {
+        self.reads.push(WaitingRead::new(handle, ReadKind::Answer { answer, seen }));
     }
 
     /// Answers the client once the entry is committed.
-    pub(super) fn await_commit(&mut self, seq: Seq, token: Token, outcome: Outcome) {
-        self.writes.push_back(PendingWrite { seq, token, outcome });
+    pub(super) fn await_commit(&mut self, seq: Seq, handle: RequestHandle, outcome: Outcome) {
+        self.writes.push_back(PendingWrite { seq, handle, outcome });
     }
 
     /// Appends an entry of this term. It leaves the node with the next flush.

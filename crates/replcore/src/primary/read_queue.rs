@@ -7,7 +7,7 @@
 //! read, too. It also waits until everything that it is based on is committed.
 
 use super::scans::Scan;
-use crate::effect::{Answer, Token};
+use crate::effect::{Answer, RequestHandle};
 use crate::outbox::Outbox;
 use crate::transaction_message::TransactionBody;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use types::{AttemptId, ErrorCode, Seq};
 #[derive(Clone, Hash, Debug)]
 pub(super) struct WaitingRead {
     /// The client's request. `None` if the answer goes to another partition.
-    pub(super) token: Option<Token>,
+    pub(super) handle: Option<RequestHandle>,
     pub(super) kind: ReadKind,
 }
 
@@ -49,8 +49,8 @@ impl ReadKind {
 }
 
 impl WaitingRead {
-    pub(super) fn new(token: Token, kind: ReadKind) -> WaitingRead {
-        WaitingRead { token: Some(token), kind }
+    pub(super) fn new(handle: RequestHandle, kind: ReadKind) -> WaitingRead {
+        WaitingRead { handle: Some(handle), kind }
     }
 
     /// Answers with `refusal`. P29 (honest outcomes): if the request is known to have been appended, its outcome is
@@ -62,8 +62,8 @@ impl WaitingRead {
             }
             _ => refusal,
         };
-        if let Some(token) = self.token {
-            outbox.reply(token, answer);
+        if let Some(handle) = self.handle {
+            outbox.reply(handle, answer);
         }
     }
 }
@@ -155,10 +155,10 @@ impl ReadQueue {
     }
 
     /// Answers the reads whose clients wait no longer.
-    pub(super) fn time_out(&mut self, tokens: &FxHashSet<Token>, outbox: &mut Outbox) {
+    pub(super) fn time_out(&mut self, handles: &FxHashSet<RequestHandle>, outbox: &mut Outbox) {
         let mut remove = |reads: &mut Vec<WaitingRead>| {
             reads.retain(|read| {
-                let is_over = read.token.is_some_and(|token| tokens.contains(&token));
+                let is_over = read.handle.is_some_and(|handle| handles.contains(&handle));
                 if is_over {
                     read.refuse(Answer::Error(ErrorCode::DeadlineExceeded), outbox);
                 }

@@ -5,7 +5,7 @@ use super::follower_progress::FollowerProgress;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::scans::{ReadState, Scan};
 use super::{Primary, key_expiry};
-use crate::effect::{Answer, KeyVersion, Token};
+use crate::effect::{Answer, KeyVersion, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::message::Body;
 use crate::state::{State, StateDamaged};
@@ -29,11 +29,11 @@ fn read_key(local: &LocalReplica, state: &dyn State, key: &Bytes) -> Result<Answ
 
 impl Primary {
     /// A client wants to read.
-    pub(super) fn on_read(&mut self, local: &mut LocalReplica, token: Token, kind: ReadKind) {
+    pub(super) fn on_read(&mut self, local: &mut LocalReplica, handle: RequestHandle, kind: ReadKind) {
         if self.reads.len() + self.scans.len() >= local.settings.reads_waiting_max {
-            return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
-        self.reads.push(WaitingRead::new(token, kind));
+        self.reads.push(WaitingRead::new(handle, kind));
     }
 
     /// P17 (confirmed reads): a read needs no round if a follower vouches for this term. One that has to wait for a lock
@@ -42,15 +42,15 @@ impl Primary {
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         key: Bytes,
         vouched: Term,
     ) -> Result<(), StateDamaged> {
         let answer =
-            if state.has_room_for_answer(token) { self.read_vouched(local, state, &key, vouched) } else { None };
+            if state.has_room_for_answer(handle) { self.read_vouched(local, state, &key, vouched) } else { None };
         match answer {
-            Some(answer) => local.outbox.reply(token, answer?),
-            None => self.on_read(local, token, ReadKind::Key(key)),
+            Some(answer) => local.outbox.reply(handle, answer?),
+            None => self.on_read(local, handle, ReadKind::Key(key)),
         }
         Ok(())
     }
@@ -145,15 +145,15 @@ impl Primary {
             _ if ttl == Ttl::Over => return Ok(ReadStatus::Locked),
             _ if ttl == Ttl::InDoubt => Answer::Error(ErrorCode::Unavailable),
             ReadKind::Key(_) | ReadKind::Keys(_)
-                if read.token.is_some_and(|token| !state.has_room_for_answer(token)) =>
+                if read.handle.is_some_and(|handle| !state.has_room_for_answer(handle)) =>
             {
                 Answer::Error(ErrorCode::Overloaded)
             }
             ReadKind::Key(key) => read_key(local, state, key)?,
             ReadKind::Keys(keys) => self.read_keys(local, state, keys)?,
             ReadKind::Page(scan) => {
-                if let Some(token) = read.token {
-                    self.scans.begin(local, token, scan.clone());
+                if let Some(handle) = read.handle {
+                    self.scans.begin(local, handle, scan.clone());
                 }
                 return Ok(ReadStatus::Answered);
             }
@@ -166,8 +166,8 @@ impl Primary {
                 return Ok(ReadStatus::Answered);
             }
         };
-        if let Some(token) = read.token {
-            local.outbox.reply(token, answer);
+        if let Some(handle) = read.handle {
+            local.outbox.reply(handle, answer);
         }
         Ok(ReadStatus::Answered)
     }
@@ -195,19 +195,19 @@ impl Primary {
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         read: ReadState,
     ) -> Result<(), StateDamaged> {
-        let page = self.scans.on_scanned(local, (&self.transactions.locks, state), token, read)?;
+        let page = self.scans.on_scanned(local, (&self.transactions.locks, state), handle, read)?;
         let Some((scan, page)) = page else { return Ok(()) };
-        if token == Token::own(self.term, RecordKind::Fence) {
+        if handle == RequestHandle::own(self.term, RecordKind::Fence) {
             return self.on_fence_records(local, state, page);
         }
         if scan.is_for_count {
-            return self.answer_page_to_count(local, state, token, page);
+            return self.answer_page_to_count(local, state, handle, page);
         }
-        if token != Token::own(self.term, RecordKind::Expiry) {
-            return self.answer_page(local, state, token, scan, page);
+        if handle != RequestHandle::own(self.term, RecordKind::Expiry) {
+            return self.answer_page(local, state, handle, scan, page);
         }
         let resume = page.resume.clone();
         key_expiry::start_timers(page, &mut local.outbox)?;
@@ -223,21 +223,21 @@ impl Primary {
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         scan: Scan,
         mut page: Page,
     ) -> Result<(), StateDamaged> {
         let keys = page.items.iter().map(|item| &item.name).filter(|_| scan.query.kind == RecordKind::User);
         let expired = self.expire_for_reader(local, state, keys);
         // The request is in no queue any more, so the end of the term would not answer it.
-        match expired.inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))? {
-            None => local.outbox.reply(token, Answer::Page(page)),
-            Some((0, Ttl::InDoubt)) => local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable)),
-            Some((0, _)) => self.scans.await_commit(token, scan, page.at),
+        match expired.inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))? {
+            None => local.outbox.reply(handle, Answer::Page(page)),
+            Some((0, Ttl::InDoubt)) => local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable)),
+            Some((0, _)) => self.scans.await_commit(handle, scan, page.at),
             Some((first, _)) => {
                 page.items.truncate(first);
                 page.resume = page.items.last().map(|item| item.name.clone());
-                local.outbox.reply(token, Answer::Page(page));
+                local.outbox.reply(handle, Answer::Page(page));
             }
         }
         Ok(())
@@ -248,12 +248,12 @@ impl Primary {
         &self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         mut page: Page,
     ) -> Result<(), StateDamaged> {
         let ttls = page.items.iter().map(|item| self.committed_ttl(local, state, &item.name));
         let ttls: Result<Vec<Ttl>, StateDamaged> = ttls.collect();
-        let ttls = ttls.inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
+        let ttls = ttls.inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))?;
         let answer = if ttls.contains(&Ttl::InDoubt) {
             Answer::Error(ErrorCode::Unavailable)
         } else {
@@ -261,7 +261,7 @@ impl Primary {
             page.items.retain(|_| ttls.next() == Some(Ttl::Running));
             Answer::Page(page)
         };
-        local.outbox.reply(token, answer);
+        local.outbox.reply(handle, answer);
         Ok(())
     }
 

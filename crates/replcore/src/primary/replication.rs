@@ -194,7 +194,7 @@ impl Primary {
                 Outcome::Write(outcome) => Answer::Written { outcome, durable_on, term },
                 Outcome::Transaction(outcome) => Answer::Transacted { outcome, durable_on, term },
             };
-            local.outbox.reply(write.token, answer);
+            local.outbox.reply(write.handle, answer);
         }
         local.data.commit_through(by_majority);
         self.on_transactions_committed(local);

@@ -15,7 +15,7 @@
 //! until the key is unlocked. It keeps its records, because the next transaction would be faster than another read.
 
 use super::transactions::LockTable;
-use crate::effect::{Answer, Effect, Token};
+use crate::effect::{Answer, Effect, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::outbox::Outbox;
 use crate::partition_data::PartitionData;
@@ -45,9 +45,9 @@ pub(super) struct Scan {
 #[derive(Clone, Hash, Debug, Default)]
 pub(super) struct Scans {
     /// The driver is reading the state for them.
-    reading: BTreeMap<Token, Scan>,
+    reading: BTreeMap<RequestHandle, Scan>,
     /// Their first key can't be shown yet.
-    locked: BTreeMap<Token, (Scan, Awaited)>,
+    locked: BTreeMap<RequestHandle, (Scan, Awaited)>,
 }
 
 /// What a page waits for.
@@ -66,14 +66,14 @@ impl Scans {
     }
 
     /// Begins to read a page.
-    pub(super) fn begin(&mut self, local: &mut LocalReplica, token: Token, scan: Scan) {
+    pub(super) fn begin(&mut self, local: &mut LocalReplica, handle: RequestHandle, scan: Scan) {
         let query = scan.query.clone();
         if query.records_max == 0 {
             let page = Page { items: Vec::new(), at: local.data.committed, resume: Some(query.after) };
-            return local.outbox.reply(token, Answer::Page(page));
+            return local.outbox.reply(handle, Answer::Page(page));
         }
-        self.reading.insert(token, scan);
-        local.outbox.push(Effect::ScanState { token, generation: local.data.generation, query });
+        self.reading.insert(handle, scan);
+        local.outbox.push(Effect::ScanState { handle, generation: local.data.generation, query });
     }
 
     /// Begins to read a page of hidden records for the primary itself.
@@ -87,7 +87,7 @@ impl Scans {
             names_only: false,
             with_lifetimes: false,
         };
-        self.begin(local, Token::own(term, kind), Scan { query, is_for_count: false });
+        self.begin(local, RequestHandle::own(term, kind), Scan { query, is_for_count: false });
     }
 
     /// The driver has read the state as of `applied`. Returns the page with its query if it is complete.
@@ -95,13 +95,13 @@ impl Scans {
         &mut self,
         local: &mut LocalReplica,
         (locks, state): (&LockTable, &dyn State),
-        token: Token,
+        handle: RequestHandle,
         (applied, records, ended): ReadState,
     ) -> Result<Option<(Scan, Page)>, StateDamaged> {
         // `None`: the request has timed out, or it belongs to an earlier term.
-        let Some(scan) = self.reading.remove(&token) else { return Ok(None) };
+        let Some(scan) = self.reading.remove(&handle) else { return Ok(None) };
         if applied < local.data.applied.seq {
-            self.begin(local, token, scan);
+            self.begin(local, handle, scan);
             return Ok(None);
         }
         let query = &scan.query;
@@ -109,7 +109,7 @@ impl Scans {
         if let Some(key) = first_locked(locks, query, &page) {
             page.items.retain(|item| item.name < key);
             let Some(last) = page.items.last() else {
-                self.locked.insert(token, (scan, Awaited::Unlock(key, (applied, records, ended))));
+                self.locked.insert(handle, (scan, Awaited::Unlock(key, (applied, records, ended))));
                 return Ok(None);
             };
             page.resume = Some(last.name.clone());
@@ -118,19 +118,19 @@ impl Scans {
             for item in &mut page.items {
                 // The request is in no queue any more, so the end of the term would not answer it.
                 item.lifetime = key_expiry::committed_lifetime(&local.data, state, &item.name, item.seq)
-                    .inspect_err(|_| local.outbox.reply(token, Answer::Error(ErrorCode::Damaged)))?;
+                    .inspect_err(|_| local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged)))?;
             }
         }
         Ok(Some((scan, page)))
     }
 
     /// Reads the page again once an entry after `at` is committed.
-    pub(super) fn await_commit(&mut self, token: Token, scan: Scan, at: Seq) {
-        self.locked.insert(token, (scan, Awaited::CommitAfter(at)));
+    pub(super) fn await_commit(&mut self, handle: RequestHandle, scan: Scan, at: Seq) {
+        self.locked.insert(handle, (scan, Awaited::CommitAfter(at)));
     }
 
     /// Continues the pages whose wait is over. Returns those that are ready for [`Scans::on_scanned`].
-    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(Token, ReadState)> {
+    pub(super) fn resume(&mut self, local: &mut LocalReplica, locks: &LockTable) -> Vec<(RequestHandle, ReadState)> {
         let mut ready = Vec::new();
         if self.locked.is_empty() {
             return ready;
@@ -139,32 +139,32 @@ impl Scans {
             Awaited::Unlock(key, _) => !locks.hides(key),
             Awaited::CommitAfter(seq) => local.data.committed > *seq,
         });
-        for (token, (scan, awaited)) in over.collect::<Vec<_>>() {
+        for (handle, (scan, awaited)) in over.collect::<Vec<_>>() {
             match awaited {
                 Awaited::Unlock(_, read) => {
-                    self.reading.insert(token, scan);
-                    ready.push((token, read));
+                    self.reading.insert(handle, scan);
+                    ready.push((handle, read));
                 }
-                Awaited::CommitAfter(_) => self.begin(local, token, scan),
+                Awaited::CommitAfter(_) => self.begin(local, handle, scan),
             }
         }
         ready
     }
 
     /// Answers the pages whose clients wait no longer.
-    pub(super) fn time_out(&mut self, tokens: &FxHashSet<Token>, outbox: &mut Outbox) {
-        let reading = self.reading.extract_if(.., |token, _| tokens.contains(token)).map(|(token, _)| token);
-        let locked = self.locked.extract_if(.., |token, _| tokens.contains(token)).map(|(token, _)| token);
-        for token in reading.chain(locked) {
-            outbox.reply(token, Answer::Error(ErrorCode::DeadlineExceeded));
+    pub(super) fn time_out(&mut self, handles: &FxHashSet<RequestHandle>, outbox: &mut Outbox) {
+        let reading = self.reading.extract_if(.., |handle, _| handles.contains(handle)).map(|(handle, _)| handle);
+        let locked = self.locked.extract_if(.., |handle, _| handles.contains(handle)).map(|(handle, _)| handle);
+        for handle in reading.chain(locked) {
+            outbox.reply(handle, Answer::Error(ErrorCode::DeadlineExceeded));
         }
     }
 
     /// The term is over.
     pub(super) fn refuse_all(self, term: Term, refusal: &Answer, outbox: &mut Outbox) {
-        let tokens = self.reading.into_keys().chain(self.locked.into_keys());
-        let own = [RecordKind::Expiry, RecordKind::Fence].map(|kind| Token::own(term, kind));
-        tokens.filter(|token| !own.contains(token)).for_each(|token| outbox.reply(token, refusal.clone()));
+        let handles = self.reading.into_keys().chain(self.locked.into_keys());
+        let own = [RecordKind::Expiry, RecordKind::Fence].map(|kind| RequestHandle::own(term, kind));
+        handles.filter(|handle| !own.contains(handle)).for_each(|handle| outbox.reply(handle, refusal.clone()));
     }
 }
 

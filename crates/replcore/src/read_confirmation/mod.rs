@@ -13,17 +13,17 @@ mod vouching;
 pub use node_rounds::{CountAnswer, NodeRounds};
 pub use vouching::{VouchingNode, believed_term};
 
-use crate::effect::Token;
+use crate::effect::RequestHandle;
 use crate::event::Event;
 use bytes::Bytes;
 use types::Term;
 
 impl Event {
     /// The event for a client's read. `vouched` comes from [`believed_term`].
-    pub fn read(token: Token, key: Bytes, vouched: Option<Term>) -> Event {
+    pub fn read(handle: RequestHandle, key: Bytes, vouched: Option<Term>) -> Event {
         match vouched {
-            Some(term) => Event::VouchedRead { token, key, term },
-            None => Event::Read { token, key },
+            Some(term) => Event::VouchedRead { handle, key, term },
+            None => Event::Read { handle, key },
         }
     }
 }

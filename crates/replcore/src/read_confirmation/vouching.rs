@@ -49,7 +49,7 @@ pub fn believed_term(named: Option<Term>, hears_viewleaders: bool) -> Option<Ter
 mod tests {
     use super::*;
     use crate::tests::single_replica::{SingleReplica, answers};
-    use crate::{Answer, Event, Token};
+    use crate::{Answer, Event, RequestHandle};
 
     /// Guards P17 against two nodes that a later primary can do without.
     #[test]
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_read_skips_its_round_only_in_the_vouched_term() {
         let read = |term| {
-            let event = Event::VouchedRead { token: Token(1), key: "k".into(), term: Term(term) };
+            let event = Event::VouchedRead { handle: RequestHandle(1), key: "k".into(), term: Term(term) };
             answers(SingleReplica::serving(None).step(event))
         };
         assert_eq!([1, 2, 4].map(read), [vec![], vec![Answer::NotFound], vec![]]);

@@ -2,8 +2,8 @@
 //! together.
 
 use crate::{
-    Answer, Effect, Event, PersistIndex, Proposal, Recovered, Recovery, Replica, RoleSummary, Settings, State,
-    StateDamaged, Token,
+    Answer, Effect, Event, PersistIndex, Proposal, Recovered, Recovery, Replica, RequestHandle, RoleSummary, Settings,
+    State, StateDamaged,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,9 +32,9 @@ pub(crate) struct Cluster {
     states: BTreeMap<NodeId, Memory>,
     pub(crate) recoveries: BTreeMap<NodeId, Recovery>,
     in_flight: VecDeque<(NodeId, NodeId, crate::Message)>,
-    answers: BTreeMap<Token, Answer>,
+    answers: BTreeMap<RequestHandle, Answer>,
     dead: Vec<NodeId>,
-    tokens: u64,
+    handles: u64,
 }
 
 impl Cluster {
@@ -51,7 +51,7 @@ impl Cluster {
             in_flight: VecDeque::new(),
             answers: BTreeMap::new(),
             dead: Vec::new(),
-            tokens: 0,
+            handles: 0,
         }
     }
 
@@ -73,7 +73,7 @@ impl Cluster {
                         persisted = index;
                     }
                     Effect::Send { to, message } => self.in_flight.push_back((node, to, message)),
-                    Effect::Reply { token, answer } => assert_eq!(self.answers.insert(token, answer), None),
+                    Effect::Reply { handle, answer } => assert_eq!(self.answers.insert(handle, answer), None),
                     _ => {}
                 }
             }
@@ -109,28 +109,28 @@ impl Cluster {
         self.step(NodeId(node), Event::View { epoch: Epoch(epoch), configuration });
     }
 
-    fn token(&mut self) -> Token {
-        self.tokens += 1;
-        Token(self.tokens)
+    fn handle(&mut self) -> RequestHandle {
+        self.handles += 1;
+        RequestHandle(self.handles)
     }
 
     pub(crate) fn mutate(&mut self, node: u64, request: u64, value: Option<&str>, condition: Condition) -> Answer {
-        let token = self.token();
+        let handle = self.handle();
         let kind = value.map_or(MutationKind::Delete, |v| MutationKind::Put(Bytes::copy_from_slice(v.as_bytes())));
         let mutation = Mutation { key: Bytes::from_static(b"k"), kind, condition, fence: None };
         let id = RequestId { client: 1, counter: request };
         let digest = crate::RequestDigest::of_mutation(&mutation);
         let proposal = Proposal { id, digest, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
-        self.step(NodeId(node), Event::Mutate { token, proposal });
+        self.step(NodeId(node), Event::Mutate { handle, proposal });
         self.deliver();
-        self.answers.remove(&token).unwrap()
+        self.answers.remove(&handle).unwrap()
     }
 
     fn get(&mut self, node: u64) -> Option<String> {
-        let token = self.token();
-        self.step(NodeId(node), Event::Read { token, key: Bytes::from_static(b"k") });
+        let handle = self.handle();
+        self.step(NodeId(node), Event::Read { handle, key: Bytes::from_static(b"k") });
         self.deliver();
-        match self.answers.remove(&token) {
+        match self.answers.remove(&handle) {
             Some(Answer::Found(record)) => Some(String::from_utf8(record.value.to_vec()).unwrap()),
             Some(Answer::NotFound) => None,
             other => panic!("{other:?}"),
@@ -204,10 +204,10 @@ fn a_takeover_keeps_values_and_requests() {
     assert_eq!(cluster.get(2).as_deref(), Some("b"));
     // The old primary returns and does not know that it is deposed. It can't answer a read.
     cluster.dead.clear();
-    let token = cluster.token();
-    cluster.step(NodeId(1), Event::Read { token, key: Bytes::from_static(b"k") });
+    let handle = cluster.handle();
+    cluster.step(NodeId(1), Event::Read { handle, key: Bytes::from_static(b"k") });
     cluster.deliver();
-    assert_eq!(cluster.answers.get(&token), None);
+    assert_eq!(cluster.answers.get(&handle), None);
     cluster.step(
         NodeId(1),
         Event::View {
@@ -215,7 +215,7 @@ fn a_takeover_keeps_values_and_requests() {
             configuration: cluster.replicas[&NodeId(2)].local.configuration.clone().unwrap(),
         },
     );
-    assert_eq!(cluster.answers.get(&token), Some(&Answer::Error(ErrorCode::NotPrimary)));
+    assert_eq!(cluster.answers.get(&handle), Some(&Answer::Error(ErrorCode::NotPrimary)));
 }
 
 /// Guards against a restart that loses a promise, an entry or an answer.

@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use crate::{
-    Age, Body, Chunk, Event, Message, PartResult, PromiseCount, SnapshotId, Token, TransactionBody, TransactionMessage,
-    TransactionProposal, Verdict, check_message,
+    Age, Body, Chunk, Event, Message, PartResult, PromiseCount, RequestHandle, SnapshotId, TransactionBody,
+    TransactionMessage, TransactionProposal, Verdict, check_message,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -181,7 +181,7 @@ proptest! {
         let id = RequestId { client: 9, counter: 1 };
         let digest = crate::RequestDigest::of_transaction(&Default::default(), Default::default());
         let proposal = Box::new(TransactionProposal { id, digest, stamp: Stamp(7), parts, on_failure: Default::default(), forget_before: Stamp(0) });
-        cluster.step(NodeId(1), Event::Transact { token: Token(99), proposal });
+        cluster.step(NodeId(1), Event::Transact { handle: RequestHandle(99), proposal });
         for (to, message) in messages {
             cluster.step(NodeId(to), Event::FromPartition { message });
             cluster.deliver();

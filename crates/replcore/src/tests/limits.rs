@@ -1,7 +1,7 @@
 //! Tests of limits, and of messages that only another partition's primary may send.
 
 use super::single_replica::SingleReplica;
-use crate::{Answer, Body, Effect, Event, Token, TransactionBody, TransactionMessage, TransactionProposal};
+use crate::{Answer, Body, Effect, Event, RequestHandle, TransactionBody, TransactionMessage, TransactionProposal};
 use bytes::Bytes;
 use types::{
     AttemptId, ErrorCode, PageQuery, PartitionId, RecordKind, RequestId, Seq, Stamp, Term, TransactionOperation,
@@ -23,7 +23,7 @@ impl SingleReplica {
     }
 
     /// Syncs everything, and returns the answers to clients.
-    fn sync_all(&mut self) -> Vec<(Token, Answer)> {
+    fn sync_all(&mut self) -> Vec<(RequestHandle, Answer)> {
         let mut effects = Vec::new();
         for _ in 0..4 {
             effects.extend(self.step(Event::Flush));
@@ -43,31 +43,31 @@ impl SingleReplica {
     }
 
     fn put_key(&mut self, key: &str, value: Vec<u8>) {
-        let token = 1_000 + self.replica.local.data.log.last().seq.0;
-        self.put_key_value(token, Bytes::copy_from_slice(key.as_bytes()), value.into());
+        let handle = 1_000 + self.replica.local.data.log.last().seq.0;
+        self.put_key_value(handle, Bytes::copy_from_slice(key.as_bytes()), value.into());
     }
 
-    fn answers_to(&mut self, event: Event) -> Vec<(Token, Answer)> {
+    fn answers_to(&mut self, event: Event) -> Vec<(RequestHandle, Answer)> {
         let mut answered = answers(self.step(event));
         answered.extend(self.sync_all());
         answered
     }
 
-    fn transact(&mut self, token: u64, parts: Vec<(PartitionId, TransactionPart)>) -> Event {
+    fn transact(&mut self, handle: u64, parts: Vec<(PartitionId, TransactionPart)>) -> Event {
         let proposal = TransactionProposal {
-            id: RequestId { client: 2, counter: token },
+            id: RequestId { client: 2, counter: handle },
             digest: crate::RequestDigest::of_transaction(&Default::default(), Default::default()),
             stamp: Stamp(100_000),
             parts,
             on_failure: Default::default(),
             forget_before: Stamp(0),
         };
-        Event::Transact { token: Token(token), proposal: Box::new(proposal) }
+        Event::Transact { handle: RequestHandle(handle), proposal: Box::new(proposal) }
     }
 }
 
-fn answers(effects: Vec<Effect>) -> Vec<(Token, Answer)> {
-    let reply = |effect| if let Effect::Reply { token, answer } = effect { Some((token, answer)) } else { None };
+fn answers(effects: Vec<Effect>) -> Vec<(RequestHandle, Answer)> {
+    let reply = |effect| if let Effect::Reply { handle, answer } = effect { Some((handle, answer)) } else { None };
     effects.into_iter().filter_map(reply).collect()
 }
 
@@ -129,9 +129,9 @@ fn an_answer_contains_at_most_8_mib() {
         node.put_key(std::str::from_utf8(&key).unwrap(), vec![7; 1 << 20]);
         node.sync_all();
     }
-    let collected = |count| Event::ReadKeys { token: Token(1), keys: keys(count) };
+    let collected = |count| Event::ReadKeys { handle: RequestHandle(1), keys: keys(count) };
     assert!(matches!(node.answers_to(collected(8))[..], [(_, Answer::Keys(_))]), "8 MiB");
-    assert_eq!(node.answers_to(collected(9)), [(Token(1), Answer::Error(ErrorCode::Invalid))]);
+    assert_eq!(node.answers_to(collected(9)), [(RequestHandle(1), Answer::Error(ErrorCode::Invalid))]);
 
     let here = PartitionId(0);
     for (count, fits) in [(8, true), (9, false)] {
@@ -177,7 +177,7 @@ fn an_answer_contains_at_most_8_mib() {
 }
 
 /// Delivers messages between two partitions until there are none left. Returns the home's answers to clients.
-fn converse(home: &mut SingleReplica, there: &mut SingleReplica, event: Event) -> Vec<(Token, Answer)> {
+fn converse(home: &mut SingleReplica, there: &mut SingleReplica, event: Event) -> Vec<(RequestHandle, Answer)> {
     let mut answered = Vec::new();
     let mut heard = std::collections::VecDeque::from([(PartitionId(0), event)]);
     while let Some((partition, event)) = heard.pop_front() {
@@ -243,7 +243,10 @@ fn messages_from_the_wrong_side_are_ignored() {
     // The real attempt still waits for a vote. A no ends it.
     let message =
         TransactionMessage { attempt, from: PartitionId(1), body: TransactionBody::No { code: ErrorCode::Overloaded } };
-    assert_eq!(node.answers_to(Event::FromPartition { message }), [(Token(1), Answer::Error(ErrorCode::Overloaded))]);
+    assert_eq!(
+        node.answers_to(Event::FromPartition { message }),
+        [(RequestHandle(1), Answer::Error(ErrorCode::Overloaded))]
+    );
 }
 
 /// Guards against a watcher that gets everything at once, nothing, or half an entry.
@@ -275,10 +278,10 @@ fn a_page_contains_as_many_items_as_fit() {
             names_only,
             with_lifetimes: false,
         };
-        let mut effects = node.step(Event::ReadPage { token: Token(1), query });
+        let mut effects = node.step(Event::ReadPage { handle: RequestHandle(1), query });
         effects.extend(node.step(Event::Flush));
-        assert!(effects.iter().any(|e| matches!(e, Effect::ScanState { token: Token(1), .. })));
-        let scanned = Event::Scanned { token: Token(1), applied: Seq(0), records: Vec::new(), ended: true };
+        assert!(effects.iter().any(|e| matches!(e, Effect::ScanState { handle: RequestHandle(1), .. })));
+        let scanned = Event::Scanned { handle: RequestHandle(1), applied: Seq(0), records: Vec::new(), ended: true };
         let [(_, Answer::Page(page))] = &node.answers_to(scanned)[..] else { panic!("no page") };
         assert_eq!(page.items.len(), count, "at most {bytes_max} bytes");
         assert_eq!(page.resume.is_some(), count < 4);
@@ -305,7 +308,7 @@ fn the_status_shows_requests_and_memory() {
         let id = RequestId { client: 1, counter: stamp };
         let digest = crate::RequestDigest::of_mutation(&mutation);
         let proposal = crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(0) };
-        let answered = node.answers_to(Event::Mutate { token: Token(stamp), proposal });
+        let answered = node.answers_to(Event::Mutate { handle: RequestHandle(stamp), proposal });
         assert!(matches!(answered[..], [(_, Answer::Written { .. })]));
     }
     assert_eq!(told(&node), (Some(Stamp(100_000)), Some(Stamp(100_007)), Stamp(0)));
@@ -328,16 +331,16 @@ fn the_status_shows_requests_and_memory() {
 #[test]
 fn writes_are_refused_when_remembered_requests_fill_their_memory() {
     let mut node = SingleReplica::single();
-    let mut token = 0;
+    let mut handle = 0;
     let mut put = |node: &mut SingleReplica, id, stamp, forget_before| {
-        token += 1;
+        handle += 1;
         let kind = types::MutationKind::Put("v".into());
         let mutation = types::Mutation { key: "k".into(), kind, condition: types::Condition::None, fence: None };
         let id = RequestId { client: 1, counter: id };
         let digest = crate::RequestDigest::of_mutation(&mutation);
         let proposal =
             crate::Proposal { id, digest, stamp: Stamp(stamp), mutation, forget_before: Stamp(forget_before) };
-        match &node.answers_to(Event::Mutate { token: Token(token), proposal })[..] {
+        match &node.answers_to(Event::Mutate { handle: RequestHandle(handle), proposal })[..] {
             [(_, Answer::Written { outcome, .. })] => Ok(outcome.version),
             [(_, Answer::Error(code))] => Err(*code),
             other => panic!("{other:?}"),
@@ -354,14 +357,17 @@ fn writes_are_refused_when_remembered_requests_fill_their_memory() {
 
     // What needs no memory continues: retries, reads, and deletes of nothing.
     assert_eq!(put(&mut node, 1, 100_000, 0), Ok(first));
-    let read = Event::Read { token: Token(100), key: "k".into() };
+    let read = Event::Read { handle: RequestHandle(100), key: "k".into() };
     assert!(matches!(node.answers_to(read)[..], [(_, Answer::Found(_))]));
     let kind = types::MutationKind::Delete;
     let mutation = types::Mutation { key: "absent".into(), kind, condition: types::Condition::None, fence: None };
     let id = RequestId { client: 1, counter: 5 };
     let digest = crate::RequestDigest::of_mutation(&mutation);
     let proposal = crate::Proposal { id, digest, stamp: Stamp(103_000), mutation, forget_before: Stamp(0) };
-    assert_eq!(node.answers_to(Event::Mutate { token: Token(101), proposal }), [(Token(101), Answer::NotFound)]);
+    assert_eq!(
+        node.answers_to(Event::Mutate { handle: RequestHandle(101), proposal }),
+        [(RequestHandle(101), Answer::NotFound)]
+    );
 
     // Time makes room, whether the driver says so or the writes that are refused.
     node.step(Event::Forget { before: Stamp(100_001) });

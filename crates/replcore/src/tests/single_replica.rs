@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, Memory};
 use crate::{
-    Answer, Body, Effect, Event, Message, PersistIndex, PromiseCount, Proposal, Recovered, Replica, RoleSummary,
-    Settings, State, StateDamaged, Token,
+    Answer, Body, Effect, Event, Message, PersistIndex, PromiseCount, Proposal, Recovered, Replica, RequestHandle,
+    RoleSummary, Settings, State, StateDamaged,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -73,25 +73,25 @@ impl SingleReplica {
         self.step(Event::Message { from: NodeId(from), message: Message { term: Term(term), body } })
     }
 
-    /// A client puts a value. `token` also serves as the request's ID.
-    pub(super) fn put(&mut self, token: u64) -> Vec<Effect> {
-        self.put_value(token, Bytes::from_static(b"v"))
+    /// A client puts a value. `handle` also serves as the request's ID.
+    pub(super) fn put(&mut self, handle: u64) -> Vec<Effect> {
+        self.put_value(handle, Bytes::from_static(b"v"))
     }
 
-    pub(super) fn put_value(&mut self, token: u64, value: Bytes) -> Vec<Effect> {
-        self.put_key_value(token, Bytes::from_static(b"k"), value)
+    pub(super) fn put_value(&mut self, handle: u64, value: Bytes) -> Vec<Effect> {
+        self.put_key_value(handle, Bytes::from_static(b"k"), value)
     }
 
-    pub(super) fn put_key_value(&mut self, token: u64, key: Bytes, value: Bytes) -> Vec<Effect> {
+    pub(super) fn put_key_value(&mut self, handle: u64, key: Bytes, value: Bytes) -> Vec<Effect> {
         let mutation = Mutation { key, kind: MutationKind::Put(value), condition: Condition::None, fence: None };
         let proposal = Proposal {
-            id: RequestId { client: 1, counter: token },
+            id: RequestId { client: 1, counter: handle },
             digest: crate::RequestDigest::of_mutation(&mutation),
             stamp: Stamp(100_000),
             mutation,
             forget_before: Stamp(40_000),
         };
-        self.step(Event::Mutate { token: Token(token), proposal })
+        self.step(Event::Mutate { handle: RequestHandle(handle), proposal })
     }
 
     /// Appends this many writes, and syncs them.
@@ -196,10 +196,10 @@ fn a_lost_prepare_is_repeated_while_reads_are_answered() {
     node.step(Event::Flush); // both messages are lost
     node.sync();
     let mut prepares = 0;
-    let mut token = 100;
+    let mut handle = 100;
     for _ in 0..2000 {
-        token += 1;
-        let mut out = node.step(Event::Read { token: Token(token), key: Bytes::from_static(b"k") });
+        handle += 1;
+        let mut out = node.step(Event::Read { handle: RequestHandle(handle), key: Bytes::from_static(b"k") });
         out.extend(node.step(Event::Flush));
         let nonce = out
             .iter()
@@ -222,8 +222,8 @@ fn a_lost_prepare_is_repeated_while_reads_are_answered() {
 fn a_busy_primary_does_not_report_that_it_is_stuck() {
     let mut node = SingleReplica::serving(None);
     let mut nonce = None;
-    for token in 0..500 {
-        let mut out = node.step(Event::Read { token: Token(token), key: Bytes::from_static(b"k") });
+    for handle in 0..500 {
+        let mut out = node.step(Event::Read { handle: RequestHandle(handle), key: Bytes::from_static(b"k") });
         out.extend(node.step(Event::Flush));
         out.extend(node.step(Event::Tick));
         // Each round is answered only after the next one has begun.
@@ -236,7 +236,7 @@ fn a_busy_primary_does_not_report_that_it_is_stuck() {
             _ => None,
         });
         nonce = asked.max().or(nonce);
-        assert!(!out.iter().any(|e| matches!(e, Effect::ReportStuck { .. })), "tick {token}");
+        assert!(!out.iter().any(|e| matches!(e, Effect::ReportStuck { .. })), "tick {handle}");
     }
 }
 
@@ -420,9 +420,9 @@ fn no_replica_has_the_entries_after_a_truncation() {
 fn reads_that_time_out_leave_no_round() {
     let mut node = SingleReplica::serving(None);
     for t in 0..1000 {
-        node.step(Event::Read { token: Token(1000 + t), key: Bytes::from_static(b"k") });
+        node.step(Event::Read { handle: RequestHandle(1000 + t), key: Bytes::from_static(b"k") });
         node.step(Event::Flush);
-        node.step(Event::RequestsTimedOut { tokens: vec![Token(1000 + t)] });
+        node.step(Event::RequestsTimedOut { handles: vec![RequestHandle(1000 + t)] });
     }
     node.step(Event::Tick);
     assert!(!node.replica.needs_tick(), "there are rounds without reads");
@@ -463,7 +463,7 @@ fn a_new_learner_lags() {
 #[test]
 fn a_lost_confirm_is_repeated_while_writes_are_answered() {
     let mut node = SingleReplica::serving(None);
-    node.step(Event::Read { token: Token(1), key: Bytes::from_static(b"k") });
+    node.step(Event::Read { handle: RequestHandle(1), key: Bytes::from_static(b"k") });
     node.step(Event::Flush); // both messages are lost
     let mut confirms = 0;
     for i in 0..500u64 {
@@ -504,7 +504,7 @@ fn a_follower_with_a_new_stream_learns_what_is_committed() {
 #[test]
 fn a_report_of_stuck_reads_names_the_silent_replicas() {
     let mut node = SingleReplica::serving(None);
-    node.step(Event::Read { token: Token(1), key: Bytes::from_static(b"k") });
+    node.step(Event::Read { handle: RequestHandle(1), key: Bytes::from_static(b"k") });
     node.step(Event::Flush);
     let mut reports = 0;
     for _ in 0..200 {
@@ -549,7 +549,7 @@ fn a_scan_that_finds_damage_is_answered() {
             Err(StateDamaged)
         }
     }
-    let (mut node, token) = (SingleReplica::serving(None), Token(1));
+    let (mut node, handle) = (SingleReplica::serving(None), RequestHandle(1));
     let query = PageQuery {
         kind: RecordKind::User,
         prefix: Bytes::new(),
@@ -559,12 +559,12 @@ fn a_scan_that_finds_damage_is_answered() {
         names_only: false,
         with_lifetimes: true,
     };
-    node.step(Event::ReadPage { token, query });
+    node.step(Event::ReadPage { handle, query });
     node.step(Event::Flush);
     node.receive(2, 2, Body::Confirmed { nonce: 1, promises: PromiseCount::default() });
     let records = vec![("k".into(), Record { seq: Seq(1), value: "v".into() })];
     let mut effects = Vec::new();
-    node.replica.step(Event::Scanned { token, applied: Seq(1), records, ended: true }, &Damaged, &mut effects);
+    node.replica.step(Event::Scanned { handle, applied: Seq(1), records, ended: true }, &Damaged, &mut effects);
     assert_eq!(answers(effects), [Answer::Error(ErrorCode::Damaged)]);
 }
 

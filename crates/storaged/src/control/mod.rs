@@ -44,7 +44,7 @@ pub(crate) enum ViewleaderEvent {
     /// Partitions may forget the fencing tokens of these grants.
     GrantsEnded(EndedGrants),
     /// The viewleaders have issued more fencing tokens: see [`crate::messaging::reports::Reports::is_issued`].
-    TokensIssued,
+    FencingTokensIssued,
     /// The cluster does not want this node: it must end.
     Refused(String),
 }

@@ -94,7 +94,7 @@ pub(crate) struct Session {
     pub(crate) first_numbers: FirstNumbersFile,
     pub(crate) reports: Arc<Reports>,
     pub(crate) standing: StandingWriter,
-    pub(crate) tokens: Arc<FencingTokens>,
+    pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) storage_report: Arc<StorageReport>,
     /// This node tells how much room it has, and hears which other nodes have little.
     pub(crate) disk_space: Arc<watch::Sender<DiskSpace>>,
@@ -279,7 +279,7 @@ impl Session {
                 self.routes.suspect(address);
             }
             heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
-            if self.tokens.wants_ended_grants()
+            if self.fencing_tokens.wants_ended_grants()
                 && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)
             {
                 heartbeat.wants_ended_grants = true;
@@ -332,7 +332,7 @@ impl Session {
     fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
         let storage = self.storage_report.take();
         let compaction = self.storage_report.compactor.last();
-        let (token_question, unknown_token) = self.tokens.open_question().unwrap_or_default();
+        let (token_question, unknown_token) = self.fencing_tokens.open_question().unwrap_or_default();
         v1::Heartbeat {
             token_question,
             unknown_token,
@@ -450,7 +450,7 @@ impl Session {
             }
             Down::GrantsEnded(ended) => {
                 // First, so that a partition which asks from now on is not forgotten.
-                self.tokens.set_wants_ended_grants(false);
+                self.fencing_tokens.set_wants_ended_grants(false);
                 self.tell(ViewleaderEvent::GrantsEnded(ended.into())).await
             }
             Down::Heartbeat(reply) => {
@@ -465,8 +465,8 @@ impl Session {
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
                 let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
                 self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
-                if self.tokens.learn(retired, newest, reply.token_answer) {
-                    self.tell(ViewleaderEvent::TokensIssued).await?;
+                if self.fencing_tokens.learn(retired, newest, reply.token_answer) {
+                    self.tell(ViewleaderEvent::FencingTokensIssued).await?;
                 }
                 Ok(())
             }

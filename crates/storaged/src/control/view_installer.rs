@@ -123,7 +123,7 @@ impl ViewInstaller {
                 let ended = Arc::new(ended);
                 self.shards.broadcast(|| ShardInput::GrantsEnded(ended.clone())).await;
             }
-            ViewleaderEvent::TokensIssued => self.shards.broadcast(|| ShardInput::TokensIssued).await,
+            ViewleaderEvent::FencingTokensIssued => self.shards.broadcast(|| ShardInput::FencingTokensIssued).await,
             ViewleaderEvent::Refused(why) => self.failure.report(Error::Refused(why)),
         }
     }

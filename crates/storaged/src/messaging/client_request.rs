@@ -13,11 +13,11 @@ pub(crate) struct ClientRequest {
     /// See [`replcore::vouched_term`].
     pub(crate) vouched_term: Option<Term>,
     /// The question that the shard has asked the leader about the request's fencing token.
-    pub(crate) token_question: Option<u64>,
+    pub(crate) fence_question: Option<u64>,
 }
 
 impl ClientRequest {
     pub(crate) fn new(partition: PartitionId, operation: ClientOperation, deadline: Moment) -> ClientRequest {
-        ClientRequest { partition, operation, deadline, vouched_term: None, token_question: None }
+        ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None }
     }
 }

@@ -44,7 +44,7 @@ pub(crate) enum ShardInput {
     /// Partitions that asked may forget the fencing tokens of these grants.
     GrantsEnded(Arc<EndedGrants>),
     /// The viewleaders have issued more fencing tokens. Writes may wait for that.
-    TokensIssued,
+    FencingTokensIssued,
     /// Hand the entries that these partitions have committed so far to the engine, and answer when the engine has them.
     ApplyCommitted(ApplyScope, oneshot::Sender<AppliedPositions>),
     /// Everything up to `checkpointed` is durable in the engine: trim the logs in memory and write the replicas' metadata

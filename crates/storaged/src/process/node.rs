@@ -182,7 +182,7 @@ async fn live(
     );
     let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
     let storage_report = Arc::new(StorageReport::default());
-    let ((standing_writer, standing), tokens) = (StandingWriter::new(), Arc::new(FencingTokens::default()));
+    let ((standing_writer, standing), fencing_tokens) = (StandingWriter::new(), Arc::new(FencingTokens::default()));
     let session = Session {
         description,
         viewleaders,
@@ -196,7 +196,7 @@ async fn live(
         first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,
         reports: reports.clone(),
         standing: standing_writer,
-        tokens: tokens.clone(),
+        fencing_tokens: fencing_tokens.clone(),
         storage_report: storage_report.clone(),
         disk_space,
         health: health.clone(),
@@ -233,7 +233,7 @@ async fn live(
         view,
         &admission,
         routes,
-        (reports, standing, tokens),
+        (reports, standing, fencing_tokens),
         storage_report,
         health,
         disk_monitor,

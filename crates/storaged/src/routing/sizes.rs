@@ -132,7 +132,7 @@ async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str,
 /// Needs no permission, because the answer stays in the node.
 async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientOperation) -> Option<Answer> {
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
-    let request = ClientRequest { partition, operation, deadline, vouched_term: None, token_question: None };
+    let request = ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None };
     let (slot, response) = ResponseSlot::new(false);
     node.shards.of(partition).send(ShardInput::ClientRequest(slot, request)).await;
     response.await.0.result.ok()

@@ -20,7 +20,7 @@ impl Shard {
                 Effect::Persist { index, record } => self.output.persist(partition, index, &record),
                 Effect::Send { to, message } => self.send(to, partition, message),
                 Effect::SendToPartition { partition, message } => self.send_to_partition(partition, message),
-                Effect::Reply { token, answer } => self.reply(token, answer),
+                Effect::Reply { handle, answer } => self.reply(handle, answer),
                 Effect::ReportActivated { term } => self.context.reports.incidents.activated(partition, term),
                 Effect::ReportStuck { term, unreachable, holder, waited_ticks } => {
                     tracing::warn!(%partition, %term, ?unreachable, ?holder, "the primary makes no progress");
@@ -37,7 +37,7 @@ impl Shard {
                 Effect::WantView => self.context.reports.hurry.notify_one(),
                 Effect::WantEndedGrants => {
                     self.replicas.awaiting_grants.insert(slot);
-                    self.context.tokens.set_wants_ended_grants(true);
+                    self.context.fencing_tokens.set_wants_ended_grants(true);
                 }
                 Effect::Serving { term } => self.on_serving(slot, partition, term),
                 Effect::DeleteData { generation } => self.context.applier.delete(Keyspace { partition, generation }),
@@ -47,8 +47,8 @@ impl Shard {
                     self.context.snapshot_reader.read(page, self.completions.clone());
                 }
                 Effect::HurryRead { to } => self.context.snapshot_reader.hurry(partition, to),
-                Effect::ScanState { token, generation, query } => {
-                    let page = ScanPage { keyspace: Keyspace { partition, generation }, token, query };
+                Effect::ScanState { handle, generation, query } => {
+                    let page = ScanPage { keyspace: Keyspace { partition, generation }, handle, query };
                     self.context.scan_reader.read(page, self.completions.clone());
                 }
                 Effect::StartKeyTimer { key, expiry } => self.start_timer(slot, &key, expiry),

@@ -4,7 +4,7 @@ use crate::shard::expiry_timers::SlotTimers;
 use crate::shard::pending_requests::PendingRequests;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
-use replcore::{State, StateDamaged, Token};
+use replcore::{RequestHandle, State, StateDamaged};
 use std::cell::{Cell, RefCell};
 use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
 
@@ -63,8 +63,8 @@ impl State for PartitionState<'_> {
         self.engine.version(keyspace, key).map_err(|error| self.failed(error))
     }
 
-    fn has_room_for_answer(&self, token: Token) -> bool {
-        let Some(request) = self.pending.get(token) else { return true };
+    fn has_room_for_answer(&self, handle: RequestHandle) -> bool {
+        let Some(request) = self.pending.get(handle) else { return true };
         let has_room = request.reply_to.has_room(self.read_bytes.get());
         request.no_room.set(!has_room);
         has_room

@@ -1,6 +1,6 @@
 //! Clients' requests that wait for their replica's answer.
 //!
-//! A token names a place in a vector and how often that place was used. So a second answer to the same request finds
+//! A handle names a place in a vector and how often that place was used. So a second answer to the same request finds
 //! nothing, even if another request has the place by now.
 
 use crate::basics::clock::Moment;
@@ -8,7 +8,7 @@ use crate::messaging::client_request::ClientRequest;
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::request_counts::Answered;
 use bytes::Bytes;
-use replcore::Token;
+use replcore::RequestHandle;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use types::PartitionId;
@@ -66,8 +66,8 @@ struct Place {
 }
 
 impl Place {
-    fn token(&self, index: usize) -> Token {
-        Token(u64::from(self.uses) << 32 | index as u64)
+    fn handle(&self, index: usize) -> RequestHandle {
+        RequestHandle(u64::from(self.uses) << 32 | index as u64)
     }
 }
 
@@ -79,8 +79,8 @@ pub(crate) struct PendingRequests {
 }
 
 impl PendingRequests {
-    /// Gives the request a token that no other has.
-    pub(crate) fn insert(&mut self, request: PendingRequest) -> Token {
+    /// Gives the request a handle that no other has.
+    pub(crate) fn insert(&mut self, request: PendingRequest) -> RequestHandle {
         let index = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place::default());
             // Four billion pending requests don't fit into memory.
@@ -89,14 +89,14 @@ impl PendingRequests {
         let place = &mut self.places[index as usize];
         place.uses = place.uses.wrapping_add(1);
         place.request = Some(request);
-        place.token(index as usize)
+        place.handle(index as usize)
     }
 
-    /// Removes and returns the request of this token, if it still waits.
-    pub(crate) fn take(&mut self, token: Token) -> Option<PendingRequest> {
-        let index = token.0 as u32;
+    /// Removes and returns the request of this handle, if it still waits.
+    pub(crate) fn take(&mut self, handle: RequestHandle) -> Option<PendingRequest> {
+        let index = handle.0 as u32;
         let place = self.places.get_mut(index as usize)?;
-        if u64::from(place.uses) != token.0 >> 32 {
+        if u64::from(place.uses) != handle.0 >> 32 {
             return None;
         }
         let request = place.request.take()?;
@@ -104,10 +104,10 @@ impl PendingRequests {
         Some(request)
     }
 
-    /// The request of this token, if it still waits.
-    pub(crate) fn get(&self, token: Token) -> Option<&PendingRequest> {
-        let place = self.places.get(token.0 as u32 as usize)?;
-        place.request.as_ref().filter(|_| u64::from(place.uses) == token.0 >> 32)
+    /// The request of this handle, if it still waits.
+    pub(crate) fn get(&self, handle: RequestHandle) -> Option<&PendingRequest> {
+        let place = self.places.get(handle.0 as u32 as usize)?;
+        place.request.as_ref().filter(|_| u64::from(place.uses) == handle.0 >> 32)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -126,15 +126,15 @@ impl PendingRequests {
     }
 
     /// Requests whose deadline has passed. They wait on until their replica answers, but are returned only once.
-    pub(crate) fn expired(&mut self, now: Moment) -> BTreeMap<PartitionId, Vec<Token>> {
-        let mut expired: BTreeMap<PartitionId, Vec<Token>> = BTreeMap::new();
+    pub(crate) fn expired(&mut self, now: Moment) -> BTreeMap<PartitionId, Vec<RequestHandle>> {
+        let mut expired: BTreeMap<PartitionId, Vec<RequestHandle>> = BTreeMap::new();
         for (index, place) in self.places.iter_mut().enumerate() {
-            let token = place.token(index);
+            let handle = place.handle(index);
             if let Some(request) = &mut place.request
                 && request.deadline <= now
             {
                 request.deadline = Moment(u64::MAX);
-                expired.entry(request.partition).or_default().push(token);
+                expired.entry(request.partition).or_default().push(handle);
             }
         }
         expired
@@ -158,13 +158,13 @@ mod tests {
 
     /// Guards against a late answer that goes to another request, and against a deadline that is reported again and again.
     #[test]
-    fn a_token_names_one_request_once() {
+    fn a_handle_names_one_request_once() {
         let mut pending = PendingRequests::default();
         let first = pending.insert(request(1, 5));
         assert_eq!(pending.take(first).map(|r| r.partition.0), Some(1));
         let second = pending.insert(request(2, 5));
         assert_ne!(first, second);
-        assert!(pending.take(first).is_none() && pending.take(Token(u64::MAX)).is_none());
+        assert!(pending.take(first).is_none() && pending.take(RequestHandle(u64::MAX)).is_none());
         assert!(pending.expired(Moment(4)).is_empty());
         assert_eq!(pending.expired(Moment(5)), BTreeMap::from([(PartitionId(2), vec![second])]));
         assert!(pending.expired(Moment(9)).is_empty());

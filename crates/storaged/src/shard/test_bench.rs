@@ -180,7 +180,7 @@ impl Bench {
             voucher: Arc::default(),
             reports: reports.clone(),
             standing: Arc::default(),
-            tokens: Arc::default(),
+            fencing_tokens: Arc::default(),
             failure: failure.clone(),
             clock: Clock::start(&Environment::default()),
             disk_space: disk_space.subscribe(),

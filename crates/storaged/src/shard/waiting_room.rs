@@ -25,7 +25,7 @@ pub(super) enum Reason {
     Backup,
     /// The viewleaders have to confirm that they issued the write's fencing token. A partition that accepted a made-up token
     /// would reject all later holders of the lock. This costs the first write after a grant one round trip.
-    Token,
+    FencingToken,
 }
 
 struct Limits {
@@ -36,7 +36,7 @@ struct Limits {
 }
 
 impl Reason {
-    const ALL: [Reason; 4] = [Reason::Engine, Reason::Disk, Reason::Backup, Reason::Token];
+    const ALL: [Reason; 4] = [Reason::Engine, Reason::Disk, Reason::Backup, Reason::FencingToken];
 
     fn limits(self) -> Limits {
         match self {
@@ -47,7 +47,7 @@ impl Reason {
             Reason::Disk => Limits { wait_ms: 500, requests: 1024, bytes: usize::MAX },
             // Beyond these limits, and those for tokens, writes are refused. Clients repeat them.
             Reason::Backup => Limits { wait_ms: HOLD_MAX_MS, requests: 8192, bytes: 16 << 20 },
-            Reason::Token => Limits { wait_ms: 1_000, requests: 1024, bytes: 16 << 20 },
+            Reason::FencingToken => Limits { wait_ms: 1_000, requests: 1024, bytes: 16 << 20 },
         }
     }
 }
@@ -76,7 +76,7 @@ struct Queue {
 pub(super) struct News<F> {
     pub(super) is_stopping: bool,
     pub(super) engine_has_room: bool,
-    pub(super) is_token_settled: F,
+    pub(super) is_fence_settled: F,
 }
 
 pub(super) struct WaitingRoom {
@@ -151,15 +151,17 @@ impl WaitingRoom {
         for number in self.prefetcher.take_done() {
             ready.extend(self.queues[Reason::Disk as usize].parked.remove(&number));
         }
-        let is_settled = |parked: &Parked| (news.is_token_settled)(&parked.request);
-        let tokens = &mut self.queues[Reason::Token as usize].parked;
-        ready.extend(tokens.extract_if(.., |_, it| is_settled(it) || it.is_overdue(now)).map(|(_, parked)| parked));
+        let is_settled = |parked: &Parked| (news.is_fence_settled)(&parked.request);
+        let fencing_tokens = &mut self.queues[Reason::FencingToken as usize].parked;
+        ready.extend(
+            fencing_tokens.extract_if(.., |_, it| is_settled(it) || it.is_overdue(now)).map(|(_, parked)| parked),
+        );
         for reason in Reason::ALL {
             let is_over = news.is_stopping
                 || match reason {
                     Reason::Engine => news.engine_has_room,
                     Reason::Backup => self.holder(now).is_none(),
-                    Reason::Disk | Reason::Token => false,
+                    Reason::Disk | Reason::FencingToken => false,
                 };
             let (queue, mut bytes) = (&mut self.queues[reason as usize].parked, 0);
             while bytes < bytes_max

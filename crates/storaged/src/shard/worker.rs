@@ -78,7 +78,7 @@ pub(crate) struct ShardContext {
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) standing: Arc<Standing>,
-    pub(crate) tokens: Arc<FencingTokens>,
+    pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) failure: Arc<NodeFailure>,
     pub(crate) clock: Clock,
     pub(crate) disk_space: watch::Receiver<DiskSpace>,
@@ -252,7 +252,7 @@ impl Shard {
                 }
             }
             // Each burst looks for the writes that wait for them.
-            ShardInput::TokensIssued => {}
+            ShardInput::FencingTokensIssued => {}
             ShardInput::ApplyCommitted(scope, done) => self.apply_committed(scope, done),
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
             ShardInput::HoldWrites { hold, release, answer } => {

@@ -95,16 +95,16 @@ impl LeadersService {
         self.check_authority()?;
         let host = host_name(&request.public_key);
         let (hash, now_ms) = (fingerprint(&request.secret), self.certain_time()?.now_ms);
-        let check_token = || {
-            let checked = self.group.state().borrow().security.check_token(&hash, &host, now_ms);
+        let check_join_token = || {
+            let checked = self.group.state().borrow().security.check_join_token(&hash, &host, now_ms);
             checked.map_err(|refusal| error(refusal.code(), refusal.to_string()))
         };
-        check_token()?;
+        check_join_token()?;
         // First, so that an invalid key does not use up the token.
         let credentials = self.issue(Identity::Host(host.clone()), request.public_key)?;
         self.secure_order(SecurityOrder::Redeem { hash, host: host.clone(), now_ms }).await?;
         // The host may have been revoked while its certificate was signed.
-        check_token()?;
+        check_join_token()?;
         tracing::info!(host, "a join token has admitted a host");
         Ok(v1::EnrolReply { error: None, credentials: Some(credentials) })
     }

@@ -4,7 +4,7 @@
 use crate::Target;
 use bytes::{Buf, Bytes};
 use replcore::{
-    Age, Effect, Event, PersistIndex, Proposal, Recovered, Replica, Settings, State, StateDamaged, Token,
+    Age, Effect, Event, PersistIndex, Proposal, Recovered, Replica, RequestHandle, Settings, State, StateDamaged,
     TransactionBody, TransactionMessage, TransactionProposal,
 };
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(super) const TARGET: Target = Target { name: "hidden_records", seeds, check 
 struct Node {
     replica: Replica,
     store: Store,
-    tokens: u64,
+    handles: u64,
 }
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl Node {
         let requests = requests.map(|(key, record)| (key.name.clone(), record.value.clone())).collect();
         let recovered = Recovered { requests, ..Recovered::default() };
         let replica = Replica::new(NodeId(1), PartitionId(0), Epoch(1), Settings::default(), recovered).ok()?;
-        let mut node = Node { replica, store, tokens: 0 };
+        let mut node = Node { replica, store, handles: 0 };
         let configuration = Configuration { term: Term(2), replicas: vec![NodeId(1)], ..Configuration::default() };
         node.step(Event::View { epoch: Epoch(2), configuration: Arc::new(configuration) });
         Some(node)
@@ -67,9 +67,9 @@ impl Node {
         }
     }
 
-    fn token(&mut self) -> Token {
-        self.tokens += 1;
-        Token(self.tokens)
+    fn handle(&mut self) -> RequestHandle {
+        self.handles += 1;
+        RequestHandle(self.handles)
     }
 
     /// Uses everything that hidden records are for.
@@ -86,8 +86,8 @@ impl Node {
             let id = RequestId { client: 1, counter };
             let digest = replcore::RequestDigest::of_mutation(&mutation);
             let proposal = Proposal { id, digest, stamp: Stamp(100_000), mutation, forget_before: Stamp(40_000) };
-            let token = self.token();
-            self.step(Event::Mutate { token, proposal });
+            let handle = self.handle();
+            self.step(Event::Mutate { handle, proposal });
         }
         let put = TransactionOperation::Put { key: "other".into(), value: "value".into() };
         let part = || TransactionPart { then: vec![(0, put.clone())], fence: fence.clone(), ..Default::default() };
@@ -101,8 +101,8 @@ impl Node {
             on_failure: Default::default(),
             forget_before: Stamp(40_000),
         };
-        let token = self.token();
-        self.step(Event::Transact { token, proposal: Box::new(proposal) });
+        let handle = self.handle();
+        self.step(Event::Transact { handle, proposal: Box::new(proposal) });
         let own = AttemptId { home: PartitionId(0), term: Term(2), counter: 1 };
         let result = replcore::PartResult {
             holds: true,

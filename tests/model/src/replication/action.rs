@@ -8,7 +8,7 @@ use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, DURABLE, PROMISE, RECOVERS};
 use bytes::Bytes;
 use replcore::{
-    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RoleSummary, Token, Verdict, VouchingNode,
+    Answer, Body, CountAnswer, Effect, Event, Message, Proposal, RequestHandle, RoleSummary, Verdict, VouchingNode,
     check_message,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -170,24 +170,24 @@ pub(crate) fn take(state: &mut WorldState, action: Action) {
             let history = Arc::make_mut(&mut state.history);
             let write = history.begun;
             history.begun += 1;
-            step(state, id, [Event::Mutate { token: Token(write.into()), proposal: proposal(write) }]);
+            step(state, id, [Event::Mutate { handle: RequestHandle(write.into()), proposal: proposal(write) }]);
         }
         Action::Retry(id, write) => {
             state.budget.retries -= 1;
-            let token = Token(100 * (1 + u64::from(state.budget.retries)) + u64::from(write));
-            step(state, id, [Event::Mutate { token, proposal: proposal(write) }]);
+            let handle = RequestHandle(100 * (1 + u64::from(state.budget.retries)) + u64::from(write));
+            step(state, id, [Event::Mutate { handle, proposal: proposal(write) }]);
         }
         Action::Read(id) => {
-            let token = begin_read(state);
-            step(state, id, [Event::Read { token, key: KEY }]);
+            let handle = begin_read(state);
+            step(state, id, [Event::Read { handle, key: KEY }]);
         }
         Action::Forward(primary, term) => {
-            let token = begin_read(state);
-            state.forwarded.push((primary, token, term));
+            let handle = begin_read(state);
+            state.forwarded.push((primary, handle, term));
         }
         Action::ReadForwarded => {
-            let (id, token, term) = state.forwarded.remove(0);
-            step(state, id, [Event::VouchedRead { token, key: KEY, term }]);
+            let (id, handle, term) = state.forwarded.remove(0);
+            step(state, id, [Event::VouchedRead { handle, key: KEY, term }]);
         }
         Action::Lead(next) => {
             state.budget.takeovers -= 1;
@@ -241,12 +241,12 @@ pub(crate) fn settle(state: &mut WorldState) {
     }
 }
 
-fn begin_read(state: &mut WorldState) -> Token {
-    let token = Token(10_000 + u64::from(state.budget.reads));
+fn begin_read(state: &mut WorldState) -> RequestHandle {
+    let handle = RequestHandle(10_000 + u64::from(state.budget.reads));
     state.budget.reads -= 1;
     let history = Arc::make_mut(&mut state.history);
-    history.reads.push((token, history.floor()));
-    token
+    history.reads.push((handle, history.floor()));
+    handle
 }
 
 fn sync(state: &mut WorldState, id: NodeId) {
@@ -416,12 +416,12 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
             }
             send(state, id, to, message);
         }
-        Effect::Reply { token, answer } => {
+        Effect::Reply { handle, answer } => {
             if let Answer::Written { outcome, .. } = &answer {
                 check_durable(state, id, outcome.version);
             }
             let later = state.history.served.len() > 1;
-            Arc::make_mut(&mut state.history).answered(token, &answer, later);
+            Arc::make_mut(&mut state.history).answered(handle, &answer, later);
         }
         Effect::Serving { term: Some(term) } => {
             let WorldState { nodes, history, .. } = state;

@@ -1,7 +1,7 @@
 //! What clients and nodes were told so far, and whether it still holds.
 
 use crate::violation::{AGREE, HONEST, KEPT, ONCE, READ, Violation};
-use replcore::{Answer, Body, Replica, Token};
+use replcore::{Answer, Body, Replica, RequestHandle};
 use types::{Batch, Entry, ErrorCode, NodeId, Seq, Term};
 
 /// The part of the past that limits what may happen later.
@@ -16,7 +16,7 @@ pub struct History {
     /// Writes that were answered as having no effect.
     pub refused: Vec<u8>,
     /// Reads in progress, and the lowest version that each may return.
-    pub reads: Vec<(Token, Seq)>,
+    pub reads: Vec<(RequestHandle, Seq)>,
     /// The highest version that a read has returned.
     pub read: Seq,
     /// The terms that were served.
@@ -84,8 +84,8 @@ impl History {
     }
 
     /// A client gets an answer.
-    pub(crate) fn answered(&mut self, token: Token, answer: &Answer, later_term: bool) {
-        if let Some(place) = self.reads.iter().position(|(read, _)| *read == token) {
+    pub(crate) fn answered(&mut self, handle: RequestHandle, answer: &Answer, later_term: bool) {
+        if let Some(place) = self.reads.iter().position(|(read, _)| *read == handle) {
             let (_, floor) = self.reads.remove(place);
             let seen = match answer {
                 Answer::Found(record) => record.seq,
@@ -99,14 +99,14 @@ impl History {
             self.read_later |= later_term;
             return;
         }
-        let write = (token.0 % 100) as u8;
+        let write = (handle.0 % 100) as u8;
         match answer {
             Answer::Written { outcome, .. } if !self.acknowledged.iter().any(|(known, _)| *known == write) => {
                 self.acknowledged.push((write, outcome.version));
                 self.acknowledged.sort_unstable();
             }
             // An error for a retry says nothing about the first attempt.
-            Answer::Error(code) if *code != ErrorCode::Unknown && token.0 < 100 => self.refused.push(write),
+            Answer::Error(code) if *code != ErrorCode::Unknown && handle.0 < 100 => self.refused.push(write),
             _ => {}
         }
     }

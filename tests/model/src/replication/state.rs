@@ -4,7 +4,7 @@ use super::history::History;
 use crate::fingerprint::hash_of;
 use crate::node::Node;
 use crate::viewleaders::Viewleaders;
-use replcore::{Body, Message, RoleSummary, Token};
+use replcore::{Body, Message, RequestHandle, RoleSummary};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub struct WorldState {
     /// The answers of the viewleaders.
     pub answers: Vec<(NodeId, Incarnation, Term, bool)>,
     /// Reads on their way to a primary, each with the term that its sender vouches for.
-    pub forwarded: Vec<(NodeId, Token, Term)>,
+    pub forwarded: Vec<(NodeId, RequestHandle, Term)>,
     pub budget: Budget,
     pub history: Arc<History>,
 }

@@ -8,7 +8,7 @@ use crate::node::{EmptyState, Node};
 use crate::viewleaders::{Viewleaders, registration};
 use crate::violation::{ASSERTED, RECOVERS};
 use bytes::Bytes;
-use replcore::{Answer, Effect, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};
+use replcore::{Answer, Effect, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use types::{
@@ -39,9 +39,9 @@ pub enum Action {
     Restart(PartitionId),
 }
 
-/// The tokens of reads are above those of requests and their retries.
+/// The handles of reads are above those of requests and their retries.
 const FIRST_READ: u64 = 10_000;
-/// The token of a retry is above that of its request.
+/// The handle of a retry is above that of its request.
 const FIRST_RETRY: u64 = 100;
 
 fn node_mut(state: &mut WorldState, partition: PartitionId) -> &mut Node {
@@ -95,20 +95,20 @@ pub(super) fn take(state: &mut WorldState, action: Action) {
         Action::Ask(number) => {
             state.to_begin[usize::from(number)] = false;
             Arc::make_mut(&mut state.history).begins(number, state.requests);
-            ask(state, number, Token(number.into()));
+            ask(state, number, RequestHandle(number.into()));
         }
         Action::Retry(number) => {
             state.budget.retries -= 1;
             Arc::make_mut(&mut state.history).retries(number);
             let retry = 1 + u64::from(state.budget.retries);
-            ask(state, number, Token(FIRST_RETRY * retry + u64::from(number)));
+            ask(state, number, RequestHandle(FIRST_RETRY * retry + u64::from(number)));
         }
         Action::Read(partition) => {
-            let token = Token(FIRST_READ + u64::from(state.budget.reads));
+            let handle = RequestHandle(FIRST_READ + u64::from(state.budget.reads));
             state.budget.reads -= 1;
             let history = Arc::make_mut(&mut state.history);
-            history.reads.push((token, partition, history.known.clone()));
-            step(state, partition, vec![Event::Read { token, key: KEYS[place(partition)].clone() }]);
+            history.reads.push((handle, partition, history.known.clone()));
+            step(state, partition, vec![Event::Read { handle, key: KEYS[place(partition)].clone() }]);
         }
         Action::Deliver(message) => {
             state.messages.retain(|(_, there)| there != &message);
@@ -128,7 +128,7 @@ pub(super) fn take(state: &mut WorldState, action: Action) {
     }
 }
 
-fn ask(state: &mut WorldState, number: u8, token: Token) {
+fn ask(state: &mut WorldState, number: u8, handle: RequestHandle) {
     let value = Bytes::copy_from_slice(&value_of(number, state.requests[usize::from(number)]));
     let home = home_of(number);
     let (id, stamp) = (RequestId { client: 1, counter: number.into() }, Stamp(1 + u64::from(number)));
@@ -147,13 +147,13 @@ fn ask(state: &mut WorldState, number: u8, token: Token) {
             let mutation = Mutation { key, kind: MutationKind::Put(value), condition: Condition::None, fence: None };
             let digest = RequestDigest::of_mutation(&mutation);
             let proposal = Proposal { id, digest, stamp, mutation, forget_before: Stamp(0) };
-            return step(state, home, vec![Event::Mutate { token, proposal }]);
+            return step(state, home, vec![Event::Mutate { handle, proposal }]);
         }
     };
     let (transaction, on_failure) = (Transaction { then: then.to_vec(), ..Transaction::default() }, Default::default());
     let (parts, digest) = (transaction.split(count()), RequestDigest::of_transaction(&transaction, on_failure));
     let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before: Stamp(0) });
-    step(state, home, vec![Event::Transact { token, proposal }]);
+    step(state, home, vec![Event::Transact { handle, proposal }]);
 }
 
 fn deliver(state: &mut WorldState, message: &PartitionMessage) {
@@ -264,13 +264,13 @@ fn carry_out(state: &mut WorldState, partition: PartitionId, effect: Effect) {
                 state.messages.insert(place, (hash, Arc::new(message)));
             }
         }
-        Effect::Reply { token, answer } => {
+        Effect::Reply { handle, answer } => {
             // An answer is about something committed, so update the history first.
             stepped(state, partition);
-            if token.0 >= FIRST_READ {
-                return Arc::make_mut(&mut state.history).answered(token, &answer, state.requests);
+            if handle.0 >= FIRST_READ {
+                return Arc::make_mut(&mut state.history).answered(handle, &answer, state.requests);
             }
-            let number = (token.0 % FIRST_RETRY) as u8;
+            let number = (handle.0 % FIRST_RETRY) as u8;
             if state.requests[usize::from(number)] == Request::ReadBoth {
                 return Arc::make_mut(&mut state.history).read_both(number, &answer, state.requests);
             }

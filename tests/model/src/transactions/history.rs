@@ -4,7 +4,7 @@ use super::Request;
 use super::world::{KEYS, PARTITIONS, home_of, place};
 use crate::violation::{HONEST, ONCE, Violation};
 use bytes::Bytes;
-use replcore::{Answer, Replica, Token};
+use replcore::{Answer, Replica, RequestHandle};
 use types::{Batch, Entry, ErrorCode, OperationResult, PartitionId, RecordKind, Seq};
 
 /// The part of the past that limits what may happen later. Requests are known by their numbers.
@@ -23,7 +23,7 @@ pub(super) struct History {
     /// Requests that were sent again. Then an error for one attempt says nothing about the other.
     pub(super) retried: Vec<u8>,
     /// Reads of one key in progress, with the requests that each must see.
-    pub(super) reads: Vec<(Token, PartitionId, Vec<u8>)>,
+    pub(super) reads: Vec<(RequestHandle, PartitionId, Vec<u8>)>,
     /// Transactions in progress that only read, with the requests that each must see.
     pub(super) readings: Vec<(u8, Vec<u8>)>,
     /// Pairs of requests of which someone knows that the first happened before the second.
@@ -213,8 +213,8 @@ impl History {
     }
 
     /// A client reads one key.
-    pub(super) fn answered(&mut self, token: Token, answer: &Answer, requests: &[Request]) {
-        let Some(which) = self.reads.iter().position(|(read, ..)| *read == token) else { return };
+    pub(super) fn answered(&mut self, handle: RequestHandle, answer: &Answer, requests: &[Request]) {
+        let Some(which) = self.reads.iter().position(|(read, ..)| *read == handle) else { return };
         let (_, partition, floor) = self.reads.remove(which);
         let (seen, at) = match answer {
             Answer::Found(record) => (Some(number_of(&record.value)), record.seq),

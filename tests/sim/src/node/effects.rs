@@ -89,8 +89,8 @@ impl Node {
     fn shown(&self, effects: &[Effect]) -> Vec<(Bytes, Seq)> {
         let mut shown = Vec::new();
         for effect in effects {
-            let (Effect::Reply { token, answer }, Some(process)) = (effect, &self.process) else { continue };
-            match (process.requests.get(token).map(|request| &request.body), answer) {
+            let (Effect::Reply { handle, answer }, Some(process)) = (effect, &self.process) else { continue };
+            match (process.requests.get(handle).map(|request| &request.body), answer) {
                 (Some(RequestBody::Get(key) | RequestBody::VouchedGet(key, _)), Answer::Found(record)) => {
                     shown.push((key.clone(), record.seq));
                 }
@@ -141,9 +141,9 @@ impl Node {
                 self.page_read(ctx, &records);
                 self.arrive_late(ctx, NodeInput::StateRead { partition, to, snapshot, applied, records });
             }
-            StateJob::Scan { partition, token, generation, query } => {
+            StateJob::Scan { partition, handle, generation, query } => {
                 let (applied, records, ended) = disk.scan(partition, generation, &query);
-                self.arrive_late(ctx, NodeInput::Scanned { partition, token, applied, records, ended });
+                self.arrive_late(ctx, NodeInput::Scanned { partition, handle, applied, records, ended });
             }
             StateJob::Delete { partition, generation } => disk.delete(partition, generation),
         }
@@ -229,16 +229,16 @@ impl Node {
                     None => {}
                 }
             }
-            Effect::Reply { token, answer } => {
+            Effect::Reply { handle, answer } => {
                 ctx.counts.transactions += u64::from(matches!(answer, Answer::Transacted { .. }));
                 if let Answer::Written { outcome, durable_on, .. } = &answer {
                     let replica = &process.replicas[partition.0 as usize];
                     ctx.invariants.acknowledging(site, replica, outcome.version, *durable_on);
                 }
-                let Some(request) = process.requests.remove(&token) else {
-                    return ctx.invariants.violated("answers", format!("{name} answers {token:?} twice: {answer:?}"));
+                let Some(request) = process.requests.remove(&handle) else {
+                    return ctx.invariants.violated("answers", format!("{name} answers {handle:?} twice: {answer:?}"));
                 };
-                ctx.trace.note(now, &[6, machine as u64, token.0], || {
+                ctx.trace.note(now, &[6, machine as u64, handle.0], || {
                     format!("{name}: {partition} answers client {} {answer:?}", request.client)
                 });
                 self.answer(ctx, &request, answer);
@@ -259,8 +259,8 @@ impl Node {
                     }
                 }
             }
-            Effect::ScanState { token, generation, query } => {
-                self.order(ctx, StateJob::Scan { partition, token, generation, query });
+            Effect::ScanState { handle, generation, query } => {
+                self.order(ctx, StateJob::Scan { partition, handle, generation, query });
             }
             Effect::StartKeyTimer { key, expiry } => self.key_expires(ctx, partition, key, expiry),
             Effect::StopKeyTimers { keys } => self.expiry_over(ctx, partition, keys),

@@ -7,8 +7,8 @@ use crate::event_queue::MS;
 use crate::events::{NodeInput, ProcessEvent, Request, RequestBody, WorldEvent};
 use crate::network::Endpoint;
 use replcore::{
-    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, Token, TransactionProposal, Verdict,
-    check_message,
+    Answer, Body, CountAnswer, Event, Message, Proposal, Replica, RequestDigest, RequestHandle, TransactionProposal,
+    Verdict, check_message,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -88,13 +88,13 @@ impl Node {
             NodeInput::StateRead { partition, to, snapshot, applied, records } => {
                 one(self, ctx, partition, Event::StateRead { to, snapshot, applied, records });
             }
-            NodeInput::Expire { partition, token } => {
-                if self.process.as_ref().is_some_and(|process| process.requests.contains_key(&token)) {
-                    one(self, ctx, partition, Event::RequestsTimedOut { tokens: vec![token] });
+            NodeInput::Expire { partition, handle } => {
+                if self.process.as_ref().is_some_and(|process| process.requests.contains_key(&handle)) {
+                    one(self, ctx, partition, Event::RequestsTimedOut { handles: vec![handle] });
                 }
             }
-            NodeInput::Scanned { partition, token, applied, records, ended } => {
-                one(self, ctx, partition, Event::Scanned { token, applied, records, ended });
+            NodeInput::Scanned { partition, handle, applied, records, ended } => {
+                one(self, ctx, partition, Event::Scanned { handle, applied, records, ended });
             }
             NodeInput::Subscribe(subscription) => {
                 touched.insert(subscription.partition);
@@ -221,30 +221,30 @@ impl Node {
             let forwarded = WorldEvent::Request { node, request: Request { body, ..request } };
             return ctx.send(Endpoint::Node(self.machine), Endpoint::Node(node), forwarded);
         }
-        process.tokens += 1;
-        let (token, partition) = (Token(process.tokens), request.partition);
+        process.handles += 1;
+        let (handle, partition) = (RequestHandle(process.handles), request.partition);
         let event = match &request.body {
-            RequestBody::Get(key) => Event::read(token, key.clone(), None),
-            RequestBody::VouchedGet(key, term) => Event::read(token, key.clone(), Some(*term)),
-            RequestBody::Page(query) => Event::ReadPage { token, query: query.clone() },
-            RequestBody::PageToCount(query) => Event::ReadPageToCount { token, query: query.clone() },
+            RequestBody::Get(key) => Event::read(handle, key.clone(), None),
+            RequestBody::VouchedGet(key, term) => Event::read(handle, key.clone(), Some(*term)),
+            RequestBody::Page(query) => Event::ReadPage { handle, query: query.clone() },
+            RequestBody::PageToCount(query) => Event::ReadPageToCount { handle, query: query.clone() },
             RequestBody::Mutate { id, stamp, mutation } => {
                 let (id, stamp, mutation) = (*id, *stamp, mutation.clone());
                 let digest = RequestDigest::of_mutation(&mutation);
-                Event::Mutate { token, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
+                Event::Mutate { handle, proposal: Proposal { id, digest, stamp, mutation, forget_before } }
             }
             RequestBody::Transact { id, stamp, transaction } => {
                 let (id, stamp, parts) = (*id, *stamp, transaction.split(ctx.plan.partition_count()));
                 let on_failure = crate::transaction_client::on_failure(id.counter);
                 let digest = RequestDigest::of_transaction(transaction, on_failure);
                 let proposal = Box::new(TransactionProposal { id, digest, stamp, parts, on_failure, forget_before });
-                Event::Transact { token, proposal }
+                Event::Transact { handle, proposal }
             }
-            RequestBody::Collect(keys) => Event::ReadKeys { token, keys: keys.clone() },
+            RequestBody::Collect(keys) => Event::ReadKeys { handle, keys: keys.clone() },
         };
-        let expire = ProcessEvent::Input(NodeInput::Expire { partition, token });
+        let expire = ProcessEvent::Input(NodeInput::Expire { partition, handle });
         ctx.process(request.timeout, self.machine, process.start, expire);
-        process.requests.insert(token, request);
+        process.requests.insert(handle, request);
         self.step(ctx, partition, event);
     }
 

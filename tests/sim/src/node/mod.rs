@@ -16,7 +16,7 @@ use crate::event_queue::{BEGINNING_MS, MS, Micros};
 use crate::events::{Envelope, NodeInput, ProcessEvent, Request, StateJob, Subscription};
 use crate::network::Endpoint;
 use bytes::Bytes;
-use replcore::{NodeRounds, PromiseCount, Recovered, Replica, SnapshotQueue, Token, TransactionMessage};
+use replcore::{NodeRounds, PromiseCount, Recovered, Replica, RequestHandle, SnapshotQueue, TransactionMessage};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -63,8 +63,8 @@ struct RunningProcess {
     writing_view: Epoch,
     /// The last view that the replicas have heard of.
     told_view: Option<Arc<View>>,
-    requests: BTreeMap<Token, Request>,
-    tokens: u64,
+    requests: BTreeMap<RequestHandle, Request>,
+    handles: u64,
     serving: BTreeMap<PartitionId, Term>,
     /// P17 (confirmed reads): what this node asks others, and what it answers them.
     rounds: NodeRounds,
@@ -163,7 +163,7 @@ impl Node {
             writing_view: Epoch(0),
             told_view: None,
             requests: BTreeMap::new(),
-            tokens: start << 32,
+            handles: start << 32,
             serving: BTreeMap::new(),
             rounds: NodeRounds::default(),
             promises: PromiseCount::at_start(Incarnation(start)),

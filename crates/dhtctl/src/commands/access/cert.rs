@@ -55,7 +55,7 @@ pub(crate) struct RevokeFlags {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum TokenAction {
+pub(crate) enum JoinTokenAction {
     /// Create a token that lets new hosts join the cluster. Start their first server with --token-file.
     Create(CreateFlags),
 }
@@ -110,8 +110,8 @@ pub(crate) async fn cert(globals: &GlobalFlags, action: CertAction) -> Result<Ex
     }
 }
 
-pub(crate) async fn token(globals: &GlobalFlags, action: TokenAction) -> Result<Exit, Failure> {
-    let TokenAction::Create(CreateFlags { join, ttl, uses, cluster }) = action;
+pub(crate) async fn token(globals: &GlobalFlags, action: JoinTokenAction) -> Result<Exit, Failure> {
+    let JoinTokenAction::Create(CreateFlags { join, ttl, uses, cluster }) = action;
     if !join {
         return Err(Failure::usage("say what the token is for: --join admits new hosts"));
     }

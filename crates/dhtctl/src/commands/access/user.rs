@@ -34,7 +34,7 @@ pub(crate) enum UserAction {
     #[command(after_help = PERMISSIONS)]
     Deny(PermissionFlags),
     /// Give a user a new token. The old one is no longer valid.
-    Token(TokenFlags),
+    Token(UserTokenFlags),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -68,7 +68,7 @@ pub(crate) struct PermissionFlags {
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct TokenFlags {
+pub(crate) struct UserTokenFlags {
     /// The user. `dhtctl user list` shows all.
     name: String,
     /// Let the last token be valid until the next one is made, so that programs can change over.
@@ -109,7 +109,7 @@ pub(crate) async fn run(globals: &GlobalFlags, action: UserAction) -> Result<Exi
             let change = UserChange::Deny { name: name.clone(), permissions: together(&permissions) };
             change_permissions(globals, &cluster, &name, change).await
         }
-        UserAction::Token(TokenFlags { name, keep_last, cluster }) => {
+        UserAction::Token(UserTokenFlags { name, keep_last, cluster }) => {
             let admin = Admin::new(globals, &cluster)?;
             let token = new_token(&admin)?;
             let change = UserChange::SetToken { name: name.clone(), token: token.hash(), keep_last };

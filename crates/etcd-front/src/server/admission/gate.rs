@@ -2,7 +2,7 @@
 
 use super::cluster_users::ClusterUsers;
 use super::logins::Logins;
-use super::sender::{Certificate, Sender, Token, hash_of_cluster_token};
+use super::sender::{AuthToken, Certificate, Sender, hash_of_cluster_token};
 use crate::api::User;
 use crate::machine::{Rights, State};
 use crate::namespace::Snapshot;
@@ -52,10 +52,10 @@ impl Gate {
         }
         // The cluster's users keep their permissions, unless the namespace has a user with the same name.
         let user = match (&sender.token, sender.common_name()) {
-            (Token::OfLogin(token), _) => self.logins.user_with(token, &self.namespace, state)?,
-            (Token::OfCluster(_), _) => return self.check_in_cluster(sender, needs).map(|()| Rights::ALL),
-            (Token::Missing, None) => return Err(Refusal::UserEmpty),
-            (Token::Missing, Some(name)) => match state.accounts.users.get(name) {
+            (AuthToken::OfLogin(token), _) => self.logins.user_with(token, &self.namespace, state)?,
+            (AuthToken::OfCluster(_), _) => return self.check_in_cluster(sender, needs).map(|()| Rights::ALL),
+            (AuthToken::Missing, None) => return Err(Refusal::UserEmpty),
+            (AuthToken::Missing, Some(name)) => match state.accounts.users.get(name) {
                 Some(user) => user,
                 None if self.is_cluster_user(sender, needs) => return Ok(Rights::ALL),
                 None => return Err(Refusal::PermissionDenied),
@@ -80,8 +80,8 @@ impl Gate {
     /// For use while the front has no state. Only decides whether the sender may wait for one, or learn why there is none.
     pub(crate) fn check_without_state(&self, sender: &Sender, needs: &[Permission]) -> Result<(), Refusal> {
         match &sender.token {
-            Token::OfLogin(token) if self.logins.name_in(token, &self.namespace).is_some() => Ok(()),
-            Token::Missing if sender.common_name().is_some() => Ok(()),
+            AuthToken::OfLogin(token) if self.logins.name_in(token, &self.namespace).is_some() => Ok(()),
+            AuthToken::Missing if sender.common_name().is_some() => Ok(()),
             _ => self.check_in_cluster(sender, needs),
         }
     }
@@ -94,8 +94,8 @@ impl Gate {
         has_own_users: bool,
     ) -> Result<(), Refusal> {
         match sender.token {
-            Token::OfLogin(_) if has_own_users => self.logins.tenant_ca().await.map(drop),
-            Token::Missing if has_own_users => Ok(()),
+            AuthToken::OfLogin(_) if has_own_users => self.logins.tenant_ca().await.map(drop),
+            AuthToken::Missing if has_own_users => Ok(()),
             _ if sender.is_tenant() => Ok(()),
             _ => self.cluster_users.check_with_newest_users(|users| permit(users, sender, needs, &self.prefix)).await,
         }
@@ -141,8 +141,8 @@ impl Gate {
 
     /// Notes a denial in the audit log, and ignores other refusals. `tried` is the name in a login that has failed.
     pub(crate) fn audit(&self, sender: &Sender, tried: Option<&str>, call: &str, refusal: &Refusal) {
-        use Refusal::{AuthenticationFailed, InvalidToken, PermissionDenied, UserEmpty};
-        if !matches!(refusal, AuthenticationFailed | InvalidToken | PermissionDenied | UserEmpty) {
+        use Refusal::{AuthenticationFailed, InvalidAuthToken, PermissionDenied, UserEmpty};
+        if !matches!(refusal, AuthenticationFailed | InvalidAuthToken | PermissionDenied | UserEmpty) {
             return;
         }
         let in_cluster = |hash| {
@@ -150,9 +150,9 @@ impl Gate {
             users.with_token(hash).map(|user| user.name.clone())
         };
         let by_token = match &sender.token {
-            Token::OfLogin(token) => self.logins.name_in(token, &self.namespace),
-            Token::OfCluster(hash) => hash.and_then(in_cluster),
-            Token::Missing => None,
+            AuthToken::OfLogin(token) => self.logins.name_in(token, &self.namespace),
+            AuthToken::OfCluster(hash) => hash.and_then(in_cluster),
+            AuthToken::Missing => None,
         };
         let who = tried.or(by_token.as_deref()).or(sender.common_name()).unwrap_or("unknown");
         self.cluster_users.deny(
@@ -175,8 +175,8 @@ pub(crate) fn check_credentials(sender: &Sender, head: &Head) -> Result<(), Refu
 fn permit(users: &Users, sender: &Sender, needs: &[Permission], prefix: &str) -> Result<(), Refusal> {
     let may = |user: &Arc<access::User>| needs.iter().all(|need| user.permissions.allow(*need, prefix.as_bytes()));
     let (user, otherwise) = match (&sender.token, &sender.certificate) {
-        (Token::OfCluster(hash), _) => {
-            let user = hash.and_then(|hash| users.with_token(hash)).ok_or(Refusal::InvalidToken)?;
+        (AuthToken::OfCluster(hash), _) => {
+            let user = hash.and_then(|hash| users.with_token(hash)).ok_or(Refusal::InvalidAuthToken)?;
             (Some(user), Refusal::PermissionDenied)
         }
         // An encrypted port is meant for other machines, and must not be open to them by accident.
@@ -197,7 +197,7 @@ mod tests {
     const PLAIN: Certificate = Certificate::Missing { is_encrypted: false };
 
     fn sender(certificate: Certificate, token: Option<&str>) -> Sender {
-        Sender { address: [127, 0, 0, 1].into(), certificate, token: Token::Missing }.with_token(token)
+        Sender { address: [127, 0, 0, 1].into(), certificate, token: AuthToken::Missing }.with_token(token)
     }
 
     fn named(name: &str) -> Sender {
@@ -219,7 +219,7 @@ mod tests {
             );
         }
         assert_eq!(permit(&users, &named("bob"), READ, "a/"), Err(Refusal::PermissionDenied));
-        assert_eq!(permit(&users, &sender(PLAIN, Some("guess")), READ, "a/"), Err(Refusal::InvalidToken));
+        assert_eq!(permit(&users, &sender(PLAIN, Some("guess")), READ, "a/"), Err(Refusal::InvalidAuthToken));
         assert_eq!(permit(&users, &sender(PLAIN, None), READ, "a/"), Err(Refusal::UserEmpty));
     }
 
@@ -229,6 +229,6 @@ mod tests {
         assert_eq!(open(sender(PLAIN, None)), Ok(()));
         assert_eq!(open(named("bob")), Ok(()));
         assert_eq!(open(sender(Certificate::Missing { is_encrypted: true }, None)), Err(Refusal::UserEmpty));
-        assert_eq!(open(sender(PLAIN, Some("guess"))), Err(Refusal::InvalidToken));
+        assert_eq!(open(sender(PLAIN, Some("guess"))), Err(Refusal::InvalidAuthToken));
     }
 }

@@ -57,7 +57,7 @@ impl Guesses {
         self.0.retain(|_, (since, _)| is_recent(since));
         let (_, wrong) = self.0.entry(user).or_insert_with(|| (Instant::now(), BTreeSet::new()));
         wrong.insert(tag);
-        Err(Refusal::InvalidToken)
+        Err(Refusal::InvalidAuthToken)
     }
 }
 
@@ -141,9 +141,13 @@ impl Logins {
     }
 
     pub(crate) fn user_with<'a>(&self, token: &str, namespace: &Name, state: &'a State) -> Result<&'a User, Refusal> {
-        let (name, tag) = self.unseal(token, namespace).ok_or(Refusal::InvalidToken)?;
-        let user =
-            state.accounts.users.get(&name).filter(|user| !user.password.is_empty()).ok_or(Refusal::InvalidToken)?;
+        let (name, tag) = self.unseal(token, namespace).ok_or(Refusal::InvalidAuthToken)?;
+        let user = state
+            .accounts
+            .users
+            .get(&name)
+            .filter(|user| !user.password.is_empty())
+            .ok_or(Refusal::InvalidAuthToken)?;
         let mut guesses = self.guesses.lock().unwrap_or_else(PoisonError::into_inner);
         guesses.check((namespace.clone(), name), tag, tag_of(user))?;
         Ok(user)
@@ -198,7 +202,7 @@ mod tests {
     async fn only_a_few_tags_can_be_tried() {
         let mut guesses = Guesses::default();
         let mut check = |user: &str, tag| guesses.check(("a".parse().unwrap(), user.to_owned()), tag, 1000);
-        assert!((0..1000).all(|_| check("ann", 7) == Err(Refusal::InvalidToken)));
+        assert!((0..1000).all(|_| check("ann", 7) == Err(Refusal::InvalidAuthToken)));
         assert_eq!(check("ann", 1000), Ok(()));
         assert!((0..=1000).all(|tag| check("ann", tag).is_err()));
         assert_eq!(check("bob", 1000), Ok(()));

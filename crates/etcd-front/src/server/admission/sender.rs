@@ -13,7 +13,7 @@ pub(crate) const LOGIN_PREFIX: &str = "ns.";
 pub(crate) struct Sender {
     pub(crate) address: IpAddr,
     pub(crate) certificate: Certificate,
-    pub(crate) token: Token,
+    pub(crate) token: AuthToken,
 }
 
 /// It belongs to the connection. The handshake has checked its signature.
@@ -29,7 +29,7 @@ pub(crate) enum Certificate {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Token {
+pub(crate) enum AuthToken {
     Missing,
     /// `None` if it is malformed.
     OfCluster(Option<TokenHash>),
@@ -44,9 +44,9 @@ impl Sender {
     /// The cluster's users don't exist for a tenant.
     pub(crate) fn with_token(&self, text: Option<&str>) -> Sender {
         let token = match text {
-            None => Token::Missing,
-            Some(text) if self.is_tenant() || text.starts_with(LOGIN_PREFIX) => Token::OfLogin(text.to_owned()),
-            Some(text) => Token::OfCluster(hash_of_cluster_token(text)),
+            None => AuthToken::Missing,
+            Some(text) if self.is_tenant() || text.starts_with(LOGIN_PREFIX) => AuthToken::OfLogin(text.to_owned()),
+            Some(text) => AuthToken::OfCluster(hash_of_cluster_token(text)),
         };
         Sender { address: self.address, certificate: self.certificate.clone(), token }
     }

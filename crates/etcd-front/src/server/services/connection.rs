@@ -2,7 +2,7 @@
 
 use super::members::Members;
 use crate::refusal::Refusal;
-use crate::server::admission::sender::{Certificate, Sender, Token};
+use crate::server::admission::sender::{AuthToken, Certificate, Sender};
 use crate::server::limits::permits::Permit;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ impl Connection {
 
     pub(crate) fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
         let certificate = Certificate::Missing { is_encrypted: false };
-        let sender = Sender { address: client, certificate, token: Token::Missing };
+        let sender = Sender { address: client, certificate, token: AuthToken::Missing };
         let health_watches = Arc::new(Semaphore::new(HEALTH_WATCHES_MAX));
         Connection { address, sender, members, unsent: Mutex::default(), serial: AtomicU64::new(0), health_watches }
     }

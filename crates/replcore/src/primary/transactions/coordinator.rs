@@ -4,11 +4,11 @@ use super::durable_records::DecisionRecord;
 use super::evaluation::{self, EvaluatedPart};
 use super::lock_table::Conflict;
 use super::table::{Attempt, Decided, LockWaiter, OnCommit, Participant};
-use crate::effect::{Answer, Token};
+use crate::effect::{Answer, RequestHandle};
 use crate::event::TransactionProposal;
 use crate::local_replica::LocalReplica;
 use crate::primary::expired_keys::Obstacle;
-use crate::primary::fencing::TokenCheck;
+use crate::primary::fencing::FenceCheck;
 use crate::primary::resend_timer::ResendTimer;
 use crate::primary::{Outcome, Primary};
 use crate::request_digest::RequestDigest;
@@ -37,73 +37,73 @@ impl Primary {
         &mut self,
         local: &mut LocalReplica,
         state: &dyn State,
-        token: Token,
+        handle: RequestHandle,
         proposal: TransactionProposal,
     ) -> Result<(), StateDamaged> {
         let Some((home, part)) = proposal.parts.first() else {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Invalid));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid));
             return Ok(());
         };
         if *home != local.partition {
-            local.outbox.reply(token, Answer::Error(ErrorCode::NotPrimary));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::NotPrimary));
             return Ok(());
         }
         // P28 (request IDs): a retry gets the first answer.
         if let Some((answer, seen)) = self.remembered_transaction(local, proposal.id, proposal.digest) {
-            self.answer_as_read(token, answer, seen);
+            self.answer_as_read(handle, answer, seen);
             return Ok(());
         }
         if proposal.stamp < local.data.requests.refused_before() {
-            local.outbox.reply(token, Answer::Error(ErrorCode::StampTooOld));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::StampTooOld));
             return Ok(());
         }
         if let Some(counter) = self.transactions.by_request.get(&proposal.id)
             && let Some(attempt) = self.transactions.attempts.get_mut(counter)
         {
             match attempt.digest == proposal.digest {
-                true => attempt.tokens.push(token),
-                false => local.outbox.reply(token, Answer::ReusedId),
+                true => attempt.handles.push(handle),
+                false => local.outbox.reply(handle, Answer::ReusedId),
             }
             return Ok(());
         }
         if self.is_overloaded(local) {
-            local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
             return Ok(());
         }
         if let Some(Conflict { key, .. }) = self.transactions.locks.conflict(part.keys()) {
             // The attempt holds no locks yet, so it may wait for any other.
-            self.transactions.wait_for(key, LockWaiter::Transact(token, proposal));
+            self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
             return Ok(());
         }
-        let check = part.fence.as_ref().map(|fence| self.check_token(local, state, fence)).transpose()?;
-        let new_token = match check {
-            None | Some(TokenCheck::Current) => None,
-            Some(TokenCheck::Outdated { newest, seen }) => {
-                self.answer_as_read(token, Answer::Fenced { newest }, seen);
+        let check = part.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
+        let new_fence = match check {
+            None | Some(FenceCheck::Current) => None,
+            Some(FenceCheck::Outdated { newest, seen }) => {
+                self.answer_as_read(handle, Answer::Fenced { newest }, seen);
                 return Ok(());
             }
-            Some(TokenCheck::Newer(change)) => Some(change),
+            Some(FenceCheck::Newer(change)) => Some(change),
         };
-        if let Some(change) = &new_token
+        if let Some(change) = &new_fence
             && let Some(Conflict { key, .. }) = self.transactions.locks.fence_conflict(&change.key.name)
         {
-            self.transactions.wait_for(key, LockWaiter::Transact(token, proposal));
+            self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
             return Ok(());
         }
         // P31 (expired keys).
         if let Some(obstacle) = self.delete_expired(local, state, part.keys().into_keys())? {
             match obstacle {
                 Obstacle::Locked(Conflict { key, .. }) => {
-                    self.transactions.wait_for(key, LockWaiter::Transact(token, proposal));
+                    self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
                 }
-                Obstacle::TimeInDoubt => local.outbox.reply(token, Answer::Error(ErrorCode::Unavailable)),
+                Obstacle::TimeInDoubt => local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable)),
             }
             return Ok(());
         }
         match evaluation::evaluate(&local.data, state, part)? {
-            None => local.outbox.reply(token, Answer::Error(ErrorCode::Invalid)),
-            Some(own) if proposal.parts.len() == 1 => self.transact_here(local, token, &proposal, own, new_token),
-            Some(own) => self.begin_attempt(local, token, proposal, own, new_token),
+            None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
+            Some(own) if proposal.parts.len() == 1 => self.transact_here(local, handle, &proposal, own, new_fence),
+            Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
         }
         Ok(())
     }
@@ -112,10 +112,10 @@ impl Primary {
     fn transact_here(
         &mut self,
         local: &mut LocalReplica,
-        token: Token,
+        handle: RequestHandle,
         proposal: &TransactionProposal,
         own: EvaluatedPart,
-        new_token: Option<Change>,
+        new_fence: Option<Change>,
     ) {
         let succeeded = own.result.holds;
         let next = local.data.log.last().seq.next();
@@ -124,39 +124,39 @@ impl Primary {
         let mut changes = own.into_branch(succeeded);
         let failed = evaluation::cancelling_step(proposal.on_failure, &outcome, proposal.parts.iter().map(|it| &it.1));
         if changes.is_empty() || failed.is_some() {
-            let seen = self.keep_token(local, new_token).unwrap_or(seen);
+            let seen = self.keep_fence(local, new_fence).unwrap_or(seen);
             let answer = failed.map_or_else(|| self.transacted(outcome), Answer::Cancelled);
-            return self.answer_as_read(token, answer, seen);
+            return self.answer_as_read(handle, answer, seen);
         }
         let TransactionProposal { id, digest, stamp, forget_before, .. } = proposal;
         if !self.can_remember(local, *forget_before) {
-            return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
-        changes.extend(new_token);
+        changes.extend(new_fence);
         match self.append_outcome(local, changes, &outcome, (*id, *digest, *stamp, *forget_before)) {
-            Some(seq) => self.await_commit(seq, token, Outcome::Transaction(outcome)),
-            None => local.outbox.reply(token, Answer::Error(ErrorCode::Invalid)),
+            Some(seq) => self.await_commit(seq, handle, Outcome::Transaction(outcome)),
+            None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
         }
     }
 
     /// Keeps a newer fencing token in an entry of its own.
-    fn keep_token(&mut self, local: &mut LocalReplica, new_token: Option<Change>) -> Option<Seq> {
-        new_token.map(|change| self.append_transaction(local, Batch { changes: vec![change], ..Batch::default() }))
+    fn keep_fence(&mut self, local: &mut LocalReplica, new_fence: Option<Change>) -> Option<Seq> {
+        new_fence.map(|change| self.append_transaction(local, Batch { changes: vec![change], ..Batch::default() }))
     }
 
     fn begin_attempt(
         &mut self,
         local: &mut LocalReplica,
-        token: Token,
+        handle: RequestHandle,
         proposal: TransactionProposal,
         mut own: EvaluatedPart,
-        new_token: Option<Change>,
+        new_fence: Option<Change>,
     ) {
         let may_write = proposal.parts.iter().any(|(_, part)| part.keys().into_values().any(|exclusive| exclusive));
         if may_write && !self.can_remember(local, proposal.forget_before) {
-            return local.outbox.reply(token, Answer::Error(ErrorCode::Overloaded));
+            return local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
         }
-        own.seen = self.keep_token(local, new_token).unwrap_or(own.seen);
+        own.seen = self.keep_fence(local, new_fence).unwrap_or(own.seen);
         let TransactionProposal { id: request, digest, stamp, parts, on_failure, forget_before } = proposal;
         self.transactions.counter += 1;
         let counter = self.transactions.counter;
@@ -170,9 +170,9 @@ impl Primary {
         let participants =
             parts.map(|(partition, part)| (partition, Participant { part: Box::new(part), yes: None })).collect();
         let timer = ResendTimer::new(local.settings.resend_ticks * time_factor);
-        let tokens = vec![token];
+        let handles = vec![handle];
         let begun = Attempt {
-            tokens,
+            handles,
             request,
             digest,
             stamp,
@@ -244,8 +244,8 @@ impl Primary {
     /// Ends an undecided attempt: it will never be committed.
     fn give_up_attempt(&mut self, local: &mut LocalReplica, counter: u64, answer: &Answer) {
         let Some(attempt) = self.end_attempt(local, counter) else { return };
-        for token in &attempt.tokens {
-            local.outbox.reply(*token, answer.clone());
+        for handle in &attempt.handles {
+            local.outbox.reply(*handle, answer.clone());
         }
         self.tell_abort(local, counter, attempt.participants.keys());
     }
@@ -303,10 +303,10 @@ impl Primary {
             None => None,
         };
         if let Some((answer, seen)) = settled {
-            for token in &attempt.tokens {
+            for handle in &attempt.handles {
                 match seen {
-                    Some(seen) => self.answer_as_read(*token, answer.clone(), seen),
-                    None => local.outbox.reply(*token, answer.clone()),
+                    Some(seen) => self.answer_as_read(*handle, answer.clone(), seen),
+                    None => local.outbox.reply(*handle, answer.clone()),
                 }
             }
             return self.tell_abort(local, counter, attempt.participants.keys());
@@ -328,13 +328,13 @@ impl Primary {
         }
         let request = (attempt.request, attempt.digest, attempt.stamp, attempt.forget_before);
         let Some(seq) = self.append_outcome(local, changes, &outcome, request) else {
-            for token in &attempt.tokens {
-                local.outbox.reply(*token, Answer::Error(ErrorCode::Invalid));
+            for handle in &attempt.handles {
+                local.outbox.reply(*handle, Answer::Error(ErrorCode::Invalid));
             }
             return self.tell_abort(local, counter, attempt.participants.keys());
         };
-        for token in attempt.tokens {
-            self.await_commit(seq, token, Outcome::Transaction(outcome.clone()));
+        for handle in attempt.handles {
+            self.await_commit(seq, handle, Outcome::Transaction(outcome.clone()));
         }
         let timer = ResendTimer::new(local.settings.resend_ticks);
         self.transactions.decided.insert(id, Decided { unchanged, ..Decided::new(seq, decision, timer) });
@@ -478,18 +478,18 @@ impl Primary {
     }
 
     /// Answers clients that wait no longer, and gives up attempts for which no client waits.
-    pub(super) fn time_out_attempts(&mut self, local: &mut LocalReplica, tokens: &FxHashSet<Token>) {
+    pub(super) fn time_out_attempts(&mut self, local: &mut LocalReplica, handles: &FxHashSet<RequestHandle>) {
         let mut to_give_up = Vec::new();
         for (counter, attempt) in &mut self.transactions.attempts {
-            if attempt.tokens.iter().all(|token| tokens.contains(token)) {
+            if attempt.handles.iter().all(|handle| handles.contains(handle)) {
                 to_give_up.push(*counter);
                 continue;
             }
-            attempt.tokens.retain(|token| {
-                let is_over = tokens.contains(token);
+            attempt.handles.retain(|handle| {
+                let is_over = handles.contains(handle);
                 if is_over {
                     // P29 (honest outcomes): a retry of the request still waits, so it may yet be committed.
-                    local.outbox.reply(*token, Answer::Error(ErrorCode::Unknown));
+                    local.outbox.reply(*handle, Answer::Error(ErrorCode::Unknown));
                 }
                 !is_over
             });

@@ -8,7 +8,7 @@ use super::table::{LockWaiter, OnCommit, Prepared};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
 use crate::primary::expired_keys::Obstacle;
-use crate::primary::fencing::TokenCheck;
+use crate::primary::fencing::FenceCheck;
 use crate::primary::read_queue::{ReadKind, WaitingRead};
 use crate::primary::resend_timer::ResendTimer;
 use crate::state::{State, StateDamaged};
@@ -50,17 +50,17 @@ impl Primary {
             self.wait_or_refuse(local, id, age, part, conflict);
             return Ok(());
         }
-        let check = part.fence.as_ref().map(|fence| self.check_token(local, state, fence)).transpose()?;
-        let new_token = match check {
-            None | Some(TokenCheck::Current) => None,
-            Some(TokenCheck::Newer(change)) => Some(change),
-            Some(TokenCheck::Outdated { newest, seen }) => {
+        let check = part.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
+        let new_fence = match check {
+            None | Some(FenceCheck::Current) => None,
+            Some(FenceCheck::Newer(change)) => Some(change),
+            Some(FenceCheck::Outdated { newest, seen }) => {
                 // The newer token may not be committed yet.
                 self.send_after_commit(id, TransactionBody::Fenced { newest }, seen);
                 return Ok(());
             }
         };
-        let conflict = new_token.as_ref().and_then(|change| self.transactions.locks.fence_conflict(&change.key.name));
+        let conflict = new_fence.as_ref().and_then(|change| self.transactions.locks.fence_conflict(&change.key.name));
         if let Some(conflict) = conflict {
             self.wait_or_refuse(local, id, age, part, conflict);
             return Ok(());
@@ -77,7 +77,7 @@ impl Primary {
         let Some(evaluated) = evaluate(&local.data, state, &part)? else {
             return refuse(self, local, ErrorCode::Invalid);
         };
-        self.prepare(local, id, age, *part, evaluated, new_token);
+        self.prepare(local, id, age, *part, evaluated, new_fence);
         Ok(())
     }
 
@@ -89,7 +89,7 @@ impl Primary {
         age: Age,
         part: TransactionPart,
         evaluated: EvaluatedPart,
-        new_token: Option<Change>,
+        new_fence: Option<Change>,
     ) {
         let EvaluatedPart { result, then, otherwise, .. } = evaluated;
         let (mut read, mut unchanged) = (Vec::new(), Vec::new());
@@ -104,7 +104,7 @@ impl Primary {
         let record = PreparedRecord { read, then, otherwise, unchanged, fence: part.fence.map(|fence| fence.name) };
         let key = RecordKey { kind: RecordKind::Prepared, name: id.to_name() };
         let mut changes = vec![Change { key, value: Some(record.encode()) }];
-        changes.extend(new_token);
+        changes.extend(new_fence);
         let seq = self.append_transaction(local, Batch { changes, ..Batch::default() });
         // P22 (lock lifetime): the locks bind writers as soon as their entry is appended.
         self.transactions.locks.lock(id, &record.locked_keys(), record.fence.as_ref());
@@ -163,7 +163,7 @@ impl Primary {
 
     /// Sends a message to the home once this primary's term is confirmed and everything up to `seen` is committed.
     fn send_after_commit(&mut self, attempt: AttemptId, body: TransactionBody, seen: Seq) {
-        self.reads.push(WaitingRead { token: None, kind: ReadKind::Message { attempt, body, seen } });
+        self.reads.push(WaitingRead { handle: None, kind: ReadKind::Message { attempt, body, seen } });
     }
 
     /// The transaction will never be committed, or there is nothing to write here.

@@ -2,7 +2,7 @@
 
 use super::durable_records::{DecisionRecord, PreparedRecord};
 use super::table::{Decided, InDoubt, LockWaiter, OnCommit, Prepared};
-use crate::effect::{Answer, Token};
+use crate::effect::{Answer, RequestHandle};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
 use crate::primary::resend_timer::ResendTimer;
@@ -78,16 +78,18 @@ impl Primary {
     /// Continues requests whose key was unlocked, in the order of their arrival.
     pub(crate) fn run_unlocked(&mut self, local: &mut LocalReplica, state: &dyn State) -> Result<(), StateDamaged> {
         while let Some(waiter) = self.transactions.unlocked.pop_front() {
-            let (token, result) = match waiter {
-                LockWaiter::Mutate(token, proposal) => (Some(token), self.on_mutate(local, state, token, proposal)),
-                LockWaiter::Transact(token, proposal) => (Some(token), self.on_transact(local, state, token, proposal)),
+            let (handle, result) = match waiter {
+                LockWaiter::Mutate(handle, proposal) => (Some(handle), self.on_mutate(local, state, handle, proposal)),
+                LockWaiter::Transact(handle, proposal) => {
+                    (Some(handle), self.on_transact(local, state, handle, proposal))
+                }
                 LockWaiter::Prepare(attempt, age, part) => {
                     (None, self.on_prepare_attempt(local, state, attempt, age, part))
                 }
                 LockWaiter::Expire(key) => (None, self.delete_when_unlocked(local, state, vec![&key])),
             };
-            if let (Err(StateDamaged), Some(token)) = (&result, token) {
-                local.outbox.reply(token, Answer::Error(ErrorCode::Damaged));
+            if let (Err(StateDamaged), Some(handle)) = (&result, handle) {
+                local.outbox.reply(handle, Answer::Error(ErrorCode::Damaged));
             }
             result?;
         }
@@ -126,16 +128,16 @@ impl Primary {
     }
 
     /// Answers clients that wait no longer.
-    pub(crate) fn time_out_transactions(&mut self, local: &mut LocalReplica, tokens: &FxHashSet<Token>) {
+    pub(crate) fn time_out_transactions(&mut self, local: &mut LocalReplica, handles: &FxHashSet<RequestHandle>) {
         let outbox = &mut local.outbox;
         self.transactions.remove_waiters(|waiter| match waiter {
-            LockWaiter::Mutate(token, _) | LockWaiter::Transact(token, _) if tokens.contains(token) => {
-                outbox.reply(*token, Answer::Error(ErrorCode::DeadlineExceeded));
+            LockWaiter::Mutate(handle, _) | LockWaiter::Transact(handle, _) if handles.contains(handle) => {
+                outbox.reply(*handle, Answer::Error(ErrorCode::DeadlineExceeded));
                 true
             }
             _ => false,
         });
-        self.time_out_attempts(local, tokens);
+        self.time_out_attempts(local, handles);
     }
 
     pub(crate) fn hiding_attempts(&self) -> impl Iterator<Item = AttemptId> {

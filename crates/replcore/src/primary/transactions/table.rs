@@ -4,7 +4,7 @@ use super::durable_records::{DecisionRecord, PreparedRecord};
 use super::evaluation::EvaluatedPart;
 use super::lock_table::{LockTable, LockedKey};
 use super::recent_deletes::RecentDeletes;
-use crate::effect::{Answer, Token};
+use crate::effect::{Answer, RequestHandle};
 use crate::event::{Proposal, TransactionProposal};
 use crate::outbox::Outbox;
 use crate::primary::resend_timer::ResendTimer;
@@ -43,7 +43,7 @@ pub enum DoubtStage {
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Attempt {
     /// The clients to answer. A retry of the same request joins the attempt.
-    pub(super) tokens: Vec<Token>,
+    pub(super) handles: Vec<RequestHandle>,
     pub(super) request: RequestId,
     pub(super) digest: RequestDigest,
     pub(super) stamp: Stamp,
@@ -120,8 +120,8 @@ pub(super) struct Prepared {
 /// A request that waits until a key is unlocked.
 #[derive(Clone, Hash, Debug)]
 pub(crate) enum LockWaiter {
-    Mutate(Token, Proposal),
-    Transact(Token, TransactionProposal),
+    Mutate(RequestHandle, Proposal),
+    Transact(RequestHandle, TransactionProposal),
     Prepare(AttemptId, Age, Box<TransactionPart>),
     /// P31 (expired keys): readers wait for the deletion of this key.
     Expire(Bytes),
@@ -258,13 +258,13 @@ impl Transactions {
 
     /// The term is over. P24 (attempt identity): undecided attempts will never be committed.
     pub(crate) fn refuse_all(self, refusal: &Answer, outbox: &mut Outbox) {
-        let tokens = self.attempts.into_values().flat_map(|attempt| attempt.tokens);
+        let handles = self.attempts.into_values().flat_map(|attempt| attempt.handles);
         let waiters = self.waiters.into_values().flatten().chain(self.unlocked);
         let waiting = waiters.filter_map(|waiter| match waiter {
-            LockWaiter::Mutate(token, _) | LockWaiter::Transact(token, _) => Some(token),
+            LockWaiter::Mutate(handle, _) | LockWaiter::Transact(handle, _) => Some(handle),
             LockWaiter::Prepare(..) | LockWaiter::Expire(_) => None,
         });
-        tokens.chain(waiting).for_each(|token| outbox.reply(token, refusal.clone()));
+        handles.chain(waiting).for_each(|handle| outbox.reply(handle, refusal.clone()));
     }
 
     /// All unfinished transactions of the home `home` in `term`, and those that this partition participates in.

@@ -134,7 +134,7 @@ pub(crate) enum Command {
     /// `watch 1 7`: shows what a watcher gets from node 1 that has seen everything up to seq 7.
     Watch { node: u64, after: u64 },
     /// `time_out 1 3`: the client of request #3 waits no longer.
-    TimeOut { node: u64, token: u64 },
+    TimeOut { node: u64, handle: u64 },
     /// `timer_ended 1 a 7`: the timer of version 7 of this key has run out.
     TimerEnded { node: u64, key: String, version: u64 },
     /// `forget 1 5000`: requests with timestamps below 5000 ms may be forgotten.
@@ -382,7 +382,7 @@ impl goldenscript::Runner for ScriptedCluster {
             Command::Forget { node, before } => {
                 self.step(*node, Event::Forget { before: Stamp(*before) }, &mut out)?;
             }
-            Command::TimeOut { node, token } => self.time_out(*node, *token, &mut out)?,
+            Command::TimeOut { node, handle } => self.time_out(*node, *handle, &mut out)?,
             Command::NewPrimary { node, partition } => {
                 let partitions = Arc::new([PartitionId(*partition)].into());
                 self.step(*node, Event::NewPrimaries { partitions }, &mut out)?;

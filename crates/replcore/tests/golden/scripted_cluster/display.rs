@@ -125,7 +125,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
             PersistRecord::Promise(term) => format!("writes the promise {term}"),
             PersistRecord::Append { entries: written, .. } => format!("writes {}", entries(written)),
         },
-        Effect::Reply { token, answer } => format!("answers #{}: {}", token.0, self::answer(answer)),
+        Effect::Reply { handle, answer } => format!("answers #{}: {}", handle.0, self::answer(answer)),
         Effect::Serving { term: Some(term) } => format!("serves {term}"),
         Effect::Serving { term: None } => "stops serving".into(),
         Effect::ReportStuck { term, unreachable, holder: None, .. } => {
@@ -146,7 +146,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
             let end = start.map(|start| format!(", the last chunk of {start:?}")).unwrap_or_default();
             format!("installs chunk {number} in {generation}{end}")
         }
-        Effect::ScanState { token, generation, .. } => format!("reads a page of {generation} for #{}", token.0),
+        Effect::ScanState { handle, generation, .. } => format!("reads a page of {generation} for #{}", handle.0),
         Effect::StartKeyTimer { key, expiry } => {
             format!(
                 "starts a timer of {} for {}, version {}",

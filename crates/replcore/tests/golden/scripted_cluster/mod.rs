@@ -7,8 +7,8 @@ mod node_states;
 
 use node_states::{Job, States};
 use replcore::{
-    Effect, Event, Membership, Message, PersistIndex, PersistRecord, Proposal, Recovery, Replica, Settings, Token,
-    TransactionMessage, TransactionProposal,
+    Effect, Event, Membership, Message, PersistIndex, PersistRecord, Proposal, Recovery, Replica, RequestHandle,
+    Settings, TransactionMessage, TransactionProposal,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
@@ -24,7 +24,7 @@ pub(crate) struct ScriptedCluster {
     messages_sent: u64,
     /// Links on which every message is lost.
     cut: BTreeSet<(u64, u64)>,
-    tokens: u64,
+    handles: u64,
     /// Messages between partitions. They arrive only when a script names the receiving node.
     between_partitions: VecDeque<SentToPartition>,
     delayed_between_partitions: VecDeque<SentToPartition>,
@@ -69,7 +69,7 @@ impl Default for ScriptedCluster {
             delayed: BTreeMap::new(),
             messages_sent: 0,
             cut: BTreeSet::new(),
-            tokens: 0,
+            handles: 0,
             between_partitions: VecDeque::new(),
             delayed_between_partitions: VecDeque::new(),
         }
@@ -268,39 +268,39 @@ impl ScriptedCluster {
         Ok(())
     }
 
-    fn token(&mut self) -> Token {
-        self.tokens += 1;
-        Token(self.tokens)
+    fn handle(&mut self) -> RequestHandle {
+        self.handles += 1;
+        RequestHandle(self.handles)
     }
 
     fn mutate(&mut self, node: u64, proposal: Proposal, out: &mut String) -> Result<(), String> {
-        let token = self.token();
-        self.step(node, Event::Mutate { token, proposal }, out)
+        let handle = self.handle();
+        self.step(node, Event::Mutate { handle, proposal }, out)
     }
 
     fn transact(&mut self, node: u64, proposal: TransactionProposal, out: &mut String) -> Result<(), String> {
-        let token = self.token();
-        self.step(node, Event::Transact { token, proposal: Box::new(proposal) }, out)
+        let handle = self.handle();
+        self.step(node, Event::Transact { handle, proposal: Box::new(proposal) }, out)
     }
 
     fn read_keys(&mut self, node: u64, keys: &[String], out: &mut String) -> Result<(), String> {
-        let token = self.token();
+        let handle = self.handle();
         let keys = keys.iter().map(|key| key.clone().into()).collect();
-        self.step(node, Event::ReadKeys { token, keys }, out)
+        self.step(node, Event::ReadKeys { handle, keys }, out)
     }
 
-    fn time_out(&mut self, node: u64, token: u64, out: &mut String) -> Result<(), String> {
-        self.step(node, Event::RequestsTimedOut { tokens: vec![Token(token)] }, out)
+    fn time_out(&mut self, node: u64, handle: u64, out: &mut String) -> Result<(), String> {
+        self.step(node, Event::RequestsTimedOut { handles: vec![RequestHandle(handle)] }, out)
     }
 
     fn read(&mut self, node: u64, key: &str, out: &mut String) -> Result<(), String> {
-        let token = self.token();
-        self.step(node, Event::Read { token, key: key.to_owned().into() }, out)
+        let handle = self.handle();
+        self.step(node, Event::Read { handle, key: key.to_owned().into() }, out)
     }
 
     fn scan(&mut self, node: u64, query: PageQuery, out: &mut String) -> Result<(), String> {
-        let token = self.token();
-        self.step(node, Event::ReadPage { token, query }, out)
+        let handle = self.handle();
+        self.step(node, Event::ReadPage { handle, query }, out)
     }
 
     fn watch(&mut self, node: u64, after: u64, out: &mut String) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use super::display;
 use bytes::Bytes;
-use replcore::{Apply, Effect, Event, SnapshotId, State, StateDamaged, Token};
+use replcore::{Apply, Effect, Event, RequestHandle, SnapshotId, State, StateDamaged};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use types::{EntryId, Generation, NodeId, PageQuery, Record, RecordKey, RecordKind};
@@ -37,7 +37,7 @@ pub(super) enum Job {
         generation: Generation,
     },
     Scan {
-        token: Token,
+        handle: RequestHandle,
         generation: Generation,
         query: PageQuery,
     },
@@ -54,7 +54,7 @@ impl Job {
             Effect::Install { generation, number, records, deleted, start } => {
                 Job::Install { generation, number, records, deleted, start }
             }
-            Effect::ScanState { token, generation, query } => Job::Scan { token, generation, query },
+            Effect::ScanState { handle, generation, query } => Job::Scan { handle, generation, query },
             Effect::DeleteData { generation } => Job::Delete { generation },
             _ => return None,
         })
@@ -115,13 +115,13 @@ impl States {
                 memory.applied = start.unwrap_or_default();
                 Some(Event::Installed { generation, number })
             }
-            Job::Scan { token, generation, query } => {
+            Job::Scan { handle, generation, query } => {
                 let applied = self.applied(generation).seq;
                 let records = self.0.get(&generation).into_iter().flat_map(|memory| &memory.records);
                 let wanted = records.filter(|(key, _)| key.kind == query.kind && query.covers(&key.name));
                 let mut wanted = wanted.map(|(key, record)| (key.name.clone(), record.clone()));
                 let records: Vec<_> = wanted.by_ref().take(query.records_max).collect();
-                Some(Event::Scanned { token, applied, records, ended: wanted.next().is_none() })
+                Some(Event::Scanned { handle, applied, records, ended: wanted.next().is_none() })
             }
             Job::HandOver(event) => event,
             Job::Delete { generation } => {

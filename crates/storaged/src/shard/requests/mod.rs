@@ -15,7 +15,7 @@ use crate::store::engine_threads::prefetcher::Prefetch;
 use dispatcher::{Failure, Response};
 use engine::Keyspace;
 use metrics::counter;
-use replcore::{Answer, Event, Proposal, RequestDigest, RoleSummary, Token, TransactionProposal};
+use replcore::{Answer, Event, Proposal, RequestDigest, RequestHandle, RoleSummary, TransactionProposal};
 use std::cell::Cell;
 use types::{ErrorCode, PartitionId, RecordKey, Stamp};
 use wire::requests::{ClientOperation, ExpiredKeys};
@@ -54,7 +54,7 @@ impl Shard {
         // A request waits for the engine and for the disk once. It may wait for a backup again.
         let is_before = |reason| waited_for < Some(reason);
         let is_late = waited_for.is_some() && self.now >= request.deadline;
-        if is_late && is_before(Reason::Token) {
+        if is_late && is_before(Reason::FencingToken) {
             return Verdict::Refuse(ErrorCode::DeadlineExceeded, None);
         }
         if changes
@@ -70,14 +70,14 @@ impl Shard {
             counter!("storaged_prefetches_total").increment(1);
             return Verdict::Prefetch(records);
         }
-        let is_answered = self.context.tokens.is_answered(request.token_question);
-        let has_token = self.is_token_confirmed(request);
-        if is_answered && !has_token {
+        let is_answered = self.context.fencing_tokens.is_answered(request.fence_question);
+        let is_fence_confirmed = self.is_fence_confirmed(request);
+        if is_answered && !is_fence_confirmed {
             counter!("storaged_unconfirmed_tokens_total").increment(1);
             return Verdict::Refuse(ErrorCode::Refused, Some(NEVER_ISSUED));
         }
-        if !is_before(Reason::Token) && (is_late || !has_token)
-            || !has_token && self.requests.waiting.is_full(Reason::Token)
+        if !is_before(Reason::FencingToken) && (is_late || !is_fence_confirmed)
+            || !is_fence_confirmed && self.requests.waiting.is_full(Reason::FencingToken)
         {
             counter!("storaged_unconfirmed_tokens_total").increment(1);
             return Verdict::Refuse(ErrorCode::Unavailable, Some(UNCONFIRMED));
@@ -89,10 +89,10 @@ impl Shard {
                 false => Verdict::Wait(Reason::Backup),
             };
         }
-        if !has_token {
-            request.token_question = request.operation.fence().map(|it| self.context.tokens.ask(it.token));
+        if !is_fence_confirmed {
+            request.fence_question = request.operation.fence().map(|it| self.context.fencing_tokens.ask(it.token));
             self.context.reports.hurry.notify_one();
-            return Verdict::Wait(Reason::Token);
+            return Verdict::Wait(Reason::FencingToken);
         }
         let Some(hosted) = self.replicas.get_mut(slot) else { return Verdict::Refuse(ErrorCode::NotPrimary, None) };
         if changes && self.checkpoints.backlog().is_overloaded() {
@@ -141,15 +141,15 @@ impl Shard {
 
     /// Whether the viewleaders are known to have issued the request's fencing token, if it has one. A token that the partition
     /// has seen counts too, so the holders of locks continue to write while no viewleader can be reached.
-    fn is_token_confirmed(&mut self, request: &ClientRequest) -> bool {
-        let fence = request.operation.fence().filter(|fence| !self.context.tokens.is_issued(fence.token));
+    fn is_fence_confirmed(&mut self, request: &ClientRequest) -> bool {
+        let fence = request.operation.fence().filter(|fence| !self.context.fencing_tokens.is_issued(fence.token));
         let Some(fence) = fence else { return true };
         let slot = self.slot_of(request.partition);
         let Some(hosted) = self.replicas.get(slot) else { return true };
         let timers = self.expiry.timers.of(slot, &self.context.clock);
         let state =
             PartitionState::new(self.context.engine.as_ref(), request.partition, &self.requests.pending, timers);
-        let has_seen = hosted.replica.has_seen_token(fence, &state);
+        let has_seen = hosted.replica.has_seen_fence(fence, &state);
         if let Some(error) = state.into_failure() {
             self.fail(error.into());
         }
@@ -164,9 +164,9 @@ impl Shard {
         let news = News {
             is_stopping: self.requests.is_stopping(),
             engine_has_room: self.requests.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
-            is_token_settled: |request: &ClientRequest| {
-                request.operation.fence().is_some_and(|fence| self.context.tokens.is_issued(fence.token))
-                    || self.context.tokens.is_answered(request.token_question)
+            is_fence_settled: |request: &ClientRequest| {
+                request.operation.fence().is_some_and(|fence| self.context.fencing_tokens.is_issued(fence.token))
+                    || self.context.fencing_tokens.is_answered(request.fence_question)
             },
         };
         for Parked { reply_to, request, reason, .. } in
@@ -178,8 +178,8 @@ impl Shard {
     }
 
     pub(super) fn time_out_requests(&mut self) {
-        for (partition, tokens) in self.requests.pending.expired(self.now) {
-            self.step(self.slot_of(partition), Event::RequestsTimedOut { tokens });
+        for (partition, handles) in self.requests.pending.expired(self.now) {
+            self.step(self.slot_of(partition), Event::RequestsTimedOut { handles });
         }
     }
 
@@ -211,7 +211,7 @@ impl Shard {
         digest: Option<RequestDigest>,
     ) {
         let ClientRequest { partition, operation, deadline, vouched_term, .. } = request;
-        let token = self.requests.pending.insert(PendingRequest {
+        let handle = self.requests.pending.insert(PendingRequest {
             reply_to,
             partition,
             deadline,
@@ -222,32 +222,32 @@ impl Shard {
         let offset = self.context.standing.version_offset();
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
-            ClientOperation::Get(key) => Event::read(token, key, vouched_term),
-            ClientOperation::Scan(_, query, ExpiredKeys::Delete) => Event::ReadPage { token, query },
+            ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
+            ClientOperation::Scan(_, query, ExpiredKeys::Delete) => Event::ReadPage { handle, query },
             ClientOperation::Scan(_, query, ExpiredKeys::Skip) => {
                 self.expiry.pace.count_reads_page(self.now);
-                Event::ReadPageToCount { token, query }
+                Event::ReadPageToCount { handle, query }
             }
-            ClientOperation::Collect(keys) => Event::ReadKeys { token, keys },
+            ClientOperation::Collect(keys) => Event::ReadKeys { handle, keys },
             ClientOperation::Transact(mut transaction, on_failure, id, stamp) => {
                 offset.take_transaction(&mut transaction);
                 let parts = transaction.split(self.context.view.partition_count);
                 let proposal = TransactionProposal { id, digest: digest(), stamp, parts, on_failure, forget_before };
-                Event::Transact { token, proposal: Box::new(proposal) }
+                Event::Transact { handle, proposal: Box::new(proposal) }
             }
             ClientOperation::Mutate(mut mutation, id, stamp) => {
                 offset.take_condition(&mut mutation.condition);
                 self.output.bytes += mutation.kind.value().map_or(0, bytes::Bytes::len);
-                Event::Mutate { token, proposal: Proposal { id, digest: digest(), stamp, mutation, forget_before } }
+                Event::Mutate { handle, proposal: Proposal { id, digest: digest(), stamp, mutation, forget_before } }
             }
         };
         self.step(self.slot_of(partition), event);
     }
 
     /// A replica answers.
-    pub(super) fn reply(&mut self, token: Token, mut answer: Answer) {
+    pub(super) fn reply(&mut self, handle: RequestHandle, mut answer: Answer) {
         // A request that was answered already is gone.
-        let Some(request) = self.requests.pending.take(token).and_then(PendingRequest::give_back) else { return };
+        let Some(request) = self.requests.pending.take(handle).and_then(PendingRequest::give_back) else { return };
         match &mut answer {
             Answer::Error(code) => return self.refuse(request.reply_to, request.partition, *code, None),
             Answer::ReusedId => {

@@ -12,7 +12,7 @@ use crate::basics::failure::NodeFailure;
 use crate::messaging::shard_inbox::Completion;
 use bytes::Bytes;
 use engine::{Engine, EngineError, Keyspace};
-use replcore::{Event, ITEM_BYTES, Token};
+use replcore::{Event, ITEM_BYTES, RequestHandle};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use types::{PageQuery, Record, RecordKey, Seq};
@@ -25,7 +25,7 @@ const STEP_RECORDS_MAX: usize = 128;
 pub(crate) struct ScanPage {
     pub(crate) keyspace: Keyspace,
     /// The client's request.
-    pub(crate) token: Token,
+    pub(crate) handle: RequestHandle,
     pub(crate) query: PageQuery,
 }
 
@@ -62,10 +62,10 @@ impl ScanReader {
 }
 
 fn work(engine: &dyn Engine, queue: &mpsc::Receiver<(ScanPage, ReplyTo)>) -> Result<(), EngineError> {
-    while let Ok((ScanPage { keyspace, token, query }, reply_to)) = queue.recv() {
+    while let Ok((ScanPage { keyspace, handle, query }, reply_to)) = queue.recv() {
         match read(engine, keyspace, &query) {
             Ok(ReadPage { applied, records, ended }) => {
-                let event = Event::Scanned { token, applied, records, ended };
+                let event = Event::Scanned { handle, applied, records, ended };
                 reply(&reply_to, Completion::ForReplica(keyspace.partition, Box::new(event)));
             }
             Err(EngineError::Corrupt { keyspace: Some(damaged), what }) => report_damage(&reply_to, damaged, &what),
