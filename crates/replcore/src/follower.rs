@@ -11,7 +11,7 @@ impl LocalReplica {
     pub(crate) fn refuse_outdated(&mut self, from: NodeId, term: Term) -> bool {
         let is_outdated = self.promised > term;
         if is_outdated {
-            self.outbox.send_when_persisted(from, term, Body::Fenced { promised: self.promised });
+            self.outbox.send_when_persisted(from, term, Body::StaleTerm { promised: self.promised });
         }
         is_outdated
     }
@@ -53,12 +53,12 @@ impl LocalReplica {
     }
 
     /// Answers a primary whose entries were appended up to `end`. They may not be on disk yet, so the answer waits.
-    pub(crate) fn send_prepared(&mut self, to: NodeId, term: Term, end: Seq, held_by_all: Seq) {
+    pub(crate) fn send_appended(&mut self, to: NodeId, term: Term, end: Seq, held_by_all: Seq) {
         // The members of another term may lack entries that the members of this one have.
         if self.configuration.as_ref().is_some_and(|configuration| configuration.term == term) {
             self.data.held_by_all = self.data.held_by_all.max(held_by_all.min(end));
         }
-        self.outbox.send_when_persisted(to, term, Body::Prepared { seq: end });
+        self.outbox.send_when_persisted(to, term, Body::Appended { seq: end });
     }
 
     /// Makes the log contain `entries`, which follow an entry that matches. Returns false, and changes nothing, if

@@ -16,7 +16,7 @@ pub struct Message {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Body {
     /// From the primary: append these entries, which follow `prev`.
-    Prepare {
+    Append {
         /// The entry before the first one sent.
         prev: EntryId,
         /// The entries, without gaps. There may be none if only the numbers below are news.
@@ -27,7 +27,7 @@ pub enum Body {
         held_by_all: Seq,
     },
     /// The answer: my log on disk equals yours up to `seq`.
-    Prepared {
+    Appended {
         /// The last entry that is equal.
         seq: Seq,
     },
@@ -39,7 +39,7 @@ pub enum Body {
         committed: Seq,
     },
     /// The answer to a message of an outdated term.
-    Fenced {
+    StaleTerm {
         /// The term that I have promised.
         promised: Term,
     },
@@ -154,16 +154,16 @@ impl Chunk {
 impl Body {
     /// Whether a primary sends it to the other replicas. Everything else is an answer.
     pub fn is_question(&self) -> bool {
-        matches!(self, Body::Prepare { .. } | Body::Seal | Body::Fetch { .. } | Body::Confirm { .. } | Body::Chunk(_))
+        matches!(self, Body::Append { .. } | Body::Seal | Body::Fetch { .. } | Body::Confirm { .. } | Body::Chunk(_))
     }
 
     /// A short name for traces and metrics.
     pub fn name(&self) -> &'static str {
         match self {
-            Body::Prepare { .. } => "prepare",
-            Body::Prepared { .. } => "prepared",
+            Body::Append { .. } => "append",
+            Body::Appended { .. } => "appended",
             Body::Mismatch { .. } => "mismatch",
-            Body::Fenced { .. } => "fenced",
+            Body::StaleTerm { .. } => "stale-term",
             Body::NotMember => "not-member",
             Body::Seal => "seal",
             Body::Sealed { .. } => "sealed",

@@ -48,10 +48,10 @@ fn has_possible_numbers(Message { term, body }: &Message) -> bool {
     let entry_fits = |id: &EntryId| id.seq.0 <= NUMBER_MAX && id.term.0 <= NUMBER_MAX;
     term.0 <= NUMBER_MAX
         && match body {
-            Body::Prepare { prev, entries, committed, held_by_all } => {
+            Body::Append { prev, entries, committed, held_by_all } => {
                 entry_fits(prev) && entries.iter().all(|e| entry_fits(&e.id)) && seqs_fit(&[*committed, *held_by_all])
             }
-            Body::Prepared { seq } => seqs_fit(&[*seq]),
+            Body::Appended { seq } => seqs_fit(&[*seq]),
             Body::Mismatch { last, committed } | Body::Sealed { last, committed } => {
                 entry_fits(last) && seqs_fit(&[*committed])
             }
@@ -63,7 +63,9 @@ fn has_possible_numbers(Message { term, body }: &Message) -> bool {
                 entry_fits(&chunk.start) && chunk.number <= NUMBER_MAX && seqs_fit(chunk.settled.as_slice())
             }
             Body::ChunkTaken { next, arrived, .. } => *next <= NUMBER_MAX && *arrived <= NUMBER_MAX,
-            Body::Fenced { .. } | Body::NotMember | Body::Seal | Body::Confirm { .. } | Body::Confirmed { .. } => true,
+            Body::StaleTerm { .. } | Body::NotMember | Body::Seal | Body::Confirm { .. } | Body::Confirmed { .. } => {
+                true
+            }
             // These are not for a replica.
             Body::CountPromises { .. } | Body::PromisesCounted { .. } => false,
         }
@@ -87,7 +89,7 @@ mod tests {
         assert_eq!(check(1, 8), Verdict::Impossible, "the partition has no such term");
         assert_eq!(check(2, 10), Verdict::TooEarly, "the view of this term may be on its way");
         assert_eq!(check(2, u64::MAX), Verdict::Impossible);
-        let answer = Message { term: Term(7), body: Body::Prepared { seq: Seq(u64::MAX) } };
+        let answer = Message { term: Term(7), body: Body::Appended { seq: Seq(u64::MAX) } };
         assert_eq!(check_message(NodeId(2), &answer, Epoch(9), Some(&configuration)), Verdict::Impossible);
     }
 }

@@ -164,7 +164,7 @@ fn supersedes(next: &Waiting, effect: &Effect) -> bool {
     let Waiting::Effect(Effect::Send { to: next_to, message: next }) = next else { return false };
     let Effect::Send { to, message } = effect else { return false };
     match (&next.body, &message.body) {
-        (Body::Prepared { seq: next_seq }, Body::Prepared { seq }) => {
+        (Body::Appended { seq: next_seq }, Body::Appended { seq }) => {
             next_to == to && next.term == message.term && next_seq >= seq
         }
         _ => false,

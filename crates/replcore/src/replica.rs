@@ -183,7 +183,7 @@ impl Replica {
             Membership::None => return self.refuse_as_non_member(from, term, &body),
         }
         match body {
-            Body::Prepare { prev, entries, committed, held_by_all } => {
+            Body::Append { prev, entries, committed, held_by_all } => {
                 if !self.obeys(from, term) {
                     return;
                 }
@@ -191,7 +191,7 @@ impl Replica {
                     self.go_out_of_service();
                 } else if let Some(end) = self.local.append_after(from, term, prev, entries, committed) {
                     self.snapshot_receiver.abandon_if_outdated(&mut self.local);
-                    self.local.send_prepared(from, term, end, held_by_all);
+                    self.local.send_appended(from, term, end, held_by_all);
                 }
             }
             Body::Chunk(chunk) => {
@@ -210,8 +210,8 @@ impl Replica {
             Body::Fetch { after, last } => self.local.on_fetch(from, term, after, last),
             Body::Confirm { nonce } => self.local.on_confirm(from, term, nonce),
             // Another primary may have taken over. Only the newest view tells.
-            Body::Fenced { promised } if promised > self.local.promised => self.local.outbox.push(Effect::WantView),
-            Body::Fenced { .. } | Body::NotMember => {}
+            Body::StaleTerm { promised } if promised > self.local.promised => self.local.outbox.push(Effect::WantView),
+            Body::StaleTerm { .. } | Body::NotMember => {}
             Body::Fetched { prev, ref entries, .. }
                 if self.role() == RoleSummary::TakingOver(term) && self.local.is_contradicted(prev, entries) =>
             {

@@ -89,7 +89,7 @@ impl WorldEvent {
     pub(crate) fn data_bytes(&self) -> usize {
         let WorldEvent::Peer(envelope) = self else { return 0 };
         match &envelope.message.body {
-            Body::Prepare { entries, .. } | Body::Fetched { entries, .. } => {
+            Body::Append { entries, .. } | Body::Fetched { entries, .. } => {
                 entries.iter().map(|entry| entry.payload.len()).sum()
             }
             Body::Chunk(chunk) => chunk.bytes(),

@@ -178,7 +178,7 @@ impl Primary {
     /// Another member answers a message of this term.
     pub(crate) fn on_answer(&mut self, local: &mut LocalReplica, from: NodeId, answer: &Body) {
         match *answer {
-            Body::Prepared { seq } => self.on_prepared(local, from, seq),
+            Body::Appended { seq } => self.on_appended(local, from, seq),
             Body::Mismatch { last, committed } => self.on_mismatch(local, from, last, committed),
             Body::Confirmed { nonce, .. } => self.on_confirmed(from, nonce),
             Body::ChunkTaken { snapshot, next, arrived, asked, takes_changes } => {

@@ -52,7 +52,7 @@ impl Primary {
                 follower.next = end.next();
                 (follower.told_committed, follower.told_held_by_all) = (committed, held_by_all);
                 follower.quiet_ticks = 0;
-                let body = Body::Prepare { prev, entries, committed, held_by_all };
+                let body = Body::Append { prev, entries, committed, held_by_all };
                 local.outbox.send(follower.node, self.term, body);
             }
         }
@@ -89,7 +89,7 @@ impl Primary {
     // ------------------------------------------------------------------------------------------ answers
 
     /// A follower's log on disk equals this one up to `seq`.
-    pub(super) fn on_prepared(&mut self, local: &mut LocalReplica, from: NodeId, seq: Seq) {
+    pub(super) fn on_appended(&mut self, local: &mut LocalReplica, from: NodeId, seq: Seq) {
         if seq > self.flushed {
             return;
         }
@@ -257,7 +257,7 @@ impl Primary {
             {
                 (follower.told_committed, follower.told_held_by_all) = (committed, held_by_all);
                 follower.quiet_ticks = 0;
-                let body = Body::Prepare { prev, entries: Vec::new(), committed, held_by_all };
+                let body = Body::Append { prev, entries: Vec::new(), committed, held_by_all };
                 local.outbox.send(follower.node, self.term, body);
             }
         }

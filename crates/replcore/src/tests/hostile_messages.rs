@@ -51,15 +51,15 @@ fn chunk() -> impl Strategy<Value = Body> {
 fn body() -> impl Strategy<Value = Body> {
     prop_oneof![
         4 => (entries(), number(), number()).prop_map(|((prev, entries), committed, held_by_all)| {
-            Body::Prepare { prev, entries, committed: Seq(committed), held_by_all: Seq(held_by_all) }
+            Body::Append { prev, entries, committed: Seq(committed), held_by_all: Seq(held_by_all) }
         }),
         2 => (entries(), id()).prop_map(|((prev, entries), last)| Body::Fetched { prev, entries, last }),
         2 => chunk(),
-        1 => number().prop_map(|seq| Body::Prepared { seq: Seq(seq) }),
+        1 => number().prop_map(|seq| Body::Appended { seq: Seq(seq) }),
         1 => (id(), number()).prop_map(|(last, committed)| Body::Mismatch { last, committed: Seq(committed) }),
         1 => (id(), number()).prop_map(|(last, committed)| Body::Sealed { last, committed: Seq(committed) }),
         1 => (number(), id()).prop_map(|(after, last)| Body::Fetch { after: Seq(after), last }),
-        1 => number().prop_map(|promised| Body::Fenced { promised: Term(promised) }),
+        1 => number().prop_map(|promised| Body::StaleTerm { promised: Term(promised) }),
         1 => (number(), number(), number()).prop_map(|(snapshot, next, arrived)| {
             Body::ChunkTaken { snapshot: SnapshotId(snapshot), next, arrived, asked: 0, takes_changes: true }
         }),
@@ -117,7 +117,7 @@ fn committed_entries_are_not_replaced() {
     assert_eq!(before, Some(Term(2)));
     let other = Entry { id: EntryId { term: Term(1), seq: Seq(1) }, payload: Batch::default().encode() };
     let prev = EntryId { term: Term(0), seq: Seq(0) };
-    let body = Body::Prepare { prev, entries: vec![other], committed: Seq(1), held_by_all: Seq(0) };
+    let body = Body::Append { prev, entries: vec![other], committed: Seq(1), held_by_all: Seq(0) };
     cluster.step(NodeId(2), Event::Message { from: NodeId(1), message: Message { term: Term(2), body } });
     assert_eq!(first(&cluster), before);
 }

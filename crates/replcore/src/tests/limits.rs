@@ -104,7 +104,7 @@ fn many_entries_are_written_in_several_log_records() {
     assert_eq!(lengths.len(), 30usize.div_ceil(7), "{lengths:?}");
     assert!(lengths.iter().all(|length| *length <= 8 << 20), "{lengths:?}");
     node.sync();
-    node.receive(2, 2, Body::Prepared { seq: Seq(31) });
+    node.receive(2, 2, Body::Appended { seq: Seq(31) });
     assert_eq!(node.replica.local.data.committed, Seq(31), "everything is on disk");
 }
 
@@ -114,7 +114,7 @@ fn many_remembered_requests_are_stored_in_several_records() {
     let mut node = SingleReplica::serving(None);
     node.replica.set_requests_bytes_max(usize::MAX);
     node.put_many(100_000);
-    node.receive(2, 2, Body::Prepared { seq: Seq(100_001) });
+    node.receive(2, 2, Body::Appended { seq: Seq(100_001) });
     let apply = node.replica.take_apply().unwrap();
     let requests = apply.changes.iter().filter(|(key, ..)| key.kind == types::RecordKind::Requests);
     let lengths: Vec<usize> = requests.filter_map(|(_, value, _)| Some(value.as_ref()?.len())).collect();

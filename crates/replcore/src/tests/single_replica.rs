@@ -105,8 +105,8 @@ impl SingleReplica {
 
     /// Nodes 2 and 3 have the log on disk up to here.
     pub(super) fn others_have(&mut self, through: u64) {
-        self.receive(2, 2, Body::Prepared { seq: Seq(through) });
-        self.receive(3, 2, Body::Prepared { seq: Seq(through) });
+        self.receive(2, 2, Body::Appended { seq: Seq(through) });
+        self.receive(3, 2, Body::Appended { seq: Seq(through) });
     }
 
     /// Applies all committed entries.
@@ -123,10 +123,10 @@ impl SingleReplica {
         node.receive(2, 2, Body::Sealed { last: EntryId::ZERO, committed: Seq(0) });
         node.step(Event::Flush);
         node.sync();
-        node.receive(2, 2, Body::Prepared { seq: Seq(1) });
-        node.receive(3, 2, Body::Prepared { seq: Seq(1) });
+        node.receive(2, 2, Body::Appended { seq: Seq(1) });
+        node.receive(3, 2, Body::Appended { seq: Seq(1) });
         if let Some(learner) = learner {
-            node.receive(learner, 2, Body::Prepared { seq: Seq(1) });
+            node.receive(learner, 2, Body::Appended { seq: Seq(1) });
         }
         assert_eq!(node.replica.role(), RoleSummary::Serving(Term(2)));
         node
@@ -140,7 +140,7 @@ fn a_tick_sends_no_entry_that_is_not_flushed() {
     node.put(7);
     let sent = node.step(Event::Tick);
     let out = node.receive(2, 3, Body::Seal);
-    let left = sent.iter().any(|e| matches!(e, Effect::Send { message: Message { body: Body::Prepare { entries, .. }, .. }, .. } if !entries.is_empty()));
+    let left = sent.iter().any(|e| matches!(e, Effect::Send { message: Message { body: Body::Append { entries, .. }, .. }, .. } if !entries.is_empty()));
     let denied = out.iter().any(|e| matches!(e, Effect::Reply { answer: Answer::Error(ErrorCode::NotPrimary), .. }));
     assert!(!(left && denied), "the entry was sent, but the client was told that nothing was done");
     assert_eq!(node.replica.local.data.log.last().seq, Seq(1), "the entry is still in the log and could be committed");
@@ -152,7 +152,7 @@ fn votes_for_entries_that_were_not_sent_do_not_count() {
     let mut node = SingleReplica::serving(None);
     node.put(7);
     node.step(Event::Tick);
-    let claim = |node: &mut SingleReplica| [2, 3].map(|from| node.receive(from, 2, Body::Prepared { seq: Seq(2) }));
+    let claim = |node: &mut SingleReplica| [2, 3].map(|from| node.receive(from, 2, Body::Appended { seq: Seq(2) }));
     assert_eq!(answers(claim(&mut node).concat()), []);
     node.step(Event::Flush);
     assert_eq!(answers(node.sync()), [], "the early votes were remembered");
@@ -183,19 +183,19 @@ fn a_late_mismatch_does_no_harm() {
         sent.extend(node.step(Event::Flush));
     }
     assert!(
-        sent.iter().any(|e| matches!(e, Effect::Send { message: Message { body: Body::Prepare { .. }, .. }, .. })),
+        sent.iter().any(|e| matches!(e, Effect::Send { message: Message { body: Body::Append { .. }, .. }, .. })),
         "the followers are never sent anything again"
     );
 }
 
-/// Guards against answered reads that keep a lost `Prepare` from being sent again.
+/// Guards against answered reads that keep a lost `Append` from being sent again.
 #[test]
-fn a_lost_prepare_is_repeated_while_reads_are_answered() {
+fn a_lost_append_is_repeated_while_reads_are_answered() {
     let mut node = SingleReplica::serving(None);
     node.put(7);
     node.step(Event::Flush); // both messages are lost
     node.sync();
-    let mut prepares = 0;
+    let mut appends = 0;
     let mut handle = 100;
     for _ in 0..2000 {
         handle += 1;
@@ -211,9 +211,9 @@ fn a_lost_prepare_is_repeated_while_reads_are_answered() {
         out.extend(node.receive(2, 2, Body::Confirmed { nonce, promises: PromiseCount(0) }));
         out.extend(node.receive(3, 2, Body::Confirmed { nonce, promises: PromiseCount(0) }));
         out.extend(node.step(Event::Tick));
-        prepares += out.iter().filter(|e| matches!(e, Effect::Send { message: Message { body: Body::Prepare { entries, .. }, .. }, .. } if !entries.is_empty())).count();
+        appends += out.iter().filter(|e| matches!(e, Effect::Send { message: Message { body: Body::Append { entries, .. }, .. }, .. } if !entries.is_empty())).count();
     }
-    assert!(prepares > 0, "after 2000 ticks, the write was not repeated");
+    assert!(appends > 0, "after 2000 ticks, the write was not repeated");
 }
 
 /// P19 (failover). Guards against a primary that is replaced as stuck only because something waits at every tick,
@@ -287,7 +287,7 @@ fn a_learner_that_returns_empty_is_filled_again() {
     node.sync();
     let mut rounds = 0;
     for _ in 0..1000 {
-        let bad = out.iter().any(|e| matches!(e, Effect::Send { to: NodeId(4), message: Message { body: Body::Prepare { prev, .. }, .. } } if prev.seq > Seq(0)));
+        let bad = out.iter().any(|e| matches!(e, Effect::Send { to: NodeId(4), message: Message { body: Body::Append { prev, .. }, .. } } if prev.seq > Seq(0)));
         if !bad {
             break;
         }
@@ -365,7 +365,7 @@ fn changes_applied_to_an_older_generation_do_not_count() {
         }
         .encode(),
     };
-    let p = Body::Prepare { prev: EntryId::ZERO, entries: vec![e(1)], committed: Seq(1), held_by_all: Seq(0) };
+    let p = Body::Append { prev: EntryId::ZERO, entries: vec![e(1)], committed: Seq(1), held_by_all: Seq(0) };
     node.receive(1, 2, p.clone());
     node.sync();
     let a1 = node.replica.take_apply().unwrap();
@@ -388,14 +388,14 @@ fn no_replica_has_the_entries_after_a_truncation() {
     node.receive(
         1,
         2,
-        Body::Prepare { prev: EntryId::ZERO, entries: vec![e(2, 1)], committed: Seq(0), held_by_all: Seq(0) },
+        Body::Append { prev: EntryId::ZERO, entries: vec![e(2, 1)], committed: Seq(0), held_by_all: Seq(0) },
     );
     node.sync();
     // Nodes 1, 4 and 5 have entry 1. It is not committed, because the configuration is not activated.
     node.receive(
         1,
         2,
-        Body::Prepare {
+        Body::Append {
             prev: EntryId { term: Term(2), seq: Seq(1) },
             entries: vec![],
             committed: Seq(0),
@@ -407,7 +407,7 @@ fn no_replica_has_the_entries_after_a_truncation() {
     node.receive(
         2,
         3,
-        Body::Prepare { prev: EntryId::ZERO, entries: vec![e(3, 1)], committed: Seq(1), held_by_all: Seq(0) },
+        Body::Append { prev: EntryId::ZERO, entries: vec![e(3, 1)], committed: Seq(1), held_by_all: Seq(0) },
     );
     node.sync();
     node.apply();
@@ -445,16 +445,16 @@ fn a_new_learner_lags() {
     // A follower that only owes the answer to entries in flight does not lag.
     node.receive(4, 2, Body::Mismatch { last: EntryId::ZERO, committed: Seq(0) });
     node.step(Event::Flush);
-    node.receive(4, 2, Body::Prepared { seq: Seq(51) });
+    node.receive(4, 2, Body::Appended { seq: Seq(51) });
     assert_eq!((node.replica.lagging_followers(), node.replica.caught_up_learner()), (vec![], Some(NodeId(4))));
     node.put(50);
     node.step(Event::Flush);
     node.sync();
-    node.receive(2, 2, Body::Prepared { seq: Seq(52) });
+    node.receive(2, 2, Body::Appended { seq: Seq(52) });
     assert_eq!(node.replica.lagging_followers(), vec![], "the entry was just sent");
     node.step(Event::Tick);
     assert_eq!(node.replica.lagging_followers(), vec![NodeId(3), NodeId(4)], "there was no answer for a tick");
-    node.receive(3, 2, Body::Prepared { seq: Seq(52) });
+    node.receive(3, 2, Body::Appended { seq: Seq(52) });
     node.step(Event::PeerDown { peer: NodeId(3) });
     assert_eq!(node.replica.lagging_followers(), vec![NodeId(4)], "node 3 had everything when its stream broke");
 }
@@ -471,8 +471,8 @@ fn a_lost_confirm_is_repeated_while_writes_are_answered() {
         let mut out = node.step(Event::Flush);
         node.sync();
         out.extend(node.step(Event::Tick));
-        node.receive(2, 2, Body::Prepared { seq: Seq(2 + i) });
-        node.receive(3, 2, Body::Prepared { seq: Seq(2 + i) });
+        node.receive(2, 2, Body::Appended { seq: Seq(2 + i) });
+        node.receive(3, 2, Body::Appended { seq: Seq(2 + i) });
         confirms += out
             .iter()
             .filter(|e| matches!(e, Effect::Send { message: Message { body: Body::Confirm { .. }, .. }, .. }))
@@ -494,7 +494,7 @@ fn a_follower_with_a_new_stream_learns_what_is_committed() {
         out.extend(node.step(Event::Tick));
     }
     let tells = |effect: &Effect| match effect {
-        Effect::Send { to: NodeId(2), message } => matches!(message.body, Body::Prepare { committed: Seq(1), .. }),
+        Effect::Send { to: NodeId(2), message } => matches!(message.body, Body::Append { committed: Seq(1), .. }),
         _ => false,
     };
     assert!(out.iter().any(tells), "follower 2 never learns of the last commit: {out:?}");

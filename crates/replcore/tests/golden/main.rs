@@ -57,7 +57,7 @@ scripts![
     scenario_11_older_view_after_vote,
     scenario_12_damaged_voter,
     scenario_13_deposed_primary_fetches,
-    scenario_14_late_prepared_confirms_no_read,
+    scenario_14_late_appended_confirms_no_read,
     scenario_16_returning_learner,
     snapshot_follows_writes,
     snapshot_for_a_majority,

@@ -144,12 +144,12 @@ async fn entries_that_wait_for_a_sync_are_applied_on_request() {
     bench.end_of_burst().await;
     bench.followers_say(Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
     bench.end_of_burst().await;
-    bench.followers_say(Body::Prepared { seq: Seq(1) }).await;
+    bench.followers_say(Body::Appended { seq: Seq(1) }).await;
     bench.end_of_burst().await;
     bench.log.let_through(false);
     bench.send(vec![put(1, 0, "key", "value")]).await;
     bench.end_of_burst().await;
-    bench.followers_say(Body::Prepared { seq: Seq(2) }).await;
+    bench.followers_say(Body::Appended { seq: Seq(2) }).await;
     assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
     let mut applied = std::pin::pin!(bench.apply_committed());
     assert!(applied.as_mut().now_or_never().is_none());
@@ -178,15 +178,15 @@ async fn an_absent_follower_is_reported_as_behind() {
     };
     bench.end_of_burst().await;
     say(NodeId(2), Body::Sealed { last: EntryId::ZERO, committed: Seq(0) }).await;
-    say(NodeId(2), Body::Prepared { seq: Seq(1) }).await;
+    say(NodeId(2), Body::Appended { seq: Seq(1) }).await;
     assert_eq!(next_report().await, [3]);
-    say(NodeId(3), Body::Prepared { seq: Seq(1) }).await;
+    say(NodeId(3), Body::Appended { seq: Seq(1) }).await;
     assert!(next_report().await.is_empty());
 
     bench.shard.send(ShardInput::PeerStreamChanged(NodeId(3))).await;
     bench.send(vec![put(1, 0, "key", "value")]).await;
     bench.end_of_burst().await;
-    say(NodeId(2), Body::Prepared { seq: Seq(2) }).await;
+    say(NodeId(2), Body::Appended { seq: Seq(2) }).await;
     assert_eq!(next_report().await, [3]);
 }
 

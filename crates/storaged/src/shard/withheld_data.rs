@@ -8,10 +8,10 @@ use types::Batch;
 /// because only committed changes can be given to the engine.
 pub(super) fn without_entries(message: Message) -> Message {
     match message.body {
-        Body::Prepare { prev, mut entries, committed, held_by_all } => {
+        Body::Append { prev, mut entries, committed, held_by_all } => {
             let empty = Batch::default().encode();
             entries.truncate(entries.iter().take_while(|entry| entry.payload == empty).count());
-            Message { body: Body::Prepare { prev, entries, committed, held_by_all }, ..message }
+            Message { body: Body::Append { prev, entries, committed, held_by_all }, ..message }
         }
         _ => message,
     }
@@ -34,12 +34,12 @@ mod tests {
     fn a_replica_without_entries_still_gets_the_commit_index() {
         let entry = Entry { id: EntryId { term: Term(2), seq: Seq(4) }, payload: Bytes::from_static(b"x") };
         let (prev, committed) = (EntryId { term: Term(2), seq: Seq(3) }, Seq(3));
-        let prepare =
-            |entries| Message { term: Term(2), body: Body::Prepare { prev, entries, committed, held_by_all: Seq(1) } };
-        assert_eq!(without_entries(prepare(vec![entry.clone()])), prepare(Vec::new()));
+        let append =
+            |entries| Message { term: Term(2), body: Body::Append { prev, entries, committed, held_by_all: Seq(1) } };
+        assert_eq!(without_entries(append(vec![entry.clone()])), append(Vec::new()));
         let start = Entry { payload: Batch::default().encode(), ..entry };
-        assert_eq!(without_entries(prepare(vec![start.clone(), entry, start.clone()])), prepare(vec![start]));
-        let other = Message { term: Term(2), body: Body::Prepared { seq: Seq(4) } };
+        assert_eq!(without_entries(append(vec![start.clone(), entry, start.clone()])), append(vec![start]));
+        let other = Message { term: Term(2), body: Body::Appended { seq: Seq(4) } };
         assert_eq!(without_entries(other.clone()), other);
         assert_eq!(without_chunk(other.clone()), Some(other));
     }

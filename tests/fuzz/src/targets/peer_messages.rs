@@ -28,8 +28,8 @@ fn seeds() -> Vec<Vec<u8>> {
         asked: 12,
     };
     let bodies = [
-        Body::Prepare { prev: id(2, 5), entries: entries.clone(), committed: Seq(4), held_by_all: Seq(3) },
-        Body::Prepared { seq: Seq(9) },
+        Body::Append { prev: id(2, 5), entries: entries.clone(), committed: Seq(4), held_by_all: Seq(3) },
+        Body::Appended { seq: Seq(9) },
         Body::Mismatch { last: id(1, 2), committed: Seq(1) },
         Body::Sealed { last: id(4, 5), committed: Seq(3) },
         Body::Fetched { prev: id(2, 5), entries, last: id(3, 9) },

@@ -407,8 +407,8 @@ fn carry_out(state: &mut WorldState, id: NodeId, effect: Effect) {
             }
             match message.body {
                 // These only ask the receiver to fetch the newest view, which it gets sooner or later anyway.
-                Body::Fenced { .. } | Body::NotMember => return,
-                Body::Sealed { .. } | Body::Prepared { .. } => {
+                Body::StaleTerm { .. } | Body::NotMember => return,
+                Body::Sealed { .. } | Body::Appended { .. } => {
                     let node = state.node_mut(id);
                     node.promised_to_others = node.promised_to_others.max(message.term);
                 }

@@ -114,7 +114,7 @@ impl History {
 
 /// P2 (durable before answered): the promise that an answer confirms must be on disk.
 pub(crate) fn check_answer(body: &Body, term: Term, promised_on_disk: Term) -> Result<(), String> {
-    let answers = matches!(body, Body::Sealed { .. } | Body::Prepared { .. } | Body::Fetched { .. });
+    let answers = matches!(body, Body::Sealed { .. } | Body::Appended { .. } | Body::Fetched { .. });
     if answers && promised_on_disk < term {
         return Err(format!("sends {} for {term}, but the promise on disk is {promised_on_disk}", body.name()));
     }

@@ -26,7 +26,7 @@ pub(super) fn check(site: Site<'_>, message: &Message, primary: Option<NodeId>) 
                 return Err(format!("sealed {last:?}, but the log on disk ends with {:?}", durable.last()));
             }
         }
-        Body::Prepared { seq } => {
+        Body::Appended { seq } => {
             promised()?;
             // This may answer an entry accepted before a higher promise. The primary of the later term may have
             // replaced the entry, after its takeover had seen it.

@@ -343,8 +343,8 @@ impl Node {
         let (now, machine, name) = (ctx.now, self.machine, self.name(ctx));
         let Message { term, body } = message;
         let numbers = match body {
-            Body::Prepare { prev, entries, committed, .. } => [prev.seq.0, entries.len() as u64, committed.0],
-            Body::Prepared { seq } => [seq.0, 1, 0],
+            Body::Append { prev, entries, committed, .. } => [prev.seq.0, entries.len() as u64, committed.0],
+            Body::Appended { seq } => [seq.0, 1, 0],
             Body::Confirm { nonce } | Body::Confirmed { nonce, .. } => [*nonce, 2, 0],
             Body::Mismatch { last, committed } | Body::Sealed { last, committed } => [last.seq.0, 3, committed.0],
             Body::Chunk(chunk) => [chunk.snapshot.0, 5, chunk.number],
@@ -369,9 +369,9 @@ fn site<'a>(
 
 fn describe(body: &Body) -> String {
     match body {
-        Body::Prepare { prev, entries, committed, .. } => {
+        Body::Append { prev, entries, committed, .. } => {
             let ids: Vec<_> = entries.iter().map(|entry| entry.id).collect();
-            format!("prepare {ids:?} after {prev:?}, committed {committed}")
+            format!("append {ids:?} after {prev:?}, committed {committed}")
         }
         Body::Chunk(chunk) if chunk.bytes() > 200 => {
             format!("chunk {} of {:?} from {:?}, {} bytes", chunk.number, chunk.snapshot, chunk.start, chunk.bytes())

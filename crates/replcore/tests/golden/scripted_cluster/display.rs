@@ -12,12 +12,12 @@ pub(crate) const YEAR_2020_MS: u64 = 1_577_836_800_000;
 pub(crate) fn message(message: &Message) -> String {
     let Message { term, body } = message;
     let what = match body {
-        Body::Prepare { prev, entries: sent, committed, .. } => {
-            format!("prepare {} after {prev:?}, committed {committed}", entries(sent))
+        Body::Append { prev, entries: sent, committed, .. } => {
+            format!("append {} after {prev:?}, committed {committed}", entries(sent))
         }
-        Body::Prepared { seq } => format!("prepared {seq}"),
+        Body::Appended { seq } => format!("appended {seq}"),
         Body::Mismatch { last, committed } => format!("mismatch, last {last:?}, committed {committed}"),
-        Body::Fenced { promised } => format!("fenced by {promised}"),
+        Body::StaleTerm { promised } => format!("stale term, promised {promised}"),
         Body::NotMember => "not a member".into(),
         Body::Seal => "seal".into(),
         Body::Sealed { last, committed } => format!("sealed, last {last:?}, committed {committed}"),

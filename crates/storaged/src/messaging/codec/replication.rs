@@ -14,17 +14,17 @@ const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessage {
     let body = match message.body {
-        Body::Prepare { prev, entries, committed, held_by_all } => Wire::Prepare(v1::Prepare {
+        Body::Append { prev, entries, committed, held_by_all } => Wire::Prepare(v1::Prepare {
             prev: Some(prev.into()),
             entries: entries_to_wire(entries),
             committed: committed.0,
             held_by_all: held_by_all.0,
         }),
-        Body::Prepared { seq } => Wire::Prepared(v1::Prepared { seq: seq.0 }),
+        Body::Appended { seq } => Wire::Prepared(v1::Prepared { seq: seq.0 }),
         Body::Mismatch { last, committed } => {
             Wire::Mismatch(v1::Mismatch { last: Some(last.into()), committed: committed.0 })
         }
-        Body::Fenced { promised } => Wire::Fenced(v1::Fenced { promised: promised.0 }),
+        Body::StaleTerm { promised } => Wire::Fenced(v1::Fenced { promised: promised.0 }),
         Body::NotMember => Wire::NotMember(v1::NotMember {}),
         Body::Seal => Wire::Seal(v1::Seal {}),
         Body::Sealed { last, committed } => {
@@ -60,18 +60,18 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
     let body = match required(message.body, "a peer message's body")? {
         Wire::Prepare(prepare) => {
             let prev = id(prepare.prev, "prepare.prev")?;
-            Body::Prepare {
+            Body::Append {
                 prev,
                 entries: entries_from_wire(prev, copied(prepare.entries))?,
                 committed: Seq(prepare.committed),
                 held_by_all: Seq(prepare.held_by_all),
             }
         }
-        Wire::Prepared(prepared) => Body::Prepared { seq: Seq(prepared.seq) },
+        Wire::Prepared(prepared) => Body::Appended { seq: Seq(prepared.seq) },
         Wire::Mismatch(mismatch) => {
             Body::Mismatch { last: id(mismatch.last, "mismatch.last")?, committed: Seq(mismatch.committed) }
         }
-        Wire::Fenced(fenced) => Body::Fenced { promised: Term(fenced.promised) },
+        Wire::Fenced(fenced) => Body::StaleTerm { promised: Term(fenced.promised) },
         Wire::NotMember(_) => Body::NotMember,
         Wire::Seal(_) => Body::Seal,
         Wire::Sealed(sealed) => {
@@ -183,11 +183,11 @@ mod tests {
             Entry { id: id(3, 7), payload: Batch::default().encode() },
         ];
         vec![
-            Body::Prepare { prev: id(2, 5), entries: entries.clone(), committed: Seq(4), held_by_all: Seq(3) },
-            Body::Prepare { prev: id(2, 5), entries: vec![], committed: Seq(4), held_by_all: Seq(3) },
-            Body::Prepared { seq: Seq(9) },
+            Body::Append { prev: id(2, 5), entries: entries.clone(), committed: Seq(4), held_by_all: Seq(3) },
+            Body::Append { prev: id(2, 5), entries: vec![], committed: Seq(4), held_by_all: Seq(3) },
+            Body::Appended { seq: Seq(9) },
             Body::Mismatch { last: id(1, 2), committed: Seq(1) },
-            Body::Fenced { promised: Term(8) },
+            Body::StaleTerm { promised: Term(8) },
             Body::NotMember,
             Body::Seal,
             Body::Sealed { last: id(4, 5), committed: Seq(3) },

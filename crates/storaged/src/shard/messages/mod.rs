@@ -29,7 +29,7 @@ impl Shard {
             }
         }
         self.output.bytes += match &message.body {
-            Body::Prepare { entries, .. } | Body::Fetched { entries, .. } => {
+            Body::Append { entries, .. } | Body::Fetched { entries, .. } => {
                 entries.iter().map(|entry| entry.payload.len()).sum::<usize>()
             }
             Body::Chunk(chunk) => chunk.bytes(),
@@ -46,10 +46,10 @@ impl Shard {
         if self.replicas.get(slot).is_none() && !self.create(slot, partition) {
             return;
         }
-        let prepare =
-            if let Body::Prepare { committed, .. } = message.body { Some((message.term, committed)) } else { None };
+        let append =
+            if let Body::Append { committed, .. } = message.body { Some((message.term, committed)) } else { None };
         self.step(slot, Event::Message { from, message });
-        if let Some(((term, committed), hosted)) = prepare.zip(self.replicas.get(slot)) {
+        if let Some(((term, committed), hosted)) = append.zip(self.replicas.get(slot)) {
             self.catch_up.on_entries(slot, &hosted.replica, term, committed);
         }
     }
