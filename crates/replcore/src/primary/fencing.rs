@@ -176,8 +176,7 @@ impl Primary {
             self.append(local, Batch { changes, ..Batch::default() });
         }
         // An overloaded primary leaves the rest for the next time.
-        let is_overloaded = self.uncommitted_bytes > local.settings.uncommitted_bytes_max;
-        if let Some(after) = page.resume.filter(|_| !is_overloaded) {
+        if let Some(after) = page.resume.filter(|_| !self.has_too_much_uncommitted(local)) {
             self.scans.begin_own(local, self.term, RecordKind::Fence, after);
             return Ok(());
         }

@@ -2,6 +2,7 @@
 //!
 //! P11 (one content per term and seq): if this memory is lost, so is the term.
 //!
+//! - `admission.rs`: the checks before any write: overload, locks, fencing tokens and expired keys
 //! - `mutations.rs`: evaluates writes and appends them
 //! - `replication.rs`: sends entries to the followers and commits them
 //! - `reads.rs`: confirms reads and answers them
@@ -9,6 +10,7 @@
 //! - `expired_keys.rs`: deletes keys whose TTL is over before a request sees them
 //! - `filling.rs`, `snapshot_sender.rs`: fill replicas that need more than the log
 
+mod admission;
 mod expired_keys;
 mod fence_records;
 pub(crate) mod fencing;

@@ -1,6 +1,6 @@
 //! Writes: the primary evaluates them and appends the result to its log.
 
-use super::fencing::FenceCheck;
+use super::admission::Admission;
 use super::read_queue::{ReadKind, WaitingRead};
 use super::transactions::{Conflict, LockWaiter, holds, holds_at};
 use super::{Outcome, PendingWrite, Primary, key_expiry};
@@ -9,6 +9,7 @@ use crate::event::Proposal;
 use crate::local_replica::LocalReplica;
 use crate::state::{State, StateDamaged};
 use bytes::Bytes;
+use std::iter::once;
 use types::{
     Batch, Change, Entry, EntryId, ErrorCode, MutationKind, RecordKey, RecordKind, Remembered, Seq, Stamp, WriteOutcome,
 };
@@ -41,37 +42,22 @@ impl Primary {
             local.outbox.reply(handle, Answer::Error(ErrorCode::StampTooOld));
             return Ok(());
         }
-        if self.is_overloaded(local) {
-            local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
-            return Ok(());
-        }
         let mutation = &proposal.mutation;
-        if let Some(Conflict { key, .. }) = self.transactions.locks.conflict([(&mutation.key, true)]) {
-            // P22 (lock lifetime): the outcome of the transaction decides what this write is evaluated against.
-            self.transactions.wait_for(key, LockWaiter::Mutate(handle, proposal));
-            return Ok(());
-        }
-        let check = mutation.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
-        let new_fence = match check {
-            None | Some(FenceCheck::Current) => None,
-            Some(FenceCheck::Outdated { newest, seen }) => {
+        let new_fence = match self.admit_write(local, state, once((&mutation.key, true)), mutation.fence.as_ref())? {
+            Admission::Admitted { new_fence } => new_fence,
+            Admission::Refused(code) => {
+                local.outbox.reply(handle, Answer::Error(code));
+                return Ok(());
+            }
+            Admission::Locked(Conflict { key, .. }) => {
+                self.transactions.wait_for(key, LockWaiter::Mutate(handle, proposal));
+                return Ok(());
+            }
+            Admission::Fenced { newest, seen } => {
                 self.answer_as_read(handle, Answer::Fenced { newest }, seen);
                 return Ok(());
             }
-            Some(FenceCheck::Newer(change)) => Some(change),
         };
-        if let Some(change) = &new_fence
-            && let Some(Conflict { key, .. }) = self.transactions.locks.fence_conflict(&change.key.name)
-        {
-            // Transactions with an older token write first.
-            self.transactions.wait_for(key, LockWaiter::Mutate(handle, proposal));
-            return Ok(());
-        }
-        // P31 (expired keys). The key is not locked, so only the time can be in the way.
-        if self.delete_expired(local, state, [&mutation.key])?.is_some() {
-            local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable));
-            return Ok(());
-        }
         let key = RecordKey::user(mutation.key.clone());
         // P12 (conditions see appended entries).
         let (version, seen) = local.data.newest_version(&key, state)?;
@@ -111,12 +97,6 @@ impl Primary {
         local.data.requests.set_last_digest(proposal.digest);
         self.await_commit(seq, handle, Outcome::Write(outcome));
         Ok(())
-    }
-
-    /// Whether more is in progress than this primary can handle.
-    pub(super) fn is_overloaded(&self, local: &LocalReplica) -> bool {
-        self.uncommitted_bytes > local.settings.uncommitted_bytes_max
-            || self.reads.len() + self.transactions.waiting() >= local.settings.reads_waiting_max
     }
 
     /// P12 (conditions see appended entries): an answer that changes nothing is a read. It leaves once its round is
@@ -178,7 +158,7 @@ impl Primary {
         state: &dyn State,
         keys: Vec<(Bytes, Seq)>,
     ) -> Result<(), StateDamaged> {
-        if self.uncommitted_bytes <= local.settings.uncommitted_bytes_max {
+        if !self.has_too_much_uncommitted(local) {
             self.append_expiry(local, state, keys)?;
         }
         Ok(())

@@ -7,8 +7,7 @@ use super::table::{Attempt, Decided, LockWaiter, OnCommit, Participant};
 use crate::effect::{Answer, RequestHandle};
 use crate::event::TransactionProposal;
 use crate::local_replica::LocalReplica;
-use crate::primary::expired_keys::Obstacle;
-use crate::primary::fencing::FenceCheck;
+use crate::primary::admission::Admission;
 use crate::primary::resend_timer::ResendTimer;
 use crate::primary::{Outcome, Primary};
 use crate::request_digest::RequestDigest;
@@ -66,44 +65,18 @@ impl Primary {
             }
             return Ok(());
         }
-        if self.is_overloaded(local) {
-            local.outbox.reply(handle, Answer::Error(ErrorCode::Overloaded));
-            return Ok(());
-        }
-        if let Some(Conflict { key, .. }) = self.transactions.locks.conflict(part.keys()) {
+        match self.admit_part(local, state, part)? {
+            Admission::Admitted { new_fence } => match evaluation::evaluate(&local.data, state, part)? {
+                None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
+                Some(own) if proposal.parts.len() == 1 => self.transact_here(local, handle, &proposal, own, new_fence),
+                Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
+            },
+            Admission::Refused(code) => local.outbox.reply(handle, Answer::Error(code)),
             // The attempt holds no locks yet, so it may wait for any other.
-            self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
-            return Ok(());
-        }
-        let check = part.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
-        let new_fence = match check {
-            None | Some(FenceCheck::Current) => None,
-            Some(FenceCheck::Outdated { newest, seen }) => {
-                self.answer_as_read(handle, Answer::Fenced { newest }, seen);
-                return Ok(());
+            Admission::Locked(Conflict { key, .. }) => {
+                self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
             }
-            Some(FenceCheck::Newer(change)) => Some(change),
-        };
-        if let Some(change) = &new_fence
-            && let Some(Conflict { key, .. }) = self.transactions.locks.fence_conflict(&change.key.name)
-        {
-            self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
-            return Ok(());
-        }
-        // P31 (expired keys).
-        if let Some(obstacle) = self.delete_expired(local, state, part.keys().into_keys())? {
-            match obstacle {
-                Obstacle::Locked(Conflict { key, .. }) => {
-                    self.transactions.wait_for(key, LockWaiter::Transact(handle, proposal));
-                }
-                Obstacle::TimeInDoubt => local.outbox.reply(handle, Answer::Error(ErrorCode::Unavailable)),
-            }
-            return Ok(());
-        }
-        match evaluation::evaluate(&local.data, state, part)? {
-            None => local.outbox.reply(handle, Answer::Error(ErrorCode::Invalid)),
-            Some(own) if proposal.parts.len() == 1 => self.transact_here(local, handle, &proposal, own, new_fence),
-            Some(own) => self.begin_attempt(local, handle, proposal, own, new_fence),
+            Admission::Fenced { newest, seen } => self.answer_as_read(handle, Answer::Fenced { newest }, seen),
         }
         Ok(())
     }

@@ -7,8 +7,7 @@ use super::lock_table::Conflict;
 use super::table::{LockWaiter, OnCommit, Prepared};
 use crate::local_replica::LocalReplica;
 use crate::primary::Primary;
-use crate::primary::expired_keys::Obstacle;
-use crate::primary::fencing::FenceCheck;
+use crate::primary::admission::Admission;
 use crate::primary::read_queue::{ReadKind, WaitingRead};
 use crate::primary::resend_timer::ResendTimer;
 use crate::state::{State, StateDamaged};
@@ -39,45 +38,15 @@ impl Primary {
         if self.transactions.waiting_attempts.contains(&id) {
             return Ok(());
         }
-        let refuse = |primary: &mut Primary, local: &mut LocalReplica, code| {
-            primary.send_final(local, id.home, id, TransactionBody::No { code });
-            Ok(())
-        };
-        if self.is_overloaded(local) {
-            return refuse(self, local, ErrorCode::Overloaded);
+        match self.admit_part(local, state, &part)? {
+            Admission::Admitted { new_fence } => match evaluate(&local.data, state, &part)? {
+                Some(evaluated) => self.prepare(local, id, age, *part, evaluated, new_fence),
+                None => self.send_final(local, id.home, id, TransactionBody::No { code: ErrorCode::Invalid }),
+            },
+            Admission::Refused(code) => self.send_final(local, id.home, id, TransactionBody::No { code }),
+            Admission::Locked(conflict) => self.wait_or_refuse(local, id, age, part, conflict),
+            Admission::Fenced { newest, seen } => self.send_after_commit(id, TransactionBody::Fenced { newest }, seen),
         }
-        if let Some(conflict) = self.transactions.locks.conflict(part.keys()) {
-            self.wait_or_refuse(local, id, age, part, conflict);
-            return Ok(());
-        }
-        let check = part.fence.as_ref().map(|fence| self.check_fence(local, state, fence)).transpose()?;
-        let new_fence = match check {
-            None | Some(FenceCheck::Current) => None,
-            Some(FenceCheck::Newer(change)) => Some(change),
-            Some(FenceCheck::Outdated { newest, seen }) => {
-                // The newer token may not be committed yet.
-                self.send_after_commit(id, TransactionBody::Fenced { newest }, seen);
-                return Ok(());
-            }
-        };
-        let conflict = new_fence.as_ref().and_then(|change| self.transactions.locks.fence_conflict(&change.key.name));
-        if let Some(conflict) = conflict {
-            self.wait_or_refuse(local, id, age, part, conflict);
-            return Ok(());
-        }
-        // P31 (expired keys).
-        match self.delete_expired(local, state, part.keys().into_keys())? {
-            None => {}
-            Some(Obstacle::TimeInDoubt) => return refuse(self, local, ErrorCode::Unavailable),
-            Some(Obstacle::Locked(conflict)) => {
-                self.wait_or_refuse(local, id, age, part, conflict);
-                return Ok(());
-            }
-        }
-        let Some(evaluated) = evaluate(&local.data, state, &part)? else {
-            return refuse(self, local, ErrorCode::Invalid);
-        };
-        self.prepare(local, id, age, *part, evaluated, new_fence);
         Ok(())
     }
 
