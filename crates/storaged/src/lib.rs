@@ -32,7 +32,7 @@
 //!
 //! 1. `grpc/requests.rs` decodes a client's batch. HTTP and Redis call [`dispatcher::Dispatcher::call`] instead, which also retries.
 //! 2. `routing/router.rs` checks the permissions, and chooses a shard. A request for another node is forwarded once.
-//! 3. A shard is a single task that owns the replicas of every n-th partition. `check` in `shard/requests/mod.rs` lets the request
+//! 3. A shard is a single task that owns the replicas of every n-th partition. `shard/requests/admission.rs` lets the request
 //!    go on, wait in `shard/waiting_room.rs`, or refuses it.
 //! 4. The replica appends an entry. `shard/effects.rs` collects what the replicas ask for: one submission to the log, one batch
 //!    per peer, one wake-up per client.

@@ -1,6 +1,6 @@
 //! Where requests wait before their replica sees them. To the replica, such a request has merely arrived later.
 //!
-//! `Shard::check` in `requests.rs` decides who waits, and checks each request again when it leaves. Waiting requests count as
+//! `requests/admission.rs` decides which requests wait, and checks each request again when it leaves. Waiting requests count as
 //! pending for their clients, which bounds their memory.
 
 use crate::basics::clock::Moment;
