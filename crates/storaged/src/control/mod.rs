@@ -43,7 +43,7 @@ pub(crate) enum ViewleaderEvent {
     LeasesEnded(Vec<LeaseId>),
     /// Partitions may forget the fencing tokens of these grants.
     GrantsEnded(EndedGrants),
-    /// The viewleaders have issued more fencing tokens: see [`crate::messaging::reports::Reports::is_issued`].
+    /// The viewleaders have issued more fencing tokens: see [`crate::messaging::fencing_tokens`].
     FencingTokensIssued,
     /// The cluster does not want this node: it must end.
     Refused(String),

@@ -1,0 +1,120 @@
+//! Keeps an open session going: sends heartbeats and reports, and notices when the viewleader falls silent.
+
+use super::Session;
+use super::stream::{SessionEnd, next_message, send};
+use crate::control::silence::Silence;
+use crate::store::disk_space::Room;
+use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tonic::Streaming;
+use types::limits::HEARTBEAT_EVERY;
+use wire::convert::nodes_to_wire;
+use wire::health::troubles_to_wire;
+use wire::timing::{PATIENT_SESSION_SILENCE_MAX, SESSION_SILENCE_MAX};
+use wire::v1;
+use wire::v1::leader_message::Message as Down;
+use wire::v1::node_message::Message as Up;
+
+/// For this long after a session has ended in silence, the next ones are patient: the whole machine may be slow.
+const PATIENT_FOR: Duration = Duration::from_secs(10);
+/// How often the viewleader is asked which grants of locks have ended, at most.
+const ENDED_GRANTS_EVERY: Duration = Duration::from_secs(2);
+
+impl Session {
+    /// Heartbeats and reports up, views and answers down, until the session ends.
+    pub(super) async fn talk(
+        &mut self,
+        address: &str,
+        up: &mpsc::Sender<v1::NodeMessage>,
+        down: &mut Streaming<v1::LeaderMessage>,
+    ) -> Result<Infallible, SessionEnd> {
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_EVERY);
+        heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let reports = self.reports.clone();
+        let mut round_trip_us = 0;
+        let mut silence = Silence::begin(Instant::now());
+        let mut asked: Option<Instant> = None;
+        let mut asked_for_grants: Option<Instant> = None;
+        loop {
+            tokio::select! {
+                message = next_message(down) => {
+                    silence = Silence::begin(Instant::now());
+                    let message = message?;
+                    if matches!(message, Down::Heartbeat(_)) && let Some(asked) = asked.take() {
+                        round_trip_us = u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX);
+                    }
+                    self.on_message(message, address).await?;
+                    continue;
+                }
+                _ = heartbeats.tick() => {}
+                () = reports.hurry.notified() => {}
+            }
+            let is_patient = self.last_silence.is_some_and(|at| at.elapsed() < PATIENT_FOR);
+            let silent_for = silence.length(Instant::now());
+            if silent_for > if is_patient { PATIENT_SESSION_SILENCE_MAX } else { SESSION_SILENCE_MAX } {
+                self.last_silence = Some(Instant::now());
+                self.viewleaders.is_silent(address);
+                return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
+            }
+            // Reports that find no room now go with the next heartbeat.
+            for message in self.reports.incidents.take(up.capacity().saturating_sub(1)) {
+                send(up, message)?;
+            }
+            let mut heartbeat = self.heartbeat(round_trip_us);
+            self.clocks.add_to(&mut heartbeat);
+            let unanswered = asked.get_or_insert_with(Instant::now).elapsed().min(silent_for);
+            if unanswered > HEARTBEAT_EVERY * 3 / 4 {
+                self.routes.suspect(address);
+            }
+            heartbeat.unanswered_ms = unanswered.as_millis().try_into().unwrap_or(u32::MAX);
+            if self.fencing_tokens.wants_ended_grants()
+                && asked_for_grants.is_none_or(|asked| asked.elapsed() > ENDED_GRANTS_EVERY)
+            {
+                heartbeat.wants_ended_grants = true;
+                asked_for_grants = Some(Instant::now());
+            }
+            send(up, Up::Heartbeat(heartbeat))?;
+        }
+    }
+
+    fn heartbeat(&self, round_trip_us: u32) -> v1::Heartbeat {
+        let storage = self.storage_report.take();
+        let compaction = self.storage_report.compactor.last();
+        let (token_question, unknown_token) = self.fencing_tokens.open_question().unwrap_or_default();
+        v1::Heartbeat {
+            token_question,
+            unknown_token,
+            epoch: self.epoch().0,
+            serving: self.reports.serving.take(),
+            round_trip_us,
+            filled_bytes: storage.sent_bytes,
+            verified_at_ms: storage.verified_at_ms,
+            damaged: storage.is_damaged,
+            wants_compaction: compaction.is_wanted,
+            compacting: compaction.is_running,
+            write_ms: self.reports.write_ms.load(Relaxed),
+            starting: !storage.has_caught_up,
+            surplus: storage.surplus,
+            surplus_at: storage.surplus_at.0,
+            sizes: storage.sizes,
+            doubts: self.reports.doubts.some(),
+            leases: self.reports.leases.take(),
+            low_space: self.disk_space.borrow().here != Room::Enough,
+            room_bytes: Some(self.disk_space.borrow().volumes.room_for_replicas()),
+            reusable_bytes: self.disk_space.borrow().reusable_bytes,
+            preferred_primary: self.description.preferred_primary,
+            served_for_ms: self.reports.serving.served_for_ms(),
+            traffic: self.reports.requests.take(),
+            silent_peers: nodes_to_wire(&*self.reports.silent_peers.borrow()),
+            trust_generation: self.certificate.generation(),
+            certificate_expires_s: self.certificate.expires_s(),
+            synced: self.inquiry.history.position.get(),
+            troubles: troubles_to_wire(self.health.troubles()),
+            unreachable_peers: nodes_to_wire(&*self.reports.unreachable_peers.borrow()),
+            stuck_followers: nodes_to_wire(&self.reports.serving.stuck_followers(Instant::now())),
+            ..Default::default()
+        }
+    }
+}

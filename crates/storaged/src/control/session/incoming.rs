@@ -1,0 +1,112 @@
+//! Acts on the viewleader's messages: views, users, certificates, and the answers to heartbeats and reports.
+
+use super::Session;
+use super::stream::SessionEnd;
+use crate::control::ViewleaderEvent;
+use crate::control::first_numbers::FirstNumbers;
+use replcore::{Event, VersionOffset};
+use std::sync::Arc;
+use types::access::Users;
+use types::{Epoch, FencingToken, LeaseId, NodeId, PartitionId, Term, View};
+use wire::convert::apply_view_update;
+use wire::v1;
+use wire::v1::leader_message::Message as Down;
+
+impl Session {
+    /// Before the view of the same epoch: the viewleaders take this node's epoch as a sign that it knows the users.
+    pub(super) async fn learn_users(&self, users: v1::Users) -> Result<(), SessionEnd> {
+        let users = Users::try_from(users).map_err(|error| format!("malformed users: {error}"))?;
+        self.users.learn(users).await;
+        Ok(())
+    }
+
+    /// P34 (versions after a restore): before the node answers anybody, or reports the epoch of a new offset.
+    pub(super) async fn learn_version_offset(&mut self, version_offset: u64) {
+        self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
+        self.standing.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
+    }
+
+    /// P5 (views move forward): an older view changes nothing.
+    pub(super) async fn learn(&mut self, view: View) -> Result<(), SessionEnd> {
+        if self.view.as_ref().is_some_and(|known| known.epoch > view.epoch) {
+            return Ok(());
+        }
+        self.clocks.follow(self.identity.node, &view);
+        let view = Arc::new(view);
+        self.view = Some(view.clone());
+        self.tell(ViewleaderEvent::View(view)).await
+    }
+
+    pub(super) async fn on_message(&mut self, message: Down, address: &str) -> Result<(), SessionEnd> {
+        match message {
+            Down::View(update) => {
+                // If a delta does not fit, a new session begins with the whole view.
+                let view = apply_view_update(self.view.as_deref(), update)
+                    .map_err(|error| format!("a malformed view: {error}"))?;
+                if Some(view.cluster) != self.view.as_ref().map(|known| known.cluster) {
+                    return Err(SessionEnd::Broken("the view of another cluster".to_owned()));
+                }
+                self.learn(view).await
+            }
+            Down::Users(users) => self.learn_users(users).await,
+            Down::VersionOffset(offset) => {
+                self.learn_version_offset(offset).await;
+                Ok(())
+            }
+            Down::Activated(v1::ActivatedReply { partition, term, accepted }) => {
+                self.tell_replica(partition, Event::ActivationAnswered { term: Term(term), accepted }).await
+            }
+            Down::DamageNoted(v1::DamageNoted { partition, epoch }) => {
+                self.tell_replica(partition, Event::DamageNoted { epoch: Epoch(epoch) }).await
+            }
+            Down::LeasesEnded(ended) => {
+                self.tell(ViewleaderEvent::LeasesEnded(ended.leases.into_iter().map(LeaseId).collect())).await
+            }
+            Down::GrantsEnded(ended) => {
+                // First, so that a partition which asks from now on is not forgotten.
+                self.fencing_tokens.set_wants_ended_grants(false);
+                self.tell(ViewleaderEvent::GrantsEnded(ended.into())).await
+            }
+            Down::Heartbeat(reply) => {
+                self.viewleaders.learn(&reply.member_addresses);
+                self.standing.set_sickness(reply.sickness);
+                if reply.may_compact {
+                    self.storage_report.compactor.permit();
+                }
+                self.clocks.hear(reply.clock_question, reply.clock_answer);
+                let low = reply.low_space.into_iter().map(NodeId).collect();
+                self.disk_space
+                    .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
+                let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
+                self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
+                if self.fencing_tokens.learn(retired, newest, reply.token_answer) {
+                    self.tell(ViewleaderEvent::FencingTokensIssued).await?;
+                }
+                Ok(())
+            }
+            Down::Credentials(credentials) => {
+                let replaced = self.certificate.replace(credentials);
+                replaced.map_err(|why| SessionEnd::Broken(format!("unusable credentials: {why}")))
+            }
+            // The next registration will tell whether it is for good.
+            Down::Refused(error) => Err(SessionEnd::Broken(error.message)),
+            Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader, address)),
+            Down::Registered(_) | Down::KeptOut(_) => Err(SessionEnd::Broken("a second registration".to_owned())),
+        }
+    }
+
+    pub(super) fn on_not_leader(&mut self, not_leader: &v1::NotLeader, address: &str) -> SessionEnd {
+        // A leader that has lost its majority names itself.
+        if not_leader.leader_address != address {
+            self.viewleaders.set_leader(&not_leader.leader_address);
+        }
+        SessionEnd::Broken(match not_leader.leader_address.as_str() {
+            "" => "it does not lead, and knows no leader".to_owned(),
+            leader => format!("it does not lead; the leader may be at {leader}"),
+        })
+    }
+
+    async fn tell_replica(&self, partition: u32, event: Event) -> Result<(), SessionEnd> {
+        self.tell(ViewleaderEvent::ForReplica(PartitionId(partition), Box::new(event))).await
+    }
+}

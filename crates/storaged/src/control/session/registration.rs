@@ -1,0 +1,182 @@
+//! Opens a session: connects to a viewleader, registers this start of the node, and acts on the answer.
+
+use super::stream::{Patience, SessionEnd, next_message, send};
+use super::{NodeDescription, Session};
+use crate::basics::identity::Identity;
+use crate::control::ViewleaderEvent;
+use crate::control::inquiry::{self, Hindrance};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use types::limits::MESSAGE_BYTES_MAX;
+use types::{ClusterId, Epoch, ErrorCode, NodeId, View};
+use wire::convert::{cluster_from_wire, cluster_to_wire, required};
+use wire::foreign_servers::Majority;
+use wire::health::troubles_to_wire;
+use wire::v1::leader_message::Message as Down;
+use wire::v1::leaders_client::LeadersClient;
+use wire::v1::node_message::Message as Up;
+use wire::{Connector, connection, v1};
+
+/// The pause after the viewleader has said that this node is sick.
+const KEPT_OUT_PAUSE: Duration = Duration::from_millis(300);
+/// How many messages to the viewleader may be queued.
+const QUEUE_LENGTH: usize = 256;
+
+impl Session {
+    /// Returns both directions of the session once the viewleader has accepted the node.
+    pub(super) async fn register(
+        &mut self,
+        address: &str,
+        patience: Patience,
+    ) -> Result<(mpsc::Sender<v1::NodeMessage>, Streaming<v1::LeaderMessage>), SessionEnd> {
+        let endpoint = connection::endpoint(address)?;
+        let connector = self.certificate.connector.following(self.routes.clone()).expecting_viewleader();
+        let channel = tokio::time::timeout(patience.connect, connector.connect(&endpoint))
+            .await
+            .map_err(|_| "no connection in time".to_owned())?
+            .map_err(|error| connection::root_cause(&error))?;
+        let to_any_server = self.certificate.connector.following(self.routes.clone());
+        self.choose_cluster(&to_any_server).await?;
+        let asked = self.inquiry.ask(&to_any_server, self.identity, address, self.view.as_deref());
+        asked.await.map_err(|hindrance| match hindrance {
+            Hindrance::Stale => SessionEnd::ForGood,
+            Hindrance::Unanswered(why) => SessionEnd::Broken(why),
+        })?;
+        let mut client = LeadersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let (up, outbound) = mpsc::channel(QUEUE_LENGTH);
+        send(&up, Up::Register(self.registration()))?;
+        let registering = async {
+            let answer = client.session(ReceiverStream::new(outbound)).await;
+            let mut down = answer.map_err(|status| connection::status_text(&status))?.into_inner();
+            let first = next_message(&mut down).await?;
+            Ok::<_, String>((down, first))
+        };
+        let Ok(registered) = tokio::time::timeout(patience.register, registering).await else {
+            self.viewleaders.is_silent(address);
+            return Err(SessionEnd::Broken("no answer to the registration in time".to_owned()));
+        };
+        let (down, first) = registered?;
+        match first {
+            Down::Registered(registered)
+                if !self.inquiry.history.check(registered.last_mark.map(Into::into), address) =>
+            {
+                return Err(SessionEnd::ForGood);
+            }
+            Down::Registered(registered) => self.on_registered(registered).await?,
+            Down::Refused(error) => return Err(self.on_refused(error, address).await),
+            Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader, address)),
+            Down::KeptOut(why) => {
+                self.standing.set_sickness(why.clone());
+                self.viewleaders.set_leader(address);
+                tokio::time::sleep(KEPT_OUT_PAUSE).await;
+                return Err(SessionEnd::Broken(why));
+            }
+            _ => return Err(SessionEnd::Broken("the first answer does not answer the registration".to_owned())),
+        }
+        Ok((up, down))
+    }
+
+    /// P39 (an address is no identity): a new node joins the cluster that most of its addresses belong to.
+    async fn choose_cluster(&mut self, connector: &Connector) -> Result<(), String> {
+        let given = self.viewleaders.given();
+        // In an encrypted cluster, the handshake tells.
+        if self.identity.has_joined() || given.len() < 2 || connector.credentials.are_installed() {
+            return Ok(());
+        }
+        self.identity.cluster = match inquiry::majority(connector, given).await {
+            Majority::Of(cluster) => cluster,
+            Majority::Unknown => ClusterId::NONE,
+            Majority::Split => return Err("no cluster has most of the addresses in --leaders".to_owned()),
+        };
+        Ok(())
+    }
+
+    fn registration(&self) -> v1::Register {
+        let NodeDescription {
+            address,
+            http_address,
+            http_names,
+            zone,
+            weight,
+            highest_promised,
+            started_by,
+            flags,
+            ..
+        } = self.description.clone();
+        v1::Register {
+            cluster: match self.identity.cluster {
+                ClusterId::NONE => bytes::Bytes::new(),
+                cluster => cluster_to_wire(cluster),
+            },
+            node: self.identity.node.0,
+            incarnation: self.identity.incarnation.0,
+            boot_nonce: self.identity.boot_nonce.0,
+            address,
+            http_address,
+            http_names,
+            zone,
+            weight,
+            highest_epoch: self.epoch().0,
+            highest_promised: highest_promised.0,
+            directory_key: self.identity.key.0,
+            started_by: Some(v1::StartedBy { flags, ..started_by.into() }),
+            public_key: self.certificate.public_key(),
+            clock_question: self.clocks.ask(),
+            troubles: troubles_to_wire(self.health.troubles()),
+            crashed: self.description.has_crashed,
+        }
+    }
+
+    async fn on_registered(&mut self, registered: v1::Registered) -> Result<(), SessionEnd> {
+        let malformed = |error: wire::Malformed| format!("a malformed registration: {error}");
+        let cluster = cluster_from_wire(&registered.cluster).map_err(malformed)?;
+        let node = NodeId(registered.node);
+        if cluster == ClusterId::NONE || node == NodeId(0) {
+            return Err(SessionEnd::Broken("a registration without cluster or node id".to_owned()));
+        }
+        if self.identity.has_joined() && (cluster, node) != (self.identity.cluster, self.identity.node) {
+            let why = format!(
+                "this directory belongs to {} of cluster {}, but they registered it as {node} of {cluster}",
+                self.identity.node, self.identity.cluster
+            );
+            self.tell(ViewleaderEvent::Refused(why)).await?;
+            return Err(SessionEnd::ForGood);
+        }
+        self.identity = Identity { cluster, node, ..self.identity };
+        let view = View::try_from(required(registered.view, "the view").map_err(malformed)?).map_err(malformed)?;
+        if view.cluster != cluster {
+            return Err(SessionEnd::Broken("a registration with the view of another cluster".to_owned()));
+        }
+        self.viewleaders.learn(&registered.member_addresses);
+        self.clocks.hear(0, registered.clock_answer);
+        if let Some(users) = registered.users {
+            self.learn_users(users).await?;
+        }
+        self.learn_version_offset(registered.version_offset).await;
+        let accepted_at = Epoch(registered.accepted_at);
+        self.tell(ViewleaderEvent::Accepted { cluster, node, accepted_at }).await?;
+        self.learn(view).await
+    }
+
+    /// A registration was refused: for now, or for good.
+    async fn on_refused(&mut self, error: v1::Error, address: &str) -> SessionEnd {
+        match ErrorCode::from_number(error.code) {
+            // P39 (an address is no identity): only a start with the wrong --leaders ends.
+            ErrorCode::WrongCluster
+                if !self.viewleaders.note_foreign_server(address)
+                    || self.inquiry.is_registered()
+                    || !self.identity.has_joined() =>
+            {
+                SessionEnd::Broken(error.message)
+            }
+            ErrorCode::WrongCluster | ErrorCode::Refused | ErrorCode::Invalid => {
+                // The receiver ends the node. Without one, the node is ending already.
+                let _ended = self.tell(ViewleaderEvent::Refused(error.message)).await;
+                SessionEnd::ForGood
+            }
+            _ => SessionEnd::Broken(error.message),
+        }
+    }
+}
