@@ -33,7 +33,6 @@ pub use error::Error;
 pub use exit::{Exit, Failure};
 pub use network::drained_body::DrainedBody;
 pub use network::examiner::Examiner;
-pub use network::plain_refusal::ENCRYPTED_GRPC_PORT;
 pub use network::{admin, browser_guard, connections, listen, relay};
 pub use observation::process_metrics::{render as process_metrics, resident_bytes};
 pub use observation::{durations, logging, traces};

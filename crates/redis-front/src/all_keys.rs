@@ -14,7 +14,7 @@ use crate::commands::AllKeys;
 use crate::gateway::Gateway;
 use crate::glob;
 use crate::plan::{edit, read_header, type_of};
-use crate::reply::Reply;
+use crate::reply::{ErrorKind, Reply};
 use bytes::Bytes;
 use dispatcher::{Answer, Database, Operation};
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -283,7 +283,7 @@ async fn delete(gateway: &Gateway, database: Option<Database>) -> Result<Reply, 
     });
     match stream::iter(parts).buffer_unordered(PARTITIONS_AT_ONCE as usize).try_collect().await {
         // P29 (honest outcomes).
-        Err(Reply::Error(why)) if why.starts_with("UNAVAILABLE") => {
+        Err(Reply::Error(why)) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
             Err(Reply::error(format!("UNKNOWN some keys may be deleted; for the others: {why}")))
         }
         deleted => deleted.map(|()| Reply::OK),

@@ -3,15 +3,13 @@
 use crate::gateway::{Answer, Gateway};
 use crate::optimistic;
 use crate::plan::Plan;
-use crate::reply::Reply;
+use crate::reply::{ErrorKind, Reply};
 use crate::scripts::{self, Work};
 use crate::steps::REPLY_TOO_LARGE;
 use crate::watched_keys::{Conditions, WatchedKeys};
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
 use types::{Excerpt, OperationResult, TransactionOperation};
 
-/// From a primary's refusal of a transaction. Nothing was done then.
-const BREAKS_A_LIMIT: &str = "the request breaks a limit";
 
 /// Carries out a single command.
 pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
@@ -73,8 +71,7 @@ fn returns_values_and_writes<'a>(steps: impl IntoIterator<Item = &'a Transaction
 async fn run_plans(gateway: &Gateway, watched: Conditions, plans: Vec<Plan>) -> Result<Answer, Reply> {
     match run_at_primaries(gateway, watched.clone(), &plans).await {
         Err(Reply::Error(why))
-            if why.starts_with("ERR")
-                && why.contains(BREAKS_A_LIMIT)
+            if ErrorKind::of(&why) == ErrorKind::TooLarge
                 && returns_values_and_writes(plans.iter().flat_map(|it| &it.steps)) =>
         {
             Ok(scripts::run_transaction(gateway, watched, plans.into_iter().map(Work::Command).collect()).await)

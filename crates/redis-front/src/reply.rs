@@ -39,6 +39,29 @@ pub(crate) enum Reply {
     Several(Vec<Reply>),
 }
 
+/// What an error reply says about its command. In Redis's protocol, the first word of an error is its code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ErrorKind {
+    /// `UNAVAILABLE`: nothing was done, and a retry may succeed.
+    Unavailable,
+    /// `UNKNOWN`: the command may have taken effect.
+    Unknown,
+    /// `ERR` from a primary that finds the request or its answer too large.
+    TooLarge,
+    Other,
+}
+
+impl ErrorKind {
+    pub(crate) fn of(error: &str) -> ErrorKind {
+        match error.split(' ').next() {
+            Some("UNAVAILABLE") => ErrorKind::Unavailable,
+            Some("UNKNOWN") => ErrorKind::Unknown,
+            Some("ERR") if dispatcher::breaks_a_limit(error) => ErrorKind::TooLarge,
+            _ => ErrorKind::Other,
+        }
+    }
+}
+
 impl Reply {
     pub(crate) const OK: Reply = Reply::Simple("OK");
 

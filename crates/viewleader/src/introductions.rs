@@ -18,13 +18,12 @@ use types::StartedBy;
 use types::health::{self, Trouble};
 use wire::health::{troubles_from_wire, troubles_to_wire};
 use wire::v1::console_client::ConsoleClient;
-use wire::{foreign_servers, v1};
+use wire::{MemberRole, foreign_servers, v1};
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A member is missing when it was not heard for this long. A busy one may fail to answer once.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-const LEADER: &str = "leader";
 
 /// Another member, or this one.
 #[derive(Clone, Debug, Default)]
@@ -114,7 +113,7 @@ impl Introductions {
         let credentials = &self.environment.credentials;
         let started_by = v1::StartedBy { flags: self.environment.flags.clone(), ..self.started_by.clone().into() };
         v1::Introduction {
-            lacks_majority: itself.role == LEADER && self.leader.borrow().is_none(),
+            lacks_majority: MemberRole::from_name(&itself.role).is_leader() && self.leader.borrow().is_none(),
             name: itself.name,
             role: itself.role,
             raft_term: itself.raft_term,
@@ -142,7 +141,7 @@ impl Introductions {
             return Ok(());
         }
         let (known, own) = (self.known.borrow(), self.group.describe_itself());
-        let leads = |it: &v1::Introduction| it.role == LEADER && !it.lacks_majority && it.raft_term >= own.raft_term;
+        let leads = |it: &v1::Introduction| MemberRole::from_name(&it.role).is_leader() && !it.lacks_majority && it.raft_term >= own.raft_term;
         let mut others =
             known.values().filter(|member| member.address != self.group.address() && member.is_reachable());
         match others.find(|member| leads(&member.introduction)) {
@@ -170,7 +169,7 @@ impl Introductions {
                     member.address = address;
                     member.has_foreign_server = matches!(answer, Err(NoIntroduction::ForeignServer));
                     if let Ok(introduction) = answer {
-                        let has_led = member.is_reachable() && member.introduction.role == LEADER;
+                        let has_led = member.is_reachable() && MemberRole::from_name(&member.introduction.role).is_leader();
                         member.applied_before = if has_led { &member.introduction } else { &introduction }.last_applied;
                         (member.introduction, member.heard) = (introduction, Some(Instant::now()));
                     }

@@ -88,6 +88,12 @@ pub fn status_text(status: &Status) -> String {
     }
 }
 
+/// Whether the connection was accepted by something that does not speak HTTP/2.
+pub fn speaks_another_protocol(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.any(|cause| cause.downcast_ref::<h2::Error>().is_some_and(|error| !error.is_io()))
+}
+
 /// Whether the connection was refused: the machine is up, but nothing listens on the port.
 pub fn is_refused(error: &(dyn Error + 'static)) -> bool {
     io_kind(error) == Some(io::ErrorKind::ConnectionRefused)

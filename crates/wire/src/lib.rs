@@ -11,6 +11,8 @@
 //! - [`routes`], [`tunnel`] and [`Link`]: connections that go through another server
 //! - [`pinger`]: finds out whether a server answers
 //! - [`foreign_servers`]: makes sure that calls reach the right cluster
+//! - [`MemberRole`]: the role of a viewleader
+//! - [`error_texts`]: errors that released servers report only as text
 //! - [`health`]: what programs report about themselves
 //! - [`credentials`]: how a process gets its certificate, and keeps it valid
 //! - [`calls`]: who may make which call
@@ -26,10 +28,12 @@ pub mod connector;
 pub mod convert;
 pub mod credentials;
 mod edits;
+pub mod error_texts;
 pub mod foreign_servers;
 pub mod health;
 pub mod lifetimes;
 mod link;
+mod member_role;
 mod names;
 pub mod operations;
 pub mod pinger;
@@ -53,3 +57,4 @@ pub use backoff::Backoff;
 pub use connector::Connector;
 pub use convert::Malformed;
 pub use link::Link;
+pub use member_role::MemberRole;

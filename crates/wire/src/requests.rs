@@ -304,7 +304,7 @@ impl ClientOperation {
             let (id, stamp) = identity(transact.request)?;
             Ok(ClientOperation::Transact(Box::new(transact.try_into()?), on_failure, id, stamp))
         };
-        let operation = match required(operation, "the operation")? {
+        let operation = match required(operation, crate::error_texts::OPERATION)? {
             Wire::Transact(transact) => return transaction(transact, OnFailure::Continue),
             Wire::TransactAllOrNothing(transact) => return transaction(transact, OnFailure::Cancel),
             Wire::Collect(collect) => ClientOperation::Collect(collect.keys),

@@ -39,7 +39,7 @@ impl From<&Operation> for Order {
 /// To a viewleader that doesn't know an order, the request seems to have none.
 pub(super) fn name_earlier_version(error: Error) -> Error {
     match error {
-        Error::NotDone { code: ErrorCode::Invalid, message } if message.contains("the operation is missing") => {
+        Error::NotDone { code, message } if wire::error_texts::is_unknown_operation(code, &message) => {
             let message =
                 "a viewleader of an earlier version doesn't know this order; finish the upgrade first".to_owned();
             Error::NotDone { code: ErrorCode::Refused, message }

@@ -379,8 +379,7 @@ impl<'a> RetriedRequest<'a> {
             return Error::Unknown { message };
         }
         match code {
-            // A node doesn't see a kind of request that it doesn't know.
-            ErrorCode::Invalid if message.ends_with("the operation is missing") => {
+            code if wire::error_texts::is_unknown_operation(code, &message) => {
                 Error::Invalid(format!("a storage node is too old for this request; upgrade it ({message})"))
             }
             ErrorCode::Invalid => Error::Invalid(message),

@@ -53,25 +53,13 @@ impl From<&tonic::Status> for CallFailure {
             _ if status.code() == tonic::Code::Unimplemented => CallFailure::NotAServer,
             _ if status.code() == tonic::Code::PermissionDenied => CallFailure::Denied(status_text(status)),
             Some(source) if is_untrusted(source) => CallFailure::Untrusted(root_cause(source)),
-            Some(source) if speaks_another_protocol(source) => CallFailure::NotAServer,
+            Some(source) if wire::connection::speaks_another_protocol(source) => CallFailure::NotAServer,
             Some(source) => CallFailure::Unreachable(root_cause(source)),
             // The answer has no gRPC headers: it comes from another HTTP server.
             None if status.code() == tonic::Code::Unknown => CallFailure::NotAServer,
             None => CallFailure::Failed(status_text(status)),
         }
     }
-}
-
-/// Whether the connection was accepted by something that does not speak HTTP/2.
-fn speaks_another_protocol(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if error.to_string().contains("http2 error") {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
 }
 
 /// Returns the first useful answer and the index of its server. Begins with the server at `start`.

@@ -5,13 +5,12 @@ use std::time::Duration;
 use tls::Protocol;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+use wire::error_texts::ENCRYPTED_GRPC_PORT;
 
 const ENCRYPTED_PORT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     this port is encrypted: write https:// instead of http://\n";
 
 const ENCRYPTED_REDIS_PORT: &[u8] = b"-ERR this port is encrypted; connect with TLS, for example rediss://\r\n";
-/// What a gRPC client without encryption is told.
-pub const ENCRYPTED_GRPC_PORT: &str = "this port is encrypted; give your token, or a certificate with --identity-dir";
 /// How long the client may send calls, and then how long it may take to close the connection.
 const PATIENCE: Duration = Duration::from_secs(2);
 

@@ -3,15 +3,25 @@
 use client::Error;
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 use types::ErrorCode;
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(crate) fn to_failure(error: Error) -> Failure {
     let mut message = error.to_string();
-    if matches!(error, Error::NoViewleader { .. }) && message.contains("127.0.0.1:39000: connection refused") {
+    if matches!(&error, Error::NoViewleader { addresses, .. } if is_unused_default(addresses)) {
         message += "; to try things out, run `dhtctl playground` in another terminal";
     }
     Failure::new(exit_code(&error), message)
+}
+
+/// Whether the user has named no cluster, and no server runs on this machine.
+fn is_unused_default(addresses: &str) -> bool {
+    let default = SocketAddr::from(([127, 0, 0, 1], 39000));
+    let connect = || TcpStream::connect_timeout(&default, Duration::from_millis(100));
+    addresses == default.to_string() && connect().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 fn exit_code(error: &Error) -> Exit {

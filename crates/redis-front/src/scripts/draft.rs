@@ -7,7 +7,7 @@ use crate::commands::{self, Task, Word};
 use crate::gateway::Gateway;
 use crate::optimistic::{self, Copies, Decision};
 use crate::plan::{Plan, edit};
-use crate::reply::Reply;
+use crate::reply::{ErrorKind, Reply};
 use crate::watched_keys::Conditions;
 use crate::{all_keys, server_info, unknown_commands};
 use bytes::Bytes;
@@ -165,7 +165,7 @@ impl Draft {
                 let gateway = self.gateway.clone();
                 match lua::wait(async move { all_keys::run(&gateway, task, arguments).await })? {
                     // P29 (honest outcomes): that error says that nothing was done.
-                    Reply::Error(why) if why.starts_with("UNAVAILABLE") => return Err(Reply::Error(why)),
+                    Reply::Error(why) if ErrorKind::of(&why) == ErrorKind::Unavailable => return Err(Reply::Error(why)),
                     reply => reply,
                 }
             }

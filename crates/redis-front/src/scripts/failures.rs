@@ -4,7 +4,7 @@
 //! of others. So for a moment after the cluster has failed a script, the first two commands fail for the script's key, too.
 
 use crate::arguments::Refusal;
-use crate::reply::Reply;
+use crate::reply::{ErrorKind, Reply};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ impl Failures {
 
     pub(super) fn note(&self, keys: &[Bytes], error: &Reply) {
         let ([key], Reply::Error(why)) = (keys, error) else { return };
-        if !why.starts_with("UNAVAILABLE") && !why.starts_with("UNKNOWN") {
+        if !matches!(ErrorKind::of(why), ErrorKind::Unavailable | ErrorKind::Unknown) {
             return;
         }
         let mut by_key = self.by_key();

@@ -68,9 +68,7 @@ fn explanation(code: ErrorCode) -> &'static str {
         }
         ErrorCode::DeadlineExceeded => "the deadline passed before anything was done; try again with a longer timeout",
         ErrorCode::StampTooOld => "the request's timestamp is too old or too new; send it again as a new request",
-        ErrorCode::Invalid => {
-            "the request breaks a limit: 8 MiB may be read or written at once, 64 KiB read by a transaction that writes, and a large hash opened 1024 times; split it"
-        }
+        ErrorCode::Invalid => wire::error_texts::BREAKS_A_LIMIT,
         ErrorCode::WrongCluster => "the request is for another cluster; check the addresses",
         ErrorCode::ShuttingDown => "the node is shutting down; ask another",
         ErrorCode::Damaged => "the data on this node is damaged; it is rebuilt from other replicas",

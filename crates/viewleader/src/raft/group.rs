@@ -30,6 +30,7 @@ use types::ClusterId;
 use types::access::Users;
 use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{ClusterState, Command, Outcome};
+use wire::MemberRole;
 
 /// The longest encoded command. The largest partition map takes a quarter of this, and a message to another member has
 /// room for twice as much.
@@ -281,8 +282,8 @@ impl Group {
         members.sort_by_key(|status| status.member);
         let is_learner = |member: &MemberId| list.members.contains_key(member) && !list.steady_voters.contains(member);
         for status in members.iter_mut().filter(|status| is_learner(&status.member)) {
-            if let Some(hello) = status.hello.as_mut().filter(|hello| hello.role != "leader") {
-                hello.role = "learner".into();
+            if let Some(hello) = status.hello.as_mut().filter(|hello| !MemberRole::from_name(&hello.role).is_leader()) {
+                hello.role = MemberRole::Learner.name().into();
             }
         }
         members

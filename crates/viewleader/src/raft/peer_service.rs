@@ -18,6 +18,7 @@ use crate::identity::{DirectoryId, Identity, MemberId};
 use crate::raft::timing::BLOCKED_AFTER;
 use daemon::gate::Principal;
 use daemon::health::Health;
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use serde::Serialize;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, watch};
 use tonic::{Request, Response, Status};
 use types::{Caller, ClusterId};
+use wire::MemberRole;
 use wire::connection::check_address;
 use wire::convert::cluster_from_wire;
 use wire::v1::RaftBody;
@@ -50,12 +52,19 @@ pub(crate) struct PeerService {
 impl PeerService {
     pub(super) fn hello_reply(&self, met_you_as: Option<DirectoryId>, initialized: bool) -> HelloReply {
         let metrics = self.raft.metrics().borrow_watched().clone();
+        let role = match metrics.state {
+            ServerState::Leader => MemberRole::Leader,
+            ServerState::Follower => MemberRole::Follower,
+            ServerState::Candidate => MemberRole::Candidate,
+            ServerState::Learner => MemberRole::Learner,
+            ServerState::Shutdown => MemberRole::Shutdown,
+        };
         HelloReply {
             peers: self.identity.founders().to_vec(),
             name: self.name.to_string(),
             initialized,
             met_you_as,
-            role: format!("{:?}", metrics.state).to_lowercase(),
+            role: role.name().to_owned(),
             raft_term: metrics.current_term,
             last_applied: metrics.last_applied.map_or(0, |id| id.index),
         }

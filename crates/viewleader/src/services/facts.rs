@@ -10,10 +10,8 @@ use viewcore::partition_health::PartitionHealth;
 use viewcore::tasks::SILENCE_MAX_MS;
 use viewcore::verdict::{self, Facts, Restore, Survey, Viewleader};
 use wire::convert::start_from_wire;
-use wire::v1;
+use wire::{MemberRole, v1};
 
-/// The role of a member that is silent, or answers but doesn't work.
-pub(super) const UNREACHABLE: &str = "unreachable";
 /// The most alarms, and the most notices.
 const LINES_MAX: usize = 50;
 
@@ -64,14 +62,15 @@ impl LeadersService {
             let (disabled, has_foreign_server, known) =
                 (known.disabled(), known.has_foreign_server, known.introduction);
             let (started_by, flags) = start_from_wire(known.started_by.unwrap_or_default());
+            let role = MemberRole::from_name(&member.role);
             Viewleader {
                 id: member.id,
                 name: if member.name.is_empty() { known.name } else { member.name.clone() },
                 address: member.address.clone(),
                 http_address: member.http_address.clone(),
                 zone: known.zone,
-                is_reachable: member.role != UNREACHABLE,
-                is_joining: ![UNREACHABLE, "leader", "follower"].contains(&member.role.as_str()),
+                is_reachable: role.is_reachable(),
+                is_joining: role.is_reachable() && !role.is_voting(),
                 disabled,
                 has_foreign_server,
                 started_by,

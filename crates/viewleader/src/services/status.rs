@@ -1,6 +1,6 @@
 //! The state of the whole cluster, for operators.
 
-use super::facts::{Assessment, UNREACHABLE, alarms_and_notices};
+use super::facts::{Assessment, alarms_and_notices};
 use super::{LeadersService, no_leader, partition_sizes};
 use crate::introductions::{Introductions, KnownMember};
 use crate::leader_task::LeaderMemory;
@@ -12,7 +12,7 @@ use viewcore::heartbeats::PartitionSize;
 use viewcore::verdict::Facts;
 use viewcore::{ClusterState, Verdict, partition_health, verdict};
 use wire::convert::cluster_to_wire;
-use wire::v1;
+use wire::{MemberRole, v1};
 
 impl LeadersService {
     /// The status as the leader knows it. If the leader can't be asked, the reply has an error and what this member
@@ -39,7 +39,7 @@ impl LeadersService {
             let Some(known) = introductions.get(&member.id) else { continue };
             (member.http_address, member.zone) = (known.http_address(), known.introduction.zone.clone());
             if known.disabled().is_some() {
-                (member.name, member.role) = (known.introduction.name.clone(), UNREACHABLE.to_owned());
+                (member.name, member.role) = (known.introduction.name.clone(), MemberRole::Unreachable.name().to_owned());
             }
         }
         let Assessment { state, health, facts, programs, tasks, dead_fronts, .. } = self.assess(memory, &members);
@@ -131,7 +131,7 @@ pub(crate) fn known_members(introductions: &Introductions) -> Vec<v1::Member> {
     let member = |(id, known): (u64, KnownMember)| {
         let (is_reachable, http_address) = (known.is_reachable(), known.http_address());
         let v1::Introduction { name, role, raft_term, last_applied, zone, .. } = known.introduction;
-        let role = if is_reachable { role } else { UNREACHABLE.to_owned() };
+        let role = if is_reachable { role } else { MemberRole::Unreachable.name().to_owned() };
         v1::Member { id, name, address: known.address, role, raft_term, last_applied, http_address, zone }
     };
     introductions.members().into_iter().map(member).collect()
@@ -149,6 +149,6 @@ fn member(status: MemberStatus) -> v1::Member {
             last_applied: hello.last_applied,
             ..Default::default()
         },
-        None => v1::Member { id, address, role: UNREACHABLE.into(), ..Default::default() },
+        None => v1::Member { id, address, role: MemberRole::Unreachable.name().into(), ..Default::default() },
     }
 }

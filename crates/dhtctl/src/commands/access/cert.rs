@@ -7,7 +7,7 @@ use crate::terminal::output;
 use clap::{Args, Subcommand};
 use client::{Error, Leaders, SecurityStep};
 use daemon::identity_directory::{Holder, IdentityDirectory};
-use daemon::{ENCRYPTED_GRPC_PORT, Exit, Failure, new_authority};
+use daemon::{Exit, Failure, new_authority};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tls::{Certificate, Identity, fingerprint, now_s};
@@ -183,7 +183,7 @@ async fn finish(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<Exit, Fai
     let require_encryption = || async {
         match leaders.take_security_step(SecurityStep::RequireEncryption).await {
             // The step closes a plain connection, sometimes before its answer has left.
-            Err(error) if error.to_string().contains(ENCRYPTED_GRPC_PORT) => Ok(()),
+            Err(error) if wire::error_texts::is_port_encrypted(&error.to_string()) => Ok(()),
             outcome => outcome,
         }
     };

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use client::{MemberStatus, StatusDetails};
 use daemon::{Exit, Failure};
 use serde_json::{Value, json};
+use wire::MemberRole;
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -106,7 +107,7 @@ pub(crate) fn members_table(members: &[MemberStatus], details: &StatusDetails) -
 }
 
 fn is_reachable(member: &MemberStatus) -> bool {
-    member.role != "unreachable"
+    role(member).is_reachable()
 }
 
 pub(crate) fn member_json(member: &MemberStatus, details: &StatusDetails) -> Value {
@@ -115,6 +116,10 @@ pub(crate) fn member_json(member: &MemberStatus, details: &StatusDetails) -> Val
         "raft_term": member.raft_term.0, "last_applied": member.last_applied, "http_address": member.http_address,
         "zone": details.member_zones.get(&member.id).map_or("", String::as_str),
     })
+}
+
+pub(crate) fn role(member: &MemberStatus) -> MemberRole {
+    MemberRole::from_name(&member.role)
 }
 
 #[cfg(test)]

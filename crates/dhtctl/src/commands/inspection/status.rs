@@ -1,7 +1,7 @@
 //! `status`: whether the cluster is healthy.
 
 use crate::commands::access::cert::expiry_warning;
-use crate::commands::inspection::leaders::{member_json, members_table};
+use crate::commands::inspection::leaders::{member_json, members_table, role};
 use crate::commands::inspection::nodes::{node_json, nodes_summary};
 use crate::connection::admin::Admin;
 use crate::connection::global_flags::{ClusterFlags, GlobalFlags};
@@ -11,6 +11,7 @@ use daemon::{Exit, Failure};
 use serde_json::{Value, json};
 use types::PartitionId;
 use types::health::{Program, Task};
+use wire::MemberRole;
 
 const NAMESPACES_SHOWN_MAX: usize = 6;
 
@@ -21,9 +22,9 @@ pub(crate) async fn run(globals: &GlobalFlags, flags: &ClusterFlags) -> Result<E
         // Without a majority, a viewleader still knows which others are missing.
         Err(failure) => match admin.status_without_majority().await {
             Ok(mut status) => {
-                // Who led before may not have noticed yet that it is alone.
-                for member in status.members.iter_mut().filter(|member| member.role == "leader") {
-                    member.role = "candidate".to_owned();
+                // The last leader may not have noticed yet that it is alone.
+                for member in status.members.iter_mut().filter(|member| role(member).is_leader()) {
+                    member.role = MemberRole::Candidate.name().to_owned();
                 }
                 (status, StatusDetails::default(), Moves::default(), Some(failure))
             }
@@ -79,14 +80,14 @@ fn users_notice(status: &ClusterStatus) -> bool {
 }
 
 fn has_leader(status: &ClusterStatus) -> bool {
-    status.members.iter().any(|member| member.role == "leader")
+    status.members.iter().any(|member| role(member).is_leader())
 }
 
 /// Whether nothing is missing: all viewleaders vote, and every replica is up to date. Upgrades wait for this between two
 /// servers. That the next one may stop unnoticed also takes three replicas and three viewleaders.
 fn is_whole(status: &ClusterStatus, details: &StatusDetails) -> bool {
     let problems = [&status.without_quorum, &status.not_serving, &status.under_replicated, &status.catching_up];
-    let all_vote = status.members.iter().all(|member| matches!(member.role.as_str(), "leader" | "follower"));
+    let all_vote = status.members.iter().all(|member| role(member).is_voting());
     let all_work = details.sick.is_empty() && !details.awaits_reports;
     status.has_map && all_vote && all_work && problems.iter().all(|partitions| partitions.is_empty())
 }
@@ -99,8 +100,8 @@ fn verdict_text(verdict: &Verdict) -> String {
 }
 
 fn console_text(members: &[MemberStatus], scheme: &str) -> String {
-    let with_console = |member: &&MemberStatus| !member.http_address.is_empty() && member.role != "unreachable";
-    let member = members.iter().filter(with_console).min_by_key(|member| member.role != "leader");
+    let with_console = |member: &&MemberStatus| !member.http_address.is_empty() && role(member).is_reachable();
+    let member = members.iter().filter(with_console).min_by_key(|member| !role(member).is_leader());
     member.map(|member| format!("\nweb console: {scheme}://{}/", member.http_address)).unwrap_or_default()
 }
 

@@ -3,6 +3,7 @@
 use crate::terminal::output::counted;
 use bytesize::ByteSize;
 use client::{ClusterStatus, CompactReply, Examination, Examined};
+use daemon::{Exit, Failure};
 use std::collections::BTreeMap;
 use types::NodeId;
 use types::limits::PARTITIONS_MAX;
@@ -41,7 +42,7 @@ pub(super) struct Server {
     pub(super) name: String,
     pub(super) address: String,
     /// Or why there is no answer.
-    pub(super) answer: Result<Examined, String>,
+    pub(super) answer: Result<Examined, Failure>,
 }
 
 pub(super) struct Finding {
@@ -125,9 +126,9 @@ fn unused_space(node: NodeId, store: &CompactReply) -> Option<Finding> {
 }
 
 fn unanswered(server: &Server) -> Option<Finding> {
-    let why = server.answer.as_ref().err()?;
+    let Failure { exit, message: why } = server.answer.as_ref().err()?;
     let what = format!("{} at {}: {why}", server.name, server.address);
-    let advice = if why.contains("operate") {
+    let advice = if *exit == Exit::Denied {
         "use the token of an operator, in DHT_TOKEN or with --context"
     } else {
         "start it, or check the network between this machine and that one"
@@ -363,7 +364,7 @@ mod tests {
         assert_eq!(wrong_checks(vec![server("n1", healthy(), 0)], 80 * DAY_S), ["certificates"]);
         let clocks = vec![server("n1", healthy(), -700), server("n2", healthy(), 700)];
         assert_eq!(wrong_checks(clocks, 2_000), ["clocks"]);
-        let silent = Server { name: "n3".into(), address: "h:3".into(), answer: Err("connection refused".into()) };
+        let silent = Server { name: "n3".into(), address: "h:3".into(), answer: Err(Failure::new(Exit::Unavailable, "connection refused")) };
         assert_eq!(wrong_checks(vec![silent], 2_000), ["servers"]);
         let without =
             all(&Facts { status: Err("no leader".into()), servers: vec![], stores: BTreeMap::new(), now_s: 0 });

@@ -77,7 +77,7 @@ async fn examine(
 ) -> Server {
     let answer = leaders.examine(&address, globals.timeout).await;
     progress.add(1);
-    Server { name, address, answer: answer.map_err(|error| to_failure(error).message) }
+    Server { name, address, answer: answer.map_err(to_failure) }
 }
 
 fn text(checks: &[Check]) -> String {

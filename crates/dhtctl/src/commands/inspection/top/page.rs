@@ -2,6 +2,7 @@
 
 use super::tenants::{Order, state};
 use super::view::View;
+use crate::commands::inspection::leaders::role;
 use crate::commands::inspection::nodes::duty_name;
 use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
@@ -109,7 +110,7 @@ impl<'a> Page<'a> {
             Some(verdict) => (verdict.sentence.clone(), style_of(&verdict.level)),
             None => ("the viewleaders don't say how the cluster is".to_owned(), Style::new()),
         };
-        let voting = status.members.iter().filter(|member| matches!(member.role.as_str(), "leader" | "follower"));
+        let voting = status.members.iter().filter(|member| role(member).is_voting());
         let facts = format!(
             "epoch {}, {} partitions with {} replicas, {} of {} viewleaders",
             status.epoch.0,
