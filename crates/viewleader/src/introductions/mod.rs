@@ -1,0 +1,69 @@
+//! Once a second, each viewleader asks all members for an *introduction*: their role, progress, troubles, clock and roster of tasks.
+//!
+//! The status, the web console and the readiness check use the answers. Raft does not depend on them.
+//!
+//! - [`own`]: what this member answers.
+//! - [`polling`]: asks the others.
+//! - [`known_member`]: what is known about one member.
+//! - [`readiness`]: whether this member has caught up with the leader.
+
+mod known_member;
+mod own;
+mod polling;
+mod readiness;
+
+pub(crate) use known_member::KnownMember;
+
+use crate::identity::MemberId;
+use crate::leader_task::LeaderHandle;
+use crate::member_channels::MemberChannels;
+use crate::raft::Group;
+use crate::task_keeper::TaskKeeper;
+use daemon::Environment;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+use types::StartedBy;
+
+/// What this member knows about all of them. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Introductions {
+    group: Group,
+    leader: watch::Receiver<Option<LeaderHandle>>,
+    channels: MemberChannels,
+    http_addresses: Arc<[String]>,
+    started_by: StartedBy,
+    zone: String,
+    environment: Environment,
+    tasks: TaskKeeper,
+    known: Arc<watch::Sender<BTreeMap<MemberId, KnownMember>>>,
+}
+
+impl Introductions {
+    /// `http_addresses` are those of this member.
+    pub(crate) fn new(
+        group: Group,
+        leader: watch::Receiver<Option<LeaderHandle>>,
+        http_addresses: Vec<String>,
+        (started_by, zone): (StartedBy, String),
+        environment: Environment,
+        tasks: TaskKeeper,
+    ) -> Introductions {
+        let channels = MemberChannels::new(group.network().clone());
+        let (http_addresses, known) = (http_addresses.into(), Arc::default());
+        Introductions { group, leader, channels, http_addresses, started_by, zone, environment, tasks, known }
+    }
+
+    pub(crate) fn channels(&self) -> &MemberChannels {
+        &self.channels
+    }
+
+    pub(crate) fn tasks(&self) -> &TaskKeeper {
+        &self.tasks
+    }
+
+    /// All members. Empty until [`Introductions::collect`] has asked them for the first time.
+    pub(crate) fn members(&self) -> BTreeMap<MemberId, KnownMember> {
+        self.known.borrow().clone()
+    }
+}

@@ -1,0 +1,87 @@
+//! Asks the other members for their introductions.
+
+use super::Introductions;
+use crate::identity::MemberId;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Request;
+use wire::v1::console_client::ConsoleClient;
+use wire::{foreign_servers, v1};
+
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Introductions {
+    /// Asks all members once a second, and never returns.
+    pub(crate) async fn collect(self) {
+        let mut ticks = tokio::time::interval(ASK_EVERY);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let addresses = self.group.addresses();
+            self.environment.agreed_clock().expect(self.group.address(), addresses.values().map(String::as_str));
+            let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
+            self.known.send_modify(|known| {
+                known.retain(|member, _| addresses.contains_key(member));
+                for ((member, address), answer) in addresses.into_iter().zip(answers) {
+                    let member = known.entry(member).or_default();
+                    member.address = address;
+                    member.has_foreign_server = matches!(answer, Err(NoIntroduction::ForeignServer));
+                    if let Ok(introduction) = answer {
+                        member.hear(introduction);
+                    }
+                }
+            });
+        }
+    }
+
+    /// Which generation of the trust each member uses; 0 for those that don't answer.
+    pub(crate) async fn trust_generations(&self) -> BTreeMap<MemberId, u64> {
+        self.ask_all().await.map(|(member, answer)| (member, answer.trust_generation)).collect()
+    }
+
+    /// P65 (groups): a member that may be unable to read a group size, because it is of an earlier version or doesn't answer.
+    pub(crate) async fn member_without_groups(&self) -> Option<MemberId> {
+        self.ask_all().await.find(|(_, answer)| !answer.knows_groups).map(|(member, _)| member)
+    }
+
+    /// A member that doesn't answer gets an empty introduction.
+    async fn ask_all(&self) -> impl Iterator<Item = (MemberId, v1::Introduction)> + use<> {
+        let addresses = self.group.addresses();
+        let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
+        addresses.into_keys().zip(answers.into_iter().map(Result::unwrap_or_default))
+    }
+
+    /// Also passes the member's time to the agreed clock, and merges its roster.
+    async fn ask(&self, address: &str) -> Result<v1::Introduction, NoIntroduction> {
+        if address == self.group.address() {
+            return Ok(self.own());
+        }
+        let mut client = ConsoleClient::new(self.channels.channel(address).map_err(|_| NoIntroduction::Silence)?);
+        let agreed_clock = self.environment.agreed_clock();
+        let question = agreed_clock.ask();
+        let request = Request::new(v1::IntroduceRequest { roster_checksum: crc32c::crc32c(&self.tasks.to_json()) });
+        let answer =
+            timeout(ANSWER_TIMEOUT, client.introduce(foreign_servers::for_cluster(self.group.cluster(), request)));
+        let mut answer = match answer.await {
+            Ok(Ok(answer)) => answer.into_inner(),
+            Ok(Err(status)) if foreign_servers::is_from_foreign_server(&status) => {
+                return Err(NoIntroduction::ForeignServer);
+            }
+            Ok(Err(_)) | Err(_) => return Err(NoIntroduction::Silence),
+        };
+        match answer.time_ms {
+            0 => agreed_clock.abstains(address),
+            time_ms => agreed_clock.hear(address, &v1::ClockAnswer { question, time_ms, others: Vec::new() }),
+        }
+        self.tasks.merge(&std::mem::take(&mut answer.roster));
+        Ok(answer)
+    }
+}
+
+enum NoIntroduction {
+    Silence,
+    ForeignServer,
+}
