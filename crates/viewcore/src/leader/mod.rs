@@ -2,9 +2,12 @@
 //!
 //! The Raft leader passes everything that concerns storage nodes to [`Leader::step`] and carries out the effects: it
 //! proposes commands, one at a time, and probes addresses. Each leadership starts with a new `Leader`.
+//!
+//! [`node_states`] says what the leader can think of a node, and [`next_change`] what it proposes.
 
 mod events;
 mod next_change;
+mod node_states;
 mod outlook;
 
 pub use events::{Effect, Event};
@@ -176,19 +179,9 @@ impl Leader {
         &self.sicknesses
     }
 
-    /// The nodes whose disks are nearly full. One that has lost its directory has no room either, but for another reason.
-    pub fn low_space(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        &self.heartbeats.low_space() - &self.sicknesses.grave(now_ms)
-    }
-
     /// The time since a node was last heard.
     pub fn silent_for_ms(&self, node: NodeId, now_ms: u64) -> Option<u64> {
         self.detector.silent_for_ms(node, now_ms)
-    }
-
-    /// Silent nodes that are too many at once to be declared dead without evidence. P19 (failover).
-    pub fn held_back(&self) -> &BTreeSet<NodeId> {
-        &self.held_back
     }
 
     /// Nodes that claim to have seen later epochs than the group's, though nobody confirms it.
@@ -371,18 +364,5 @@ impl Leader {
             self.proposing = true;
             effects.push(Effect::Propose(command));
         }
-    }
-
-    /// Nodes that have been dead for so long that their replicas are rebuilt on other nodes.
-    pub fn gone(&self, now_ms: u64, state: &ClusterState) -> BTreeSet<NodeId> {
-        let after_ms = self.replace_after_ms(state);
-        let is_gone = |since_ms: &u64| now_ms.saturating_sub(*since_ms) >= after_ms;
-        let dead = state.nodes().filter(|node| !node.alive).map(|node| node.id);
-        dead.filter(|node| self.dead_since_ms.get(node).is_some_and(is_gone)).collect()
-    }
-
-    /// How long a node must be dead before its replicas are rebuilt on other nodes.
-    pub fn replace_after_ms(&self, state: &ClusterState) -> u64 {
-        state.policy().replace_after_ms.unwrap_or(self.settings.replace_after_ms)
     }
 }

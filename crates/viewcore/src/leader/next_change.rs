@@ -95,30 +95,6 @@ impl Leader {
         }
     }
 
-    /// Nodes that are of no use, though they are marked alive: silent ones that are held back, and sick ones that are needed.
-    pub(super) fn doubtful(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        &self.held_back | &self.sicknesses.grave(now_ms)
-    }
-
-    /// Nodes that lead partitions only if no other node can: those that restarted or stalled often, have no room for new values, or are
-    /// sick but needed.
-    fn avoided(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        let mut avoided = self.backoff.avoided(now_ms);
-        avoided.extend(self.sicknesses.stalling(now_ms));
-        avoided.extend(self.heartbeats.low_space());
-        avoided.extend(self.sicknesses.grave(now_ms));
-        avoided
-    }
-
-    /// Those, and the nodes that may turn out to be dead or sick.
-    pub(super) fn without_new_work(&self, now_ms: u64) -> BTreeSet<NodeId> {
-        self.avoided(now_ms)
-            .into_iter()
-            .chain(self.held_back.iter().copied())
-            .chain(self.sicknesses.accused())
-            .collect()
-    }
-
     /// Gives all stuck partitions that need not wait another primary, in one change.
     fn next_stuck(&mut self, now_ms: u64, state: &ClusterState, avoid: &BTreeSet<NodeId>) -> Option<Change> {
         let view = state.view()?;
