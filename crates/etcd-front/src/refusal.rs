@@ -3,7 +3,7 @@
 use tonic::Code;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     #[error("etcdserver: key is not provided")]
     EmptyKey,
     #[error("etcdserver: key not found")]
@@ -120,7 +120,7 @@ impl Refusal {
         matches!(self, Refusal::Timeout | Refusal::NoLeader | Refusal::TooManyRequests | Refusal::StoreFull)
     }
 
-    pub(crate) fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         use Refusal::*;
         match self {
             EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey | InvalidSort

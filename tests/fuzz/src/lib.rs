@@ -42,7 +42,7 @@ use etcd_front::api;
 #[expect(dead_code, unused_imports, reason = "only some of it is used here")]
 #[path = "../../../crates/etcd-front/src/machine/mod.rs"]
 mod machine;
-#[expect(dead_code, reason = "only some of it is used here")]
+#[expect(dead_code, unreachable_pub, reason = "only some of it is used here")]
 #[path = "../../../crates/etcd-front/src/refusal.rs"]
 mod refusal;
 

@@ -193,7 +193,7 @@ impl Front {
                 let members = Arc::new(Members::new(&advertise, address));
                 let hosts = hosts(&[advertise, certificate_hosts].concat(), address);
                 let port = TenantsPort { interior: interior.clone(), files, members, own: self.own_files, hosts };
-                Err::<(), _>(port.serve(listener, interior.logins.subscribe()).await)
+                Err::<(), _>(port.serve(listener, interior.tenant_ca()).await)
             };
             let upkeep = async { Err::<(), _>(upkeep.await) };
             let starts = starts.collect::<FuturesUnordered<_>>().try_collect::<()>();

@@ -18,4 +18,9 @@ mod transport;
 
 pub use front::{Config, Front, Port, Tenants};
 pub use hosting::interior::{Duties, Interior};
-pub use transport::in_process::Session;
+pub use hosting::tenant::Tenant;
+pub use limits::files::Files;
+pub use services::connection::Connection;
+pub use services::members::Members;
+pub use services::service::Service;
+pub use transport::grpc::serve as serve_grpc;

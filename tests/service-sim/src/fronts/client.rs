@@ -1,9 +1,9 @@
 //! One connection of a tenant. It judges what must hold for each call, whatever that asks for.
 
+use super::session::Session;
 use super::stage::{Credentials, Stage, Tenant};
 use crate::world::Moment;
 use bytes::Bytes;
-use etcd_front::Session;
 use etcd_front::api::{PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader};
 use futures::StreamExt;
 use prost::Message;

@@ -1,10 +1,11 @@
 //! A namespace with users of its own, whose roles and passwords change. Each user has a role with the same name.
 
 use super::client::{end_of, in_time};
+use super::session::Session;
 use super::stage::{Stage, name};
 use crate::world::Moment;
 use etcd_front::api::*;
-use etcd_front::{Credential, Name, Session, Settings};
+use etcd_front::{Credential, Name, Settings};
 use futures::StreamExt;
 use prost::Message;
 use std::cell::RefCell;

@@ -1,12 +1,13 @@
 //! Clients that must not get in: with revoked credentials, with a revoked token, or with the key of the tenants' authority.
 
 use super::client::{Client, in_time};
+use super::session::Session;
 use super::stage::{Stage, Tenant, name};
 use crate::world::Moment;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use etcd_front::api::*;
-use etcd_front::{Credential, Session, Settings};
+use etcd_front::{Credential, Settings};
 use futures::StreamExt;
 use prost::Message;
 use std::convert::Infallible;

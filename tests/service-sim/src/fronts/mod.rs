@@ -17,6 +17,7 @@ mod locks;
 mod lost_checkpoints;
 mod operator;
 mod registers;
+mod session;
 mod stage;
 mod truth;
 

@@ -74,7 +74,10 @@ impl Interior {
     }
 
     /// Loads a namespace that has a port of its own. It is created if it doesn't exist.
-    pub(crate) async fn open(&self, name: &Name) -> Result<Arc<Service>, Failure> {
+    ///
+    /// # Errors
+    /// If the cluster refuses the front.
+    pub async fn open(&self, name: &Name) -> Result<Arc<Service>, Failure> {
         let create = || async {
             match self.namespaces.ensure(name).await {
                 Err(Error::Store(error)) => Err(error),

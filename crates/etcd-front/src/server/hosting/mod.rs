@@ -3,3 +3,4 @@
 pub(super) mod hosted;
 pub(super) mod interior;
 pub(super) mod report;
+pub(super) mod tenant;

@@ -19,7 +19,7 @@ const FEW_CONNECTIONS: usize = 2;
 const OWN_SHARE: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Files {
+pub struct Files {
     free: Arc<AtomicUsize>,
     reserved: usize,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Files {
 pub(crate) struct File(Files);
 
 impl Files {
-    pub(crate) fn new(files_max: usize, memory_bytes: Option<u64>, ports: usize, has_tenants: bool) -> Files {
+    pub fn new(files_max: usize, memory_bytes: Option<u64>, ports: usize, has_tenants: bool) -> Files {
         let for_newcomers = if has_tenants { Files::newcomers_max(files_max) } else { 0 };
         let kept = files_max / OWN_SHARE + 2 * ports + for_newcomers;
         let fitting = memory_bytes.map_or(usize::MAX, |bytes| (bytes / 4 / CONNECTION_BYTES) as usize);
@@ -38,7 +38,7 @@ impl Files {
     }
 
     /// Connections to the port for tenants that don't belong to a namespace yet, or never will.
-    pub(crate) fn newcomers_max(files_max: usize) -> usize {
+    pub fn newcomers_max(files_max: usize) -> usize {
         (files_max / 8).clamp(1, 512)
     }
 

@@ -23,7 +23,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 const HEALTH_WATCHES_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The front's own address on this connection.
     pub(crate) address: SocketAddr,
     /// Without a token, which belongs to a call.
@@ -63,7 +63,7 @@ impl Connection {
         Some(Connection::plain(socket.local_addr().ok()?, socket.peer_addr().ok()?.ip(), members))
     }
 
-    pub(crate) fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
+    pub fn plain(address: SocketAddr, client: IpAddr, members: Arc<Members>) -> Connection {
         let certificate = Certificate::Missing { is_encrypted: false };
         let sender = Sender { address: client, certificate, token: AuthToken::Missing };
         let health_watches = Arc::new(Semaphore::new(HEALTH_WATCHES_MAX));
@@ -82,7 +82,8 @@ impl Connection {
         self
     }
 
-    pub(crate) fn of_tenant(mut self, holder: Holder) -> Connection {
+    #[must_use]
+    pub fn of_tenant(mut self, holder: Holder) -> Connection {
         self.sender.certificate = Certificate::OfTenant(holder.into());
         self
     }

@@ -3,7 +3,7 @@
 use crate::api::Member;
 
 #[derive(Debug)]
-pub(crate) struct Members {
+pub struct Members {
     /// `HOST:PORT` of the namespace's fronts, beginning with this one. May be empty.
     addresses: Vec<String>,
     own_id: u64,
@@ -28,7 +28,7 @@ impl Members {
     }
 
     /// An entry of `advertised` without a port has that of `listen`.
-    pub(crate) fn new(advertised: &[String], listen: std::net::SocketAddr) -> Members {
+    pub fn new(advertised: &[String], listen: std::net::SocketAddr) -> Members {
         let with_port =
             |entry: &String| if has_port(entry) { entry.clone() } else { format!("{entry}:{}", listen.port()) };
         let mut addresses: Vec<String> = Vec::new();

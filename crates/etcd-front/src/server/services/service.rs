@@ -61,7 +61,7 @@ impl Common {
 }
 
 #[derive(Debug)]
-pub(crate) struct Service {
+pub struct Service {
     pub(crate) namespace: Namespace,
     pub(crate) limits: Limits,
     pub(crate) counters: Arc<Counters>,

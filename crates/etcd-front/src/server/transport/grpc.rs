@@ -15,6 +15,7 @@ use http_body_util::{BodyExt, Either, Empty, StreamBody};
 use hyper::body::{self, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,14 +28,18 @@ const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(250);
 /// Without a body, the headers end the stream.
 pub(crate) type OptionalBody = Either<Body, Empty<Bytes>>;
 
+pub trait RequestBody: body::Body<Data = Bytes, Error: Display + Send> + Unpin + Send + 'static {}
+impl<B: body::Body<Data = Bytes, Error: Display + Send> + Unpin + Send + 'static> RequestBody for B {}
+
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|content| content.as_bytes().starts_with(CONTENT.as_bytes()))
 }
 
-pub(crate) async fn serve(
+/// Serves one call. The response begins when its first answer is known.
+pub async fn serve<B: RequestBody>(
     service: Arc<Service>,
     connection: Arc<Connection>,
-    request: Request<body::Incoming>,
+    request: Request<B>,
 ) -> Response<OptionalBody> {
     let has_message = Arc::<AtomicBool>::default();
     let mut answers = match begin(service, connection, request, has_message.clone()).await {
@@ -81,10 +86,10 @@ fn respond(answers: Output) -> Response<OptionalBody> {
     response
 }
 
-async fn begin(
+async fn begin<B: RequestBody>(
     service: Arc<Service>,
     connection: Arc<Connection>,
-    request: Request<body::Incoming>,
+    request: Request<B>,
     has_message: Arc<AtomicBool>,
 ) -> Result<Output, Refusal> {
     let (parts, body) = request.into_parts();
@@ -101,14 +106,14 @@ async fn begin(
     service.serve(call, input.boxed()).await
 }
 
-struct Messages {
+struct Messages<B> {
     service: Arc<Service>,
     method: Method,
-    body: body::Incoming,
+    body: B,
     unread: Bytes,
 }
 
-impl Messages {
+impl<B: RequestBody> Messages<B> {
     async fn next(&mut self) -> Result<Option<Incoming>, Refusal> {
         if !self.fill().await? {
             return Ok(None);

@@ -6,10 +6,9 @@
 //! ```
 
 mod address_list;
-mod grpc;
+pub(super) mod grpc;
 mod headers;
 mod host_header;
-pub(super) mod in_process;
 mod json;
 mod json_requests;
 pub(super) mod operators;

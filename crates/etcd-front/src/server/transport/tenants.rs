@@ -4,13 +4,10 @@ use super::port::accept;
 use super::talk::{self, HANDSHAKE_MAX, Socket};
 use crate::refusal::Refusal;
 use crate::server::hosting::interior::Interior;
-use crate::server::limits::files::{File, Files};
+use crate::server::limits::files::Files;
 use crate::server::limits::newcomers::{Newcomers, Place};
 use crate::server::services::connection::Connection;
-use crate::server::services::counters::Counted;
 use crate::server::services::members::Members;
-use crate::server::services::service::Service;
-use crate::storage::Credential;
 use daemon::Failure;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,8 +17,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// A client that waits for its namespace uses the other fronts meanwhile. Go's gRPC gives up after this time.
-const LOAD_MAX: Duration = Duration::from_secs(20);
 const REISSUE_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) struct TenantsPort {
@@ -32,14 +27,6 @@ pub(crate) struct TenantsPort {
     pub(crate) own: Option<(PathBuf, PathBuf)>,
     /// For a certificate that the front issues itself.
     pub(crate) hosts: Vec<String>,
-}
-
-struct Admitted {
-    holder: Holder,
-    service: Arc<Service>,
-    credential: Credential,
-    /// The connection counts toward the limits and the metrics until this is dropped.
-    _counted: (File, Counted),
 }
 
 impl TenantsPort {
@@ -78,10 +65,13 @@ impl TenantsPort {
         let handshake = Box::pin(self.handshake(socket, &tls, &connection));
         let Some((socket, holder)) = place.keep_for(handshake).await.flatten() else { return };
         let admitted = match holder {
-            Some(holder) => place.pin_during(self.admit(holder, &connection)).await,
+            Some(holder) => {
+                let admission = self.interior.admit_tenant(&holder, &connection, &self.files);
+                place.pin_during(admission).await.map(|tenant| (tenant, holder))
+            }
             None => Err(Refusal::Uncertified("this port needs a client certificate")),
         };
-        let Admitted { holder, service, credential, _counted } = match admitted {
+        let (tenant, holder) = match admitted {
             Ok(admitted) => admitted,
             // The client should try another front.
             Err(Refusal::Timeout) => return,
@@ -92,19 +82,15 @@ impl TenantsPort {
         };
         drop(place);
         let serve = async {
-            if timeout(LOAD_MAX, service.namespace.loaded()).await.is_ok() {
-                talk::talk(socket, service.clone(), connection.of_tenant(holder)).await;
+            if tenant.loads_in_time().await {
+                talk::talk(socket, tenant.service.clone(), connection.of_tenant(holder)).await;
             }
         };
         tokio::select! {
             biased;
-            () = service.namespace.end_of(&credential) => {}
+            () = tenant.revoked() => {}
             () = serve => {}
         }
-    }
-
-    fn deny(&self, who: &str, connection: &Connection, why: impl std::fmt::Display) {
-        self.interior.cluster_users.deny(who, connection.sender.address, format!("the port for tenants: {why}"));
     }
 
     async fn handshake(
@@ -117,22 +103,8 @@ impl TenantsPort {
         if let Err(error) = &accepted
             && error.kind() == std::io::ErrorKind::InvalidData
         {
-            self.deny("unknown", connection, error);
+            self.interior.deny_tenant("unknown", connection, error);
         }
         accepted.ok()
-    }
-
-    async fn admit(&self, holder: Holder, connection: &Connection) -> Result<Admitted, Refusal> {
-        let (service, credential) = self.interior.hosted.admit(&holder).await.inspect_err(|refusal| {
-            if *refusal != Refusal::Timeout {
-                let why = format!("credentials {} of the namespace {}: {refusal}", holder.id, holder.namespace);
-                self.deny(&holder.user, connection, why);
-            }
-        })?;
-        let Some(file) = self.files.take(service.counters.connections.get() as usize) else {
-            service.limits.connections.raise();
-            return Err(Refusal::TooManyConnections);
-        };
-        Ok(Admitted { _counted: (file, service.counters.connections.count(1)), holder, service, credential })
     }
 }
