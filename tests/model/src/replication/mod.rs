@@ -97,6 +97,10 @@ impl ReplicationWorld {
             history: Arc::new(History::default()),
         };
         action::settle(&mut state);
+        if self.learner_filled {
+            action::take(&mut state, action::Action::Fill);
+            action::settle(&mut state);
+        }
         if self.counting {
             // A count means nothing to the primary before its followers have confirmed a read.
             state.budget.reads += 1;

@@ -30,6 +30,8 @@ pub struct ReplicationWorld {
     pub ordered: bool,
     /// Node 4 replaces node 3.
     pub member_change: bool,
+    /// The world begins when node 4 is a learner that has caught up, so the orders of its filling are left out.
+    pub learner_filled: bool,
     /// See [`crate::explore::World::expecting_violation`].
     pub expect_violation: bool,
 }
@@ -50,6 +52,7 @@ pub(crate) const NOTHING: ReplicationWorld = ReplicationWorld {
     duplicates: 0,
     ordered: false,
     member_change: false,
+    learner_filled: false,
     expect_violation: false,
 };
 
@@ -154,6 +157,18 @@ pub(crate) const REPLICATION_WORLDS: &[ReplicationWorld] = &[
         writes: 2,
         crashes: 1,
         takeovers: 1,
+        ordered: true,
+        ..NOTHING
+    },
+    ReplicationWorld {
+        name: "learner-takeover",
+        description: "a write, a learner that has caught up replaces node 3, a failover; ordered messages",
+        size: Size::Large,
+        nodes: 4,
+        writes: 1,
+        takeovers: 1,
+        member_change: true,
+        learner_filled: true,
         ordered: true,
         ..NOTHING
     },
