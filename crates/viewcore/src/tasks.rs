@@ -362,6 +362,13 @@ pub fn lines(tasks: &[Task], dead_fronts: &[String]) -> Vec<Trouble> {
     lines
 }
 
+/// The names of the namespaces that have reached their quotas.
+pub fn full_namespaces(tasks: &[Task]) -> Vec<String> {
+    // The quota of a namespace is 0 while no front has read it.
+    let is_full = |task: &&Task| task.usage.is_some_and(|usage| (1..=usage.used_bytes).contains(&usage.quota_bytes));
+    tasks.iter().filter(is_full).map(|task| task.name.clone()).collect()
+}
+
 type Report<'a> = (&'a Program, &'a Task);
 
 /// Users notice a disabled program only if all programs of the task are.

@@ -11,6 +11,8 @@ pub struct Facts {
     pub viewleaders: Vec<Viewleader>,
     /// Whether the viewleaders have a leader. Without one, everything else may be outdated.
     pub has_leader: bool,
+    /// Whether the group has yet to create the cluster. Its members may never have run.
+    pub is_new: bool,
     /// Whether the group has stopped all changes because it lost some.
     pub halted: bool,
     pub nodes: Vec<Node>,
@@ -33,6 +35,8 @@ pub struct Facts {
     pub restore: Option<Restore>,
     /// P60 (moves end): the moves that make no progress, each as a whole line with its cause.
     pub stuck_moves: Vec<String>,
+    /// The etcd namespaces that have reached their quotas. They concern only their tenants, so everything can still be all right.
+    pub full_namespaces: Vec<String>,
     /// Everything that no case explains better, each as a whole line. Notices don't change the verdict.
     pub troubles: Vec<Trouble>,
 }

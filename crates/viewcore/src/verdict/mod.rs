@@ -69,8 +69,9 @@ pub fn verdict(facts: &Facts) -> Verdict {
 pub fn alarms(facts: &Facts) -> Vec<Trouble> {
     // A member that answers has an alarm in its own words.
     let silent = facts.missing_viewleaders().filter(|member| sick_servers::why_missing(member).is_none());
-    let missing = silent.map(|Viewleader { id, address, .. }| {
-        format!("viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}")
+    let missing = silent.map(|Viewleader { id, address, .. }| match facts.is_new {
+        true => format!("viewleader {id} ({address}) is missing: start it with the same --peers"),
+        false => format!("viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}"),
     });
     let warnings = missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
     warnings.chain(zone_safety::troubles(facts)).chain(facts.concessions.iter().cloned()).collect()
@@ -97,11 +98,15 @@ fn no_viewleader_majority(facts: &Facts) -> Option<Verdict> {
         let verdict = said(Level::Care, "The viewleaders are electing a leader.", meaning);
         return Some(verdict.advise("Nothing to do. It takes about a second.", ""));
     }
+    let (first, needed) = (missing.first()?, all / 2 + 1);
+    if facts.is_new && sick_servers::why_missing(first).is_none() {
+        let meaning = format!("They create the cluster when enough of them run. {there} of {all} do.");
+        let verdict = said(Level::Bad, "The viewleaders have no majority.", meaning);
+        return Some(verdict.advise(format!("Start the viewleader at {}, with the same --peers.", first.address), ""));
+    }
     let meaning = "Reads and writes don't need them, but nobody watches the storage nodes now. If one fails, no other takes \
                    over, and locks and leases can't change.";
     let verdict = said(Level::Bad, "The viewleaders have no majority.", meaning);
-    let first = missing.first()?;
-    let needed = all / 2 + 1;
     let verdict = verdict.then(format!("{needed} of {all} viewleaders are enough."));
     if let Some(why) = sick_servers::why_missing(first) {
         return Some(verdict.advise(why, ""));
@@ -242,15 +247,17 @@ fn all_right(facts: &Facts) -> Verdict {
     let drained = |node: &&Node| node.duty == Duty::Draining && node.replicas == 0;
     let filling = named(facts.nodes.iter().filter(|node| node.arriving > 0));
     let draining = named(facts.nodes.iter().filter(|node| node.duty == Duty::Draining && node.replicas > 0));
+    let usable = match &facts.full_namespaces[..] {
+        [] => "Every key".to_owned(),
+        [name] => format!("Namespace {name} is full, and refuses new values. Every other key"),
+        names => format!("{} namespaces are full, and refuse new values. Every other key", number(names.len())),
+    };
+    let usable = format!("{usable} can be read and written");
     let mut meaning = match (filling, draining) {
-        ((names, _), _) if !names.is_empty() => {
-            format!("Every key can be read and written. Data is moving to {names}.")
-        }
-        (_, (names, _)) if !names.is_empty() => {
-            format!("Every key can be read and written. Data is moving off {names}.")
-        }
-        _ if facts.replication == 1 => "Every key can be read and written, and is stored on 1 node.".to_owned(),
-        _ => format!("Every key can be read and written, and is stored on {} nodes.", facts.replication),
+        ((names, _), _) if !names.is_empty() => format!("{usable}. Data is moving to {names}."),
+        (_, (names, _)) if !names.is_empty() => format!("{usable}. Data is moving off {names}."),
+        _ if facts.replication == 1 => format!("{usable}, and is stored on 1 node."),
+        _ => format!("{usable}, and is stored on {} nodes.", facts.replication),
     };
     let (preferred, _) = named(facts.nodes.iter().filter(|node| node.is_preferred && node.alive));
     if !preferred.is_empty() {
@@ -258,6 +265,7 @@ fn all_right(facts: &Facts) -> Verdict {
     }
     let advice = match facts.nodes.iter().find(drained) {
         Some(node) => format!("{} is empty and can be stopped.", node.id),
+        None if !facts.full_namespaces.is_empty() => "Compact what is full, or raise its quota.".to_owned(),
         None => "Nothing to do.".to_owned(),
     };
     let any = |count: usize, what: &str| match count {

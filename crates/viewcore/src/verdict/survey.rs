@@ -108,6 +108,7 @@ impl Survey {
         };
         let all = view.map_or(0, |view| view.configurations.len());
         let facts = Facts {
+            is_new: view.is_none(),
             halted: state.halted().is_some(),
             nodes: state.nodes().map(node).collect(),
             expected_nodes: state.expected_nodes(),

@@ -10,6 +10,8 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
     let Facts {
         viewleaders,
         has_leader,
+        // A new cluster has no map.
+        is_new: _,
         halted,
         nodes,
         expected_nodes: _,
@@ -24,6 +26,7 @@ pub(super) fn is_all_right(facts: &Facts) -> bool {
         replace_after_ms: _,
         restore,
         stuck_moves,
+        full_namespaces: _,
         troubles,
     } = facts;
     let Partitions {

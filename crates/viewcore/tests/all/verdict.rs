@@ -374,3 +374,29 @@ proptest! {
         prop_assert!(!is_calm || facts.partitions.unserved == 0, "{:?}", verdict);
     }
 }
+
+/// Guards against "every key can be written" while a tenant's writes are refused.
+#[test]
+fn full_namespaces_are_an_exception_to_all_right() {
+    use types::health::{Task, Usage};
+    let task = |(name, used_bytes, quota_bytes)| Task {
+        usage: Some(Usage { used_bytes, quota_bytes, ..Usage::default() }),
+        ..Task::new(Task::NAMESPACE, name)
+    };
+    let tasks = [("shop", 9, 9), ("unread", 0, 0), ("roomy", 8, 9), ("bank", 10, 9)].map(task);
+    let with = |tasks| verdict(&after(|facts| facts.full_namespaces = viewcore::tasks::full_namespaces(tasks)));
+    assert_eq!(with(&tasks).level, Level::Fine);
+    assert!(with(&tasks).meaning.starts_with("2 namespaces are full, and refuse new values. Every other key can"));
+    assert!(with(&tasks[..3]).meaning.starts_with("Namespace shop is full"));
+    assert!(with(&tasks[1..3]).meaning.starts_with("Every key can be read and written"));
+}
+
+/// Guards against advice to restart servers that have never run.
+#[test]
+fn a_new_group_is_told_to_start_its_other_founders() {
+    let mut facts = Facts { viewleaders: healthy().viewleaders, is_new: true, ..Facts::default() };
+    facts.viewleaders[1..].iter_mut().for_each(|viewleader| viewleader.is_reachable = false);
+    assert_eq!(verdict(&facts).advice, "Start the viewleader at 10.0.2.1:39000, with the same --peers.");
+    let said = format!("{:?} {:?}", verdict(&facts), alarms(&facts));
+    assert!(said.contains("viewleader 3 (10.0.3.1:39000) is missing") && !said.contains("again"), "{said}");
+}

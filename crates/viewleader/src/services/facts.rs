@@ -48,6 +48,7 @@ impl LeadersService {
         let is_restoring = programs.iter().any(|program| program.tasks.iter().any(is_restore));
         let restore = if is_restoring { Restore::Running } else { Restore::Interrupted };
         facts.restore = tasks.iter().any(is_restore).then_some(restore);
+        facts.full_namespaces = viewcore::tasks::full_namespaces(&tasks);
         facts.viewleaders = self.viewleaders(members);
         facts.troubles = self.troubles(&state, memory, (&programs, &tasks), &dead_fronts);
         facts.troubles.extend(verdict::alarms(&facts));
