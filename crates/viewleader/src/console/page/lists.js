@@ -1,7 +1,7 @@
 // Everything below and beside the ring that is a plain list.
 
 import { counted, latency, list, number, perSecond, span } from "./format.js";
-import { $, put, rows } from "./rows.js";
+import { $, put, putWithCode, rows } from "./rows.js";
 
 const SECONDS = 60;
 
@@ -24,8 +24,9 @@ export function showAlarms({ alarms = [], notices = [] }) {
   const lines = [...new Set([...alarms, ...notices])];
   $("alarms").hidden = !lines.length;
   rows("alarms", lines, text => text, (text, row) => {
-    row.className = alarms.includes(text) ? "" : "soft";
-    return { text };
+    row.className = alarms.includes(text) ? "alarm" : "notice";
+    putWithCode(row, text);
+    return {};
   });
 }
 

@@ -7,7 +7,7 @@ import { browseKeys } from "./keys.js";
 import { showAlarms, showBackups, showFronts, showHistory, showLocks, showTraffic, showViewleaders } from "./lists.js";
 import { showNodes } from "./nodes.js";
 import * as ring from "./ring.js";
-import { $, put } from "./rows.js";
+import { $, put, putWithCode } from "./rows.js";
 import { sha1 } from "./sha1.js";
 import { browseTenants, showTenants } from "./tenants.js";
 
@@ -61,7 +61,8 @@ function showVerdict(verdict) {
   document.title = { fine: "", care: "▲ ", bad: "✕ " }[level] + (level === "fine" ? "" : `${sentence} `) + "Ringleader";
   $("verdict").dataset.level = level;
   $("sign").setAttribute("d", SIGNS[level]);
-  for (const part of ["sentence", "meaning", "advice", "command", "afterwards"]) put($(part), verdict[part]);
+  for (const part of ["sentence", "advice", "command", "afterwards"]) put($(part), verdict[part]);
+  putWithCode($("meaning"), verdict.meaning);
   $("command-box").hidden = !verdict.command;
   $("command").title = verdict.command;
 }

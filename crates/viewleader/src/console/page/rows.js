@@ -7,6 +7,14 @@ export function put(element, text = "") {
   if (element.textContent !== String(text)) element.textContent = text;
 }
 
+/** As `put`, but shows what stands between backticks as code. */
+export function putWithCode(element, text = "") {
+  if (element.dataset.text === text) return;
+  element.dataset.text = text;
+  const code = words => Object.assign(document.createElement("code"), { textContent: words });
+  element.replaceChildren(...text.split(/`([^`]+)`/).map((part, i) => i % 2 ? code(part) : part));
+}
+
 /** One child of `#id` for each item, made from the template `#id-row`. `update` returns texts for the fields (data-f). */
 export function rows(id, items, key, update) {
   const parent = $(id), before = new Map([...parent.children].map(row => [row.dataset.key, row]));
