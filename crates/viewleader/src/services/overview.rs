@@ -159,13 +159,13 @@ fn stuck(state: &ClusterState, memory: Option<&LeaderMemory>, overdue: &[Partiti
     lines
 }
 
-/// Without a leader, nobody knows sizes and requests: they are null.
+/// Sizes and requests are null without a leader. So is the size of a dead node: its partitions grow without it.
 fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now_ms: u64) -> Vec<Value> {
     let loads = partition_health::loads(state);
     let stored = memory.map(|memory| partition_sizes::reported(state, memory));
     let node = |(info, known): (&types::NodeInfo, &verdict::Node)| {
         let load = loads.get(&info.id).copied().unwrap_or_default();
-        let size = stored.as_ref().map(|stored| stored.get(&info.id).copied().unwrap_or_default());
+        let size = stored.as_ref().filter(|_| info.alive).map(|stored| stored.get(&info.id).copied().unwrap_or_default());
         let silent_ms =
             memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms)).or(known.dead_for_ms);
         let duty = match info.duty {

@@ -55,6 +55,11 @@ pub(crate) fn duty_name(duty: Duty) -> &'static str {
     }
 }
 
+/// A node's keys and bytes are those of its partitions, which go on growing while the node is dead.
+pub(crate) fn while_alive(node: &NodeStatus, size: String) -> String {
+    if node.info.alive { size } else { "–".to_owned() }
+}
+
 pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> String {
     let has_groups = !details.groups.is_empty();
     let row = |node: &NodeStatus| {
@@ -66,8 +71,8 @@ pub(crate) fn nodes_table(nodes: &[NodeStatus], details: &StatusDetails) -> Stri
             node.heartbeat_age_ms.map_or("–".to_owned(), |age| format!("{age} ms ago")),
             node.partitions.to_string(),
             node.primaries.to_string(),
-            node.keys.to_string(),
-            output::bytes(node.bytes),
+            while_alive(node, node.keys.to_string()),
+            while_alive(node, output::bytes(node.bytes)),
             node.epoch.0.to_string(),
             details.verified_at.get(&node.info.id).copied().map_or("–".to_owned(), ago),
         ];
@@ -102,15 +107,16 @@ pub(crate) fn nodes_summary(nodes: &[NodeStatus], details: &StatusDetails) -> St
         return nodes_table(nodes, details);
     }
     let row = |(zone, nodes): (&&str, &Vec<&NodeStatus>)| {
+        let alive = || nodes.iter().filter(|node| node.info.alive);
         let partitions = || nodes.iter().map(|node| node.partitions);
         vec![
             if zone.is_empty() { "–" } else { zone }.to_owned(),
             nodes.len().to_string(),
-            nodes.iter().filter(|node| node.info.alive).count().to_string(),
+            alive().count().to_string(),
             format!("{} to {}", partitions().min().unwrap_or(0), partitions().max().unwrap_or(0)),
             nodes.iter().map(|node| node.primaries).sum::<u32>().to_string(),
-            nodes.iter().map(|node| node.keys).sum::<u64>().to_string(),
-            output::bytes(nodes.iter().map(|node| node.bytes).sum()),
+            alive().map(|node| node.keys).sum::<u64>().to_string(),
+            output::bytes(alive().map(|node| node.bytes).sum()),
         ]
     };
     let rows = Vec::from_iter(zones.iter().map(row));

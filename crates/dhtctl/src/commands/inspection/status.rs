@@ -298,7 +298,7 @@ viewleaders
 storage nodes
   node  address          zone  state  heartbeat  partitions  primaries  keys    bytes  epoch  verified
   n1    127.0.0.1:38001     –  alive  40 ms ago           2          1  1200  3.0 MiB     12         –
-  n2    127.0.0.1:38002     –  dead           –           2          1  1200  3.0 MiB     12         –
+  n2    127.0.0.1:38002     –  dead           –           2          1     –        –     12         –
 
 partitions
   2 partitions, 2 replicas each

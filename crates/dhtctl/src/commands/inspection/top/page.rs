@@ -3,7 +3,7 @@
 use super::tenants::{Order, state};
 use super::view::View;
 use crate::commands::inspection::leaders::role;
-use crate::commands::inspection::nodes::duty_name;
+use crate::commands::inspection::nodes::{duty_name, while_alive};
 use crate::commands::inspection::status::fronts;
 use bytesize::ByteSize;
 use client::{ClusterStatus, Move, Moves, NodeStatus, StatusDetails};
@@ -223,8 +223,8 @@ fn node_row(node: &NodeStatus) -> Row<'static> {
         Cell::from(state).style(style),
         Cell::from(node.requests.to_string()),
         Cell::from(format!("{}/{}", node.primaries, node.partitions)),
-        Cell::from(node.keys.to_string()),
-        Cell::from(ByteSize(node.bytes).to_string()),
+        Cell::from(while_alive(node, node.keys.to_string())),
+        Cell::from(while_alive(node, ByteSize(node.bytes).to_string())),
     ])
 }
 
