@@ -3,6 +3,7 @@
 //! The figures are those of the web console, but they come from calls that every user may make.
 
 mod page;
+mod short_names;
 mod tenants;
 mod view;
 

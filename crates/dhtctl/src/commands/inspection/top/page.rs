@@ -1,5 +1,6 @@
 //! Draws the page of `top`. It fits into 80 columns and 24 lines, and uses more if there is more.
 
+use super::short_names::shortened;
 use super::tenants::{Order, state};
 use super::view::View;
 use crate::commands::inspection::leaders::role;
@@ -26,6 +27,9 @@ const FIGURES: [(&str, u16); 7] =
     [("state", 11), ("size", 10), ("quota", 10), ("reads/s", 7), ("writes/s", 8), ("p99", 7), ("watchers", 8)];
 /// All of them, with their gaps.
 const FIGURES_COLUMNS: u16 = 68;
+/// The width of the rows of nodes and of fronts, without the address.
+const NODE_COLUMNS: u16 = 58;
+const FRONT_COLUMNS: u16 = 57;
 
 #[derive(Clone, Copy)]
 pub(super) struct Page<'a> {
@@ -149,7 +153,10 @@ impl<'a> Page<'a> {
             Constraint::Length(10),
         ];
         let header = Row::new(["node", "address", "state", "requests/s", "leads/has", "keys", "data"]);
-        let rows = self.visible(&self.status.nodes, area).iter().map(node_row);
+        let addresses = self.status.nodes.iter().map(|node| node.info.address.as_str());
+        let addresses = shortened(addresses, area.width.saturating_sub(NODE_COLUMNS).max(15).into());
+        let rows = self.visible(&self.status.nodes, area).iter().zip(self.visible(&addresses, area));
+        let rows = rows.map(|(node, address)| node_row(node, address));
         frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
     }
 
@@ -161,10 +168,12 @@ impl<'a> Page<'a> {
     fn draw_fronts(self, frame: &mut Frame<'_>, area: Rect) {
         let mut all: Vec<_> = fronts(self.details).map(|front| (front, front.usage())).collect();
         all.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.calls_per_minute()));
-        let rows = all.iter().map(|(front, usage)| {
+        let addresses = all.iter().map(|(front, _)| front.address.as_str());
+        let addresses = shortened(addresses, area.width.saturating_sub(FRONT_COLUMNS).into());
+        let rows = all.iter().zip(addresses).map(|((front, usage), address)| {
             usage_row(
                 [
-                    front.address.clone(),
+                    address,
                     format!("{}/{}", usage.loaded, front.tasks.len()),
                     usage.connections.to_string(),
                 ],
@@ -182,10 +191,9 @@ impl<'a> Page<'a> {
         let name_width = area.width.saturating_sub(figures.iter().map(|(_, width)| width + 1).sum());
         // The last line parts it from the next table.
         let area = Rect { height: area.height.saturating_sub(1), ..area };
-        let rows = self
-            .visible(&all, area)
-            .iter()
-            .map(|(name, usage)| namespace_row(shortened(name, name_width.into()), usage, figures.len()));
+        let names = shortened(all.iter().map(|(name, _)| *name), name_width.into());
+        let rows = self.visible(&names, area).iter().zip(self.visible(&all, area));
+        let rows = rows.map(|(name, (_, usage))| namespace_row(name.clone(), usage, figures.len()));
         let widths = [name_width].into_iter().chain(figures.iter().map(|(_, width)| *width));
         let header = Row::new(["namespace"].into_iter().chain(figures.iter().map(|(title, _)| *title)));
         frame.render_widget(Table::new(rows, widths).header(header.bold()), area);
@@ -211,7 +219,7 @@ fn style_of(level: &str) -> Style {
     }
 }
 
-fn node_row(node: &NodeStatus) -> Row<'static> {
+fn node_row(node: &NodeStatus, address: &str) -> Row<'static> {
     let (state, style) = match (node.info.alive, node.info.duty) {
         (false, _) => ("dead", Style::new().red()),
         (true, Duty::Active) => ("alive", Style::new()),
@@ -219,23 +227,13 @@ fn node_row(node: &NodeStatus) -> Row<'static> {
     };
     Row::new([
         Cell::from(node.info.id.to_string()),
-        Cell::from(node.info.address.clone()),
+        Cell::from(address.to_owned()),
         Cell::from(state).style(style),
         Cell::from(node.requests.to_string()),
         Cell::from(format!("{}/{}", node.primaries, node.partitions)),
         Cell::from(while_alive(node, node.keys.to_string())),
         Cell::from(while_alive(node, ByteSize(node.bytes).to_string())),
     ])
-}
-
-/// Names often differ only in their ends, so the middle is left out.
-fn shortened(name: &str, width: usize) -> String {
-    let letters: Vec<char> = name.chars().collect();
-    if letters.len() <= width || width < 3 {
-        return name.to_owned();
-    }
-    let (first, last) = (width / 3, width - width / 3 - 1);
-    letters[..first].iter().chain(&['…']).chain(&letters[letters.len() - last..]).collect()
 }
 
 /// With the first `count` of [`FIGURES`].
