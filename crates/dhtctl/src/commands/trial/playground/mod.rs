@@ -7,6 +7,7 @@
 pub(crate) mod additions;
 pub(crate) mod cluster_file;
 mod flags;
+mod node_names;
 mod ports;
 mod processes;
 mod startup;
@@ -19,6 +20,7 @@ use client::Connector;
 use cluster_file::{ClusterFile, Process, Role};
 use daemon::identity_directory::IdentityDirectory;
 use daemon::{DataDirectory, Exit, Failure};
+use node_names::{link_logs, log_name, name_for_people};
 use ports::Reservation;
 use processes::{Ended, Processes};
 use std::path::Path;
@@ -27,6 +29,7 @@ use tokio::sync::oneshot;
 use types::View;
 
 const LAST_POINT_WAIT_MAX: Duration = Duration::from_secs(5);
+const LINK_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(flags: &PlaygroundFlags) -> Result<Exit, Failure> {
     let stop = daemon::shutdown::requested(false);
@@ -106,7 +109,8 @@ async fn serve(
         started.elapsed().as_secs_f64(),
         console_hint(&cluster, processes.identity())
     ))?;
-    output::line(&format!("\n{}\n", processes_table(processes.cluster(), &client.view())))?;
+    link_logs(processes.cluster(), &client.view(), directory);
+    output::line(&format!("\n{}\n", processes_table(processes.cluster(), &client.view(), directory)))?;
     if let Some(hint) = redis_hint(&cluster, processes.identity()) {
         output::line(&hint)?;
     }
@@ -135,9 +139,11 @@ async fn serve(
         None => "Ctrl-C stops the cluster and DELETES its data. To keep data, start with --data-dir DIR.\n",
     })?;
     output::line(&format!("Paste this into another terminal:\n{}", lines_to_paste(&cluster, processes.identity())))?;
+    let mut looks_for_new_nodes = tokio::time::interval(LINK_EVERY);
     loop {
         tokio::select! {
             () = &mut follow => return Ok(Exit::Done),
+            _ = looks_for_new_nodes.tick() => link_logs(processes.cluster(), &client.view(), directory),
             ended = processes.next_end() => on_end(processes, &ended, &client.view(), flags.restart).await?,
             (addition, file) = additions::next(directory) => {
                 processes.add(addition).unwrap_or_else(|failure| output::note(&failure.message));
@@ -160,15 +166,6 @@ async fn on_end(processes: &mut Processes, ended: &Ended, view: &View, restarts:
         return Err(Failure::unavailable("all processes have ended; start the playground again"));
     }
     Ok(())
-}
-
-/// As `dhtctl status` calls it. A storage node gets its ID only when it registers, so its files have another name.
-fn name_for_people(process: &Process, view: &View) -> String {
-    let node = view.nodes.values().filter(|node| node.address == process.grpc).map(|node| node.id).max();
-    match process.role {
-        Role::Viewleader | Role::Etcd => process.name.clone(),
-        Role::Storaged => node.map_or_else(|| process.grpc.clone(), |node| node.to_string()),
-    }
 }
 
 /// Where the certificates of an encrypted cluster are. A directory that was encrypted before stays so.
@@ -202,7 +199,7 @@ fn redis_hint(cluster: &ClusterFile, identity: Option<&IdentityDirectory>) -> Op
     Some(format!("Redis clients can connect, too: redis-cli -p {port}{}", tls.unwrap_or_default()))
 }
 
-fn processes_table(cluster: &ClusterFile, view: &View) -> String {
+fn processes_table(cluster: &ClusterFile, view: &View, directory: &Path) -> String {
     let row = |process: &Process| {
         let (name, role) = (name_for_people(process, view), process.role.program().to_owned());
         vec![
@@ -211,7 +208,7 @@ fn processes_table(cluster: &ClusterFile, view: &View) -> String {
             process.grpc.clone(),
             process.http.clone(),
             process.pid.to_string(),
-            format!("{}.log", process.name),
+            log_name(process, view, directory),
         ]
     };
     let rows: Vec<_> = cluster.processes.iter().map(row).collect();
