@@ -21,6 +21,17 @@ pub fn address(text: &str) -> Result<String, String> {
     }
 }
 
+/// As [`address`], for a port to listen on. `:PORT` means all interfaces, as it does for programs in Go.
+///
+/// # Errors
+/// One line if the port is missing.
+pub fn listen_address(text: &str) -> Result<String, String> {
+    match text.trim().strip_prefix(':').and_then(|port| port.parse::<u16>().ok()) {
+        Some(port) => Ok(format!("0.0.0.0:{port}")),
+        None => address(text),
+    }
+}
+
 /// All addresses in these lists. Commas, semicolons and spaces separate them.
 ///
 /// # Errors
@@ -59,6 +70,13 @@ mod tests {
         for wrong in ["", ",", "a", ":1", "a:x", "a:70000", "http://a", "redis://a:1", "a:1/path"] {
             assert!(read(wrong).unwrap_err().starts_with("--leaders"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_a_listener_may_leave_out_its_host() {
+        assert_eq!(listen_address(":39001").unwrap(), "0.0.0.0:39001");
+        assert_eq!(listen_address("[::1]:2").unwrap(), "[::1]:2");
+        assert!(address(":39001").is_err() && [":", ":x", ":70000"].iter().all(|text| listen_address(text).is_err()));
     }
 
     #[test]

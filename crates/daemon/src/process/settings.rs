@@ -131,6 +131,9 @@ fn stop(error: &clap::Error) -> Failure {
     }
 }
 
+/// The flags whose address a server listens on.
+const LISTENERS: [&str; 5] = ["listen", "http", "redis", "tenants", "metrics"];
+
 /// In all commands, paths may begin with `~`, addresses with `http://`, and numbers with `-`.
 fn with_tolerant_values(command: Command) -> Command {
     command.mut_subcommands(with_tolerant_values).mut_args(|arg| {
@@ -138,6 +141,9 @@ fn with_tolerant_values(command: Command) -> Command {
             return arg.value_parser(PathBufValueParser::new().map(input::expand_home));
         }
         match arg.get_value_names() {
+            Some([name]) if name == "HOST:PORT" && arg.get_long().is_some_and(|flag| LISTENERS.contains(&flag)) => {
+                arg.value_parser(input::listen_address)
+            }
             Some([name]) if name == "HOST:PORT" => arg.value_parser(input::address),
             Some([name]) if name == "NAME,…" && arg.get_value_parser().type_id() == ValueParser::string().type_id() => {
                 arg.value_parser(|name: &str| Ok::<_, String>(name.trim().to_owned()))

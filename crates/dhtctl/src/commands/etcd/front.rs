@@ -20,14 +20,14 @@ use tls::CertificateFiles;
 )]
 pub(crate) struct EtcdFlags {
     /// Where to serve gRPC and JSON for --namespace. [default without --tenants: 127.0.0.1:2379]
-    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::listen_address)]
     listen: Option<String>,
     /// The namespaces to serve. Each needs a port of its own; without one, it has that of --listen. [default without --tenants:
     /// default]
     #[arg(long, value_name = "NAME[=PORT],…", value_delimiter = ',', value_parser = name_and_port)]
     namespace: Vec<(Name, Option<u16>)>,
     /// Serve all tenants on this encrypted port. The client's certificate chooses the namespace.
-    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::listen_address)]
     tenants: Option<String>,
     /// As --advertise, for the port of --tenants. [default: --advertise]
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = host, requires = "tenants")]
@@ -36,7 +36,7 @@ pub(crate) struct EtcdFlags {
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = daemon::settings::duration)]
     unload_after: Duration,
     /// Serve /metrics of all namespaces, /livez and /readyz here, unencrypted. Keep tenants away from it.
-    #[arg(long, value_name = "HOST:PORT", value_parser = input::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = input::listen_address)]
     metrics: Option<String>,
     /// Where clients reach this front, and then the other fronts. The member list shows them. [default: the address that the
     /// client has used]
