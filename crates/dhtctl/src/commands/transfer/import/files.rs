@@ -119,6 +119,8 @@ mod tests {
             "key,value\nn,Zoë\np,8080\n",
             "Settings, 2026;;\r\n;;\r\nNote;Value;Key\r\nx;Zoë;n\r\n;;\r\n;\"8080\";p",
             "sep=;\rkey;value\rn;Zoë\rkey;value\rp;8080\r",
+            "sep=;\r\nn;Zoë\r\np;8080\r\n",
+            "\"SEP=,\"\nn,Zoë\np,8080\n",
             "key, value\nn, Zoë\np, 8080\n",
             "n\tZoë\np\t8080\n",
             "\u{feff}key,value\nn,Zoë\n\u{feff}\"Key\",\"Value\"\np,8080\n",
@@ -168,7 +170,12 @@ mod tests {
             (b"| key | value |\n|---|---|\n| a | `1` |\n", "line 3: a cell has Markdown"),
             (b"key,value,ttl_ms\na,1,60.000\n", "line 2: the TTL"),
             (br#"{"key":"a","value":"1","ttl_ms":1.5}"#, "ttl_ms"),
-            (br#"{"name":"a","value":"1"}"#, "unknown field `name`"),
+            (br#"{"name":"a","value":"1"}"#, "missing field `key`"),
+            (br#"{"key":"a","valeu":"1"}"#, "line 1: it has no value"),
+            (br#"{"key":"a","value":"1","ttl":0}"#, "line 1: the TTL"),
+            (br#"{"key":"a","value":"1","ttl":-5}"#, "the ttl `-5`"),
+            (br#"{"key":"a","value":"1","ttl":"soon"}"#, "the ttl `soon`"),
+            (br#"{"key":"a","value":"1","ttl":1,"ttl_ms":1000}"#, "only one of"),
             (b"{\"id\":1,\"x\":2}\n{\"id\":2,\"x\":3}\n", "several objects"),
             (br#"{"a":"1","data":{"b":"2"}}"#, "entry 2: the field `data` has"),
             (br#"{"a":null}"#, "entry 1: it has no value"),
@@ -194,6 +201,28 @@ mod tests {
                 keys_from(pandas.as_bytes(), 1).unwrap()[0].lifetime,
                 Some(types::Lifetime::Milliseconds(60_000))
             );
+        }
+    }
+
+    #[test]
+    fn a_declared_delimiter_decides_between_two() {
+        assert_eq!(keys_from(&b"sep=;\na;1,5\nb;2,5\n"[..], 1), Ok(vec![line("a", "1,5"), line("b", "2,5")]));
+    }
+
+    #[test]
+    fn a_ttl_in_json_counts_in_seconds_and_other_fields_cause_one_warning() {
+        let entries = [
+            r#"{"key":"a","value":"1","ttl":3600,"owner":"ann"}"#,
+            r#"{"TTL":"30m","key":"b","note":[1],"value":"1"}"#,
+            r#"{"key":"c","value":"1","ttl":0.3}"#,
+            r#"{"key":"d","value":"1","ttl":-1}"#,
+        ];
+        for text in [entries.join("\n"), format!("[{}]", entries.join(","))] {
+            let (lines, remarks) = read_all(text.as_bytes(), 1, Hints::default()).unwrap();
+            let expected = [Some(3_600_000), Some(1_800_000), Some(300), None];
+            let lifetimes = Vec::from_iter(lines.iter().map(|line| line.lifetime));
+            assert_eq!(lifetimes, expected.map(|ms| ms.map(types::Lifetime::Milliseconds)));
+            assert!(remarks.matches("warning").count() == 1 && remarks.contains("`owner`"), "{remarks}");
         }
     }
 

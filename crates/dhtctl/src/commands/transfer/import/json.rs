@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, Read};
+use std::time::Duration;
 
 pub(super) fn read_lines(text: impl BufRead, sink: &Sink) -> Result<(), String> {
     sink.send(Found::Format("JSON lines"));
@@ -18,7 +19,7 @@ pub(super) fn read_lines(text: impl BufRead, sink: &Sink) -> Result<(), String> 
         if line.trim_ascii().is_empty() {
             continue;
         }
-        sink.key("line", number, KeyLine::parse(&line)).map_err(|why| {
+        sink.key("line", number, parse_entry(&line, sink)).map_err(|why| {
             if serde_json::from_slice::<IgnoredAny>(&line).is_err_and(|error| error.is_eof()) {
                 format!("line {number} is cut off; get a complete copy of the file")
             } else if std::str::from_utf8(&line).is_err() {
@@ -62,6 +63,47 @@ fn read_fields(fields: Vec<(String, &RawValue)>, sink: &Sink) -> Result<(), Stri
         });
         sink.key("entry", number, value.and_then(|value| KeyLine::new(name.into(), value, None, 0)))
     })
+}
+
+/// A line of an export, or an entry that a person or another program has written. That may have a `ttl`, and fields of its own.
+fn parse_entry(text: &[u8], sink: &Sink) -> Result<KeyLine, String> {
+    let why = match KeyLine::parse(text) {
+        Ok(line) => return Ok(line),
+        Err(why) => why,
+    };
+    let Ok(Fields(fields)) = serde_json::from_slice(text) else { return Err(why) };
+    let (mut exported, mut ignored, mut ttl_ms) = (Vec::new(), Vec::new(), None);
+    for (name, json) in &fields {
+        match name.as_str() {
+            "key" | "value" | "ttl_ms" | "lease" | "version" => exported.push(format!("\"{name}\":{json}")),
+            _ if name.eq_ignore_ascii_case("ttl") => ttl_ms = ttl_to_ms(json)?,
+            _ => ignored.push(name.as_str()),
+        }
+    }
+    if exported.len() == fields.len() {
+        return Err(why);
+    }
+    let line = KeyLine::parse(format!("{{{}}}", exported.join(",")).as_bytes())?;
+    if !ignored.is_empty() {
+        sink.ignores_fields(&ignored);
+    }
+    match (ttl_ms, line.lifetime) {
+        (None, _) => Ok(line),
+        (Some(_), None) => KeyLine::new(line.key, line.value, ttl_ms, 0),
+        (Some(_), Some(_)) => Err("give only one of ttl, ttl_ms and lease".to_owned()),
+    }
+}
+
+/// Seconds, or a text such as `30m`. Redis writes -1 for a key without a TTL.
+fn ttl_to_ms(json: &RawValue) -> Result<Option<u64>, String> {
+    let text = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
+    let ttl = match (text.as_str(), text.parse::<f64>()) {
+        ("null" | "" | "-1", _) => return Ok(None),
+        (_, Ok(seconds)) => Duration::try_from_secs_f64(seconds).ok(),
+        (_, Err(_)) => daemon::settings::duration(&text).ok(),
+    };
+    let ttl_ms = ttl.and_then(|ttl| ((ttl.as_micros() + 500) / 1000).try_into().ok());
+    ttl_ms.map(Some).ok_or_else(|| format!("the ttl `{text:.40}` is not understood; write seconds, or a time such as 30m"))
 }
 
 /// The fields of an object in their order, also those that come twice.
@@ -149,7 +191,7 @@ impl Entries<'_> {
                 ("etcd", foreign.map_err(|error| explain(&error)).and_then(|entry| self.of_etcd(entry)))
             }
             Ok(entry) if entry.flags.is_some() => ("Consul", self.of_consul(entry)),
-            _ => ("JSON", KeyLine::parse(entry.get().as_bytes())),
+            _ => ("JSON", parse_entry(entry.get().as_bytes(), self.sink)),
         };
         if self.count.get() == 1 {
             self.sink.send(Found::Format(format));

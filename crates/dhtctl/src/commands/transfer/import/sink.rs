@@ -2,6 +2,7 @@
 
 use daemon::Failure;
 use restore::key_lines::KeyLine;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
 /// No program can tell which of the many older encodings a file has.
@@ -27,11 +28,12 @@ pub(super) enum Found {
 pub(super) struct Sink {
     sender: mpsc::Sender<Found>,
     first_number: u64,
+    has_named_fields: AtomicBool,
 }
 
 impl Sink {
     pub(super) fn new(sender: mpsc::Sender<Found>, first_number: u64) -> Sink {
-        Sink { sender, first_number }
+        Sink { sender, first_number, has_named_fields: AtomicBool::new(false) }
     }
 
     pub(super) fn send(&self, found: Found) {
@@ -41,6 +43,14 @@ impl Sink {
 
     pub(super) fn remark(&self, text: impl Into<String>) {
         self.send(Found::Remark(text.into()));
+    }
+
+    /// Warns once, however many entries have extra fields.
+    pub(super) fn ignores_fields(&self, names: &[&str]) {
+        if !self.has_named_fields.swap(true, Ordering::Relaxed) {
+            let names = Vec::from_iter(names.iter().take(5).map(|name| format!("`{name:.40}`"))).join(", ");
+            self.remark(format!("warning: fields other than key, value, ttl and ttl_ms are ignored, such as {names}"));
+        }
     }
 
     /// Whether `--from-line` skips this line.

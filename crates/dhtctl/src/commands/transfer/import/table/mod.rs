@@ -32,16 +32,23 @@ type Tables = [(u8, Vec<Row>); DELIMITERS.len()];
 pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), String> {
     let (head, text) =
         daemon::input::peek(text, HEAD_BYTES).map_err(|error| format!("can't read the input: {error}"))?;
-    let tables = DELIMITERS.map(|delimiter| {
+    let mut tables = DELIMITERS.map(|delimiter| {
         let mut rows = Rows::new(&head[..], delimiter);
         (delimiter, std::iter::from_fn(|| rows.next().ok()?).take(HEAD_ROWS).collect())
     });
+    let declared = declared_delimiter(&head);
+    if let Some(delimiter) = declared {
+        follow_declaration(&mut tables, delimiter);
+    }
     let layout = if no_header { Layout::of_two_columns(&tables)? } else { Layout::find(&tables, sink)? };
     sink.send(Found::Format(if layout.delimiter == b'\t' { "TSV" } else { "CSV" }));
     let (mut rows, mut header_line, mut is_drawn) = (Rows::new(text, layout.delimiter), None, false);
     while let Some(row) = rows.next()? {
         let follows_header = header_line.is_some_and(|line| row.line == line + 1);
         let is_header = layout.has_header && is_usual_header(&row, &layout.names);
+        if declared.is_some() && row.line == 1 {
+            continue;
+        }
         if is_header && column_names(&row) == layout.names {
             header_line = Some(row.line);
         } else if layout.has_header && is_rule(&row, layout.delimiter, follows_header) {
@@ -58,6 +65,24 @@ pub(super) fn read(text: impl Read, no_header: bool, sink: &Sink) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// Excel takes a first line such as `sep=;` for the name of the delimiter.
+fn declared_delimiter(head: &[u8]) -> Option<u8> {
+    let line = head.split(|byte| b"\r\n".contains(byte)).next()?;
+    let line = line.strip_prefix(b"\"").and_then(|line| line.strip_suffix(b"\"")).unwrap_or(line);
+    let (delimiter, word) = line.split_last()?;
+    (word.eq_ignore_ascii_case(b"sep=") && DELIMITERS.contains(delimiter)).then_some(*delimiter)
+}
+
+/// Drops the declaration. If its delimiter occurs in the table, no other one is considered.
+fn follow_declaration(tables: &mut Tables, declared: u8) {
+    for (_, rows) in tables.iter_mut() {
+        rows.retain(|row| row.line > 1);
+    }
+    if tables.iter().any(|(delimiter, rows)| *delimiter == declared && rows.iter().any(|row| row.cells.len() > 1)) {
+        tables.iter_mut().filter(|(delimiter, _)| *delimiter != declared).for_each(|(_, rows)| rows.clear());
+    }
 }
 
 fn warn_about_key(key: &[u8], line: u64, sink: &Sink) {
