@@ -10,7 +10,6 @@ use crate::watched_keys::{Conditions, WatchedKeys};
 use types::limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
 use types::{Excerpt, OperationResult, TransactionOperation};
 
-
 /// Carries out a single command.
 pub(crate) async fn run(gateway: &Gateway, plan: Plan) -> Result<Answer, Reply> {
     if plan.rewrite.is_some() {

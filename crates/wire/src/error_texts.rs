@@ -39,6 +39,8 @@ mod tests {
         }
         assert!(!is_unknown_operation(ErrorCode::Invalid, "the key is missing"));
         assert!(breaks_a_limit("the request breaks a limit: 1 MiB") && !breaks_a_limit("the key is empty"));
-        assert!(is_port_encrypted("a:1: this port is encrypted; give your token, or a certificate with --identity-dir"));
+        assert!(is_port_encrypted(
+            "a:1: this port is encrypted; give your token, or a certificate with --identity-dir"
+        ));
     }
 }

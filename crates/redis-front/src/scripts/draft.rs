@@ -165,7 +165,9 @@ impl Draft {
                 let gateway = self.gateway.clone();
                 match lua::wait(async move { all_keys::run(&gateway, task, arguments).await })? {
                     // P29 (honest outcomes): that error says that nothing was done.
-                    Reply::Error(why) if ErrorKind::of(&why) == ErrorKind::Unavailable => return Err(Reply::Error(why)),
+                    Reply::Error(why) if ErrorKind::of(&why) == ErrorKind::Unavailable => {
+                        return Err(Reply::Error(why));
+                    }
                     reply => reply,
                 }
             }

@@ -71,7 +71,9 @@ pub fn alarms(facts: &Facts) -> Vec<Trouble> {
     let silent = facts.missing_viewleaders().filter(|member| sick_servers::why_missing(member).is_none());
     let missing = silent.map(|Viewleader { id, address, .. }| match facts.is_new {
         true => format!("viewleader {id} ({address}) is missing: start it with the same --peers"),
-        false => format!("viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}"),
+        false => format!(
+            "viewleader {id} ({address}) is missing: start it again, or remove it with dhtctl leaders remove {id}"
+        ),
     });
     let warnings = missing.chain(facts.stuck_moves.iter().cloned()).map(|line| Severity::Warning.because(line));
     warnings.chain(zone_safety::troubles(facts)).chain(facts.concessions.iter().cloned()).collect()

@@ -165,7 +165,8 @@ fn nodes(state: &ClusterState, memory: Option<&LeaderMemory>, facts: &Facts, now
     let stored = memory.map(|memory| partition_sizes::reported(state, memory));
     let node = |(info, known): (&types::NodeInfo, &verdict::Node)| {
         let load = loads.get(&info.id).copied().unwrap_or_default();
-        let size = stored.as_ref().filter(|_| info.alive).map(|stored| stored.get(&info.id).copied().unwrap_or_default());
+        let size =
+            stored.as_ref().filter(|_| info.alive).map(|stored| stored.get(&info.id).copied().unwrap_or_default());
         let silent_ms =
             memory.and_then(|memory| memory.leader.silent_for_ms(info.id, memory.now_ms)).or(known.dead_for_ms);
         let duty = match info.duty {

@@ -39,7 +39,8 @@ impl LeadersService {
             let Some(known) = introductions.get(&member.id) else { continue };
             (member.http_address, member.zone) = (known.http_address(), known.introduction.zone.clone());
             if known.disabled().is_some() {
-                (member.name, member.role) = (known.introduction.name.clone(), MemberRole::Unreachable.name().to_owned());
+                (member.name, member.role) =
+                    (known.introduction.name.clone(), MemberRole::Unreachable.name().to_owned());
             }
         }
         let Assessment { state, health, facts, programs, tasks, dead_fronts, .. } = self.assess(memory, &members);

@@ -45,7 +45,12 @@ impl Interior {
     ///
     /// # Errors
     /// Why the client is turned away.
-    pub async fn admit_tenant(&self, holder: &Holder, connection: &Connection, files: &Files) -> Result<Tenant, Refusal> {
+    pub async fn admit_tenant(
+        &self,
+        holder: &Holder,
+        connection: &Connection,
+        files: &Files,
+    ) -> Result<Tenant, Refusal> {
         let (service, credential) = self.hosted.admit(holder).await.inspect_err(|refusal| {
             if *refusal != Refusal::Timeout {
                 let why = format!("credentials {} of the namespace {}: {refusal}", holder.id, holder.namespace);

@@ -31,7 +31,10 @@ const NEVER_ISSUED: &str = "this fencing token was never issued by this cluster;
 
 enum Verdict {
     /// `forget_before` says which request IDs the partition may forget. Only a request with an ID has a digest.
-    Go { forget_before: Stamp, digest: Option<RequestDigest> },
+    Go {
+        forget_before: Stamp,
+        digest: Option<RequestDigest>,
+    },
     Wait(Reason),
     /// Wait until these records are in memory.
     Prefetch(Prefetch),
@@ -52,7 +55,12 @@ enum FenceState {
 
 impl Shard {
     /// A request has arrived, or has left the waiting room.
-    pub(in crate::shard) fn admit(&mut self, reply_to: ReplyTo, mut request: ClientRequest, waited_for: Option<Reason>) {
+    pub(in crate::shard) fn admit(
+        &mut self,
+        reply_to: ReplyTo,
+        mut request: ClientRequest,
+        waited_for: Option<Reason>,
+    ) {
         match self.check(&mut request, waited_for) {
             Verdict::Go { forget_before, digest } => self.pass_to_replica(reply_to, request, forget_before, digest),
             Verdict::Wait(reason) => self.requests.waiting.park(reason, reply_to, request, self.now),
@@ -84,8 +92,7 @@ impl Shard {
     /// A request waits for the engine and for the disk only once, and not after it has waited for a later check.
     fn wait_for_storage(&self, request: &ClientRequest, waited_for: Option<Reason>) -> Option<Verdict> {
         let may_wait_for = |reason| waited_for.is_none_or(|waited_for| waited_for < reason);
-        let is_engine_behind =
-            || self.requests.waiting.has_any(Reason::Engine) || self.context.memory.fills_too_fast();
+        let is_engine_behind = || self.requests.waiting.has_any(Reason::Engine) || self.context.memory.fills_too_fast();
         if request.operation.changes() && may_wait_for(Reason::Engine) && is_engine_behind() {
             counter!("storaged_paced_writes_total").increment(1);
             return Some(Verdict::Wait(Reason::Engine));

@@ -364,7 +364,11 @@ mod tests {
         assert_eq!(wrong_checks(vec![server("n1", healthy(), 0)], 80 * DAY_S), ["certificates"]);
         let clocks = vec![server("n1", healthy(), -700), server("n2", healthy(), 700)];
         assert_eq!(wrong_checks(clocks, 2_000), ["clocks"]);
-        let silent = Server { name: "n3".into(), address: "h:3".into(), answer: Err(Failure::new(Exit::Unavailable, "connection refused")) };
+        let silent = Server {
+            name: "n3".into(),
+            address: "h:3".into(),
+            answer: Err(Failure::new(Exit::Unavailable, "connection refused")),
+        };
         assert_eq!(wrong_checks(vec![silent], 2_000), ["servers"]);
         let without =
             all(&Facts { status: Err("no leader".into()), servers: vec![], stores: BTreeMap::new(), now_s: 0 });

@@ -172,11 +172,7 @@ impl<'a> Page<'a> {
         let addresses = shortened(addresses, area.width.saturating_sub(FRONT_COLUMNS).into());
         let rows = all.iter().zip(addresses).map(|((front, usage), address)| {
             usage_row(
-                [
-                    address,
-                    format!("{}/{}", usage.loaded, front.tasks.len()),
-                    usage.connections.to_string(),
-                ],
+                [address, format!("{}/{}", usage.loaded, front.tasks.len()), usage.connections.to_string()],
                 usage,
             )
         });

@@ -103,7 +103,9 @@ fn ttl_to_ms(json: &RawValue) -> Result<Option<u64>, String> {
         (_, Err(_)) => daemon::settings::duration(&text).ok(),
     };
     let ttl_ms = ttl.and_then(|ttl| ((ttl.as_micros() + 500) / 1000).try_into().ok());
-    ttl_ms.map(Some).ok_or_else(|| format!("the ttl `{text:.40}` is not understood; write seconds, or a time such as 30m"))
+    ttl_ms
+        .map(Some)
+        .ok_or_else(|| format!("the ttl `{text:.40}` is not understood; write seconds, or a time such as 30m"))
 }
 
 /// The fields of an object in their order, also those that come twice.
