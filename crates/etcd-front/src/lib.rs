@@ -28,6 +28,6 @@ pub use copy::{Copied, Source, copy};
 pub use namespace::MEMORY_BYTES_MIN;
 pub use refusal::Refusal;
 pub use server::{
-    Config, Connection, Duties, Files, Front, Interior, Members, Port, Service, Tenant, Tenants, serve_grpc,
+    Config, Connection, Duties, Files, Front, FrontCore, Members, Port, Service, Tenant, Tenants, serve_grpc,
 };
 pub use storage::{Contents, Credential, Error, Name, Namespaces, Part, Recipient, Settings, Summary};

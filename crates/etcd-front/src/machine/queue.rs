@@ -42,7 +42,7 @@ pub(crate) struct Joined {
 }
 
 #[derive(Debug, PartialEq)]
-enum Standing {
+enum Rank {
     First,
     /// Has the key that is directly ahead.
     Behind(Bytes),
@@ -81,7 +81,7 @@ impl Queue {
         [&self.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    fn standing(&self, draft: &mut Draft, place: &Place) -> Result<Standing, Refusal> {
+    fn rank(&self, draft: &mut Draft, place: &Place) -> Result<Rank, Refusal> {
         if !place.exists(draft) {
             return Err(Refusal::PlaceLost);
         }
@@ -91,8 +91,8 @@ impl Queue {
             ..self.one_key(SortOrder::Descend)
         };
         Ok(match draft.range(&just_ahead)?.kvs.pop() {
-            Some(ahead) => Standing::Behind(ahead.key),
-            None => Standing::First,
+            Some(ahead) => Rank::Behind(ahead.key),
+            None => Rank::First,
         })
     }
 
@@ -129,7 +129,7 @@ impl Ticket {
         rights.put(&put, &draft.state)?;
         let existing = draft.state.keys.get(&key).cloned();
         let has_turn = match &existing {
-            Some(existing) => queue.standing(draft, &Place::of(existing))? == Standing::First,
+            Some(existing) => queue.rank(draft, &Place::of(existing))? == Rank::First,
             None => false,
         };
         // A waiting key is written again. Its version then shows that other calls may wait for it.
@@ -145,16 +145,16 @@ impl Ticket {
     pub(crate) fn next(&self, draft: &mut Draft, rights: &Rights, place: &Place) -> Result<Next, Refusal> {
         rights.read(&self.queue.prefix, &self.queue.end)?;
         let owner = place.owner(draft);
-        Ok(match self.queue.standing(draft, place)? {
-            Standing::First if owner == self.caller => Next::TakeTurn,
-            Standing::Behind(ahead) if owner >= 0 => Next::WaitBehind(ahead),
+        Ok(match self.queue.rank(draft, place)? {
+            Rank::First if owner == self.caller => Next::TakeTurn,
+            Rank::Behind(ahead) if owner >= 0 => Next::WaitBehind(ahead),
             _ => Next::Secure,
         })
     }
 
     /// Keeps other calls from withdrawing the key. Returns whether it is this call's turn.
     pub(crate) fn secure(&self, draft: &mut Draft, place: &Place) -> Result<bool, Refusal> {
-        let is_first = self.queue.standing(draft, place)? == Standing::First;
+        let is_first = self.queue.rank(draft, place)? == Rank::First;
         draft.set_caller(&place.key, if is_first { 0 } else { self.caller });
         Ok(is_first)
     }
@@ -169,7 +169,7 @@ impl Ticket {
             draft.set_caller(&key, owner);
             return Ok(Withdrawal::Done);
         };
-        if has_old_fronts && self.queue.standing(draft, &Place::of(&own))? == Standing::First {
+        if has_old_fronts && self.queue.rank(draft, &Place::of(&own))? == Rank::First {
             return Ok(Withdrawal::Unsafe);
         }
         // The new version wakes the other calls. A full namespace refuses it.

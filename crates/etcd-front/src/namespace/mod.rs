@@ -1,7 +1,7 @@
 //! One namespace in a front: its state, kept in step with the log.
 //!
 //! ```text
-//! writes ────► writer ──► evaluates all that wait ──► replica ──► commits if the head is unchanged, and publishes a snapshot
+//! writes ────► writer ──► evaluates all that wait ──► loaded ───► commits if the head is unchanged, and publishes a snapshot
 //! renewals ──► writer, and if that is busy, the renewer
 //! reads ─────► reader ──► reads the head once for all that wait, and waits for a snapshot that has it
 //! watches ◄─── announcer ◄── each snapshot
@@ -13,10 +13,10 @@ mod announcer;
 mod handle;
 mod job;
 mod lease_time;
+mod loaded;
 mod memory;
 mod reader;
 mod renewer;
-mod replica;
 mod shared;
 mod upkeep;
 mod uptime;

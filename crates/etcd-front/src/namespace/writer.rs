@@ -4,7 +4,7 @@
 //! For such a write, and for a batch that keeps losing, the writer waits in line, and the other fronts wait for it.
 
 use super::job::Job;
-use super::replica::{Committed, Replica};
+use super::loaded::{Committed, LoadedNamespace};
 use super::shared::{Published, Shared, Snapshot};
 use crate::blocking;
 use crate::machine::Draft;
@@ -28,7 +28,7 @@ const LINE_PAUSE: Duration = Duration::from_millis(25);
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
-    replica: Replica,
+    loaded: LoadedNamespace,
     arriving: mpsc::Receiver<Box<dyn Job>>,
     jobs: Vec<Box<dyn Job>>,
     /// Another front wants to write, too.
@@ -46,8 +46,8 @@ struct Batch {
 
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, arriving: mpsc::Receiver<Box<dyn Job>>) -> Writer {
-        let replica = Replica::new(shared.clone());
-        Writer { shared, replica, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
+        let loaded = LoadedNamespace::new(shared.clone());
+        Writer { shared, loaded, arriving, jobs: Vec::new(), is_contended: false, losses: 0, has_long_work: false }
     }
 
     pub(super) async fn run(mut self) {
@@ -55,15 +55,15 @@ impl Writer {
             let is_busy = !self.jobs.is_empty() || self.has_long_work || self.losses > 0;
             tokio::select! {
                 biased;
-                () = self.replica.wait_for_work() => {}
+                () = self.loaded.wait_for_work() => {}
                 () = std::future::ready(()), if is_busy => {}
                 Some(job) = self.arriving.recv() => self.jobs.push(job),
             }
-            self.replica.prune().await;
-            let outcome = if !self.replica.is_loaded() {
+            self.loaded.prune().await;
+            let outcome = if !self.loaded.is_loaded() {
                 // If the load fails, the writes that are waiting get its error.
                 self.take_arrivals();
-                self.replica.load().await
+                self.loaded.load().await
             } else if self.has_long_work || self.losses >= LOSSES_MAX {
                 Box::pin(self.take_turn()).await
             } else {
@@ -73,7 +73,7 @@ impl Writer {
                 tracing::debug!(namespace = %self.shared.log.name(), %error, "a call to the store has failed");
                 self.finish(self.jobs.len(), &Err(Refusal::from(&error)));
                 self.has_long_work = false;
-                self.replica.note_failure();
+                self.loaded.note_failure();
                 sleep(if matches!(error, Error::Damaged(..)) { RELOAD_PAUSE } else { RETRY_PAUSE }).await;
             }
         }
@@ -89,8 +89,8 @@ impl Writer {
 
     async fn race(&mut self) -> Result<(), Error> {
         self.take_arrivals();
-        let (known, is_current) = match self.replica.newest() {
-            None => (self.replica.catch_up().await?, true),
+        let (known, is_current) = match self.loaded.newest() {
+            None => (self.loaded.catch_up().await?, true),
             known => (known, false),
         };
         let Some(known) = known else { return Ok(()) };
@@ -98,7 +98,7 @@ impl Writer {
         let (Batch { draft, count }, jobs) = evaluation.await;
         self.jobs = jobs;
         self.has_long_work = draft.has_met_long_work();
-        if draft.log.is_empty() && !self.replica.has_offer() {
+        if draft.log.is_empty() && !self.loaded.has_offer() {
             // P36 (etcd namespaces): answers without a change are reads, so the head must have been read after they arrived.
             if is_current || count == 0 {
                 self.finish(count, &Ok(known));
@@ -108,7 +108,7 @@ impl Writer {
             return Ok(());
         }
         let began = Instant::now();
-        match self.replica.commit(&known.head, &draft, Precedence::Ordinary).await? {
+        match self.loaded.commit(&known.head, &draft, Precedence::Ordinary).await? {
             Some(Committed { snapshot, is_contended }) => {
                 self.finish(count, &Ok(snapshot));
                 self.is_contended |= is_contended;
@@ -127,15 +127,15 @@ impl Writer {
     async fn let_others_commit(&mut self, commit_time: Duration) {
         if self.is_contended {
             let wait = (4 * commit_time).min(YIELD_MAX);
-            self.is_contended = timeout(wait, self.replica.newer_head()).await.is_ok();
+            self.is_contended = timeout(wait, self.loaded.newer_head()).await.is_ok();
         }
     }
 
     async fn catch_up_after_loss(&mut self, before: &Snapshot) -> Result<(), Error> {
         // If the head is unchanged, the commit has failed because writers wait in line.
-        let has_met_line = self.replica.catch_up().await?.is_some_and(|known| known.head == before.head);
+        let has_met_line = self.loaded.catch_up().await?.is_some_and(|known| known.head == before.head);
         if has_met_line {
-            self.replica.follow_during(sleep(LINE_PAUSE)).await;
+            self.loaded.follow_during(sleep(LINE_PAUSE)).await;
         }
         Ok(())
     }
@@ -143,8 +143,8 @@ impl Writer {
     /// Commits one batch while the other fronts wait.
     async fn take_turn(&mut self) -> Result<(), Error> {
         let mut turn = self.shared.log.wait_in_line();
-        self.replica.follow_during(turn.wait()).await;
-        let mut known = self.replica.catch_up().await?;
+        self.loaded.follow_during(turn.wait()).await;
+        let mut known = self.loaded.catch_up().await?;
         while let Some(newer) = known {
             known = self.attempt_in_turn(newer).await?;
         }
@@ -160,15 +160,15 @@ impl Writer {
         let policy = |head: &Head| (head.settings, head.credentials.clone());
         let policy_before = policy(&known.head);
         let evaluation = self.evaluate(&known, self.shared.draft(&known));
-        let (Batch { mut draft, count }, jobs) = self.replica.follow_during(evaluation).await;
+        let (Batch { mut draft, count }, jobs) = self.loaded.follow_during(evaluation).await;
         self.jobs = jobs;
         if draft.log.is_empty() {
             self.finish(count, &Ok(known));
             return Ok(None);
         }
         loop {
-            let newest = match self.replica.newest() {
-                None => self.replica.catch_up().await?,
+            let newest = match self.loaded.newest() {
+                None => self.loaded.catch_up().await?,
                 newest => newest,
             };
             let Some(newest) = newest else { return Ok(None) };
@@ -176,7 +176,7 @@ impl Writer {
             if policy(&known.head) != policy_before || !draft.rebase(&known.state, self.shared.now_ms()) {
                 return Ok(Some(known));
             }
-            if let Some(committed) = self.replica.commit(&known.head, &draft, Precedence::First).await? {
+            if let Some(committed) = self.loaded.commit(&known.head, &draft, Precedence::First).await? {
                 self.finish(count, &Ok(committed.snapshot));
                 return Ok(None);
             }
@@ -195,7 +195,7 @@ impl Writer {
         let known = known.clone();
         let now_s = self.shared.log.wall_clock_s();
         let aged = known.head.compactions(&known.state).filter(|(due_s, _)| *due_s <= now_s).last();
-        let expires = self.replica.expires_at() <= Instant::now();
+        let expires = self.loaded.expires_at() <= Instant::now();
         blocking::run_if(expires || !jobs.is_empty(), move || {
             let mut count = 0;
             while count < jobs.len() && !draft.is_complete() {

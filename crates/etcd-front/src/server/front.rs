@@ -1,6 +1,6 @@
 //! A whole front: its ports, and the namespaces behind them.
 
-use super::hosting::interior::{Duties, Interior, retry_until_answered};
+use super::hosting::front_core::{Duties, FrontCore, retry_until_answered};
 use super::hosting::report;
 use super::limits::files::Files;
 use super::services::members::Members;
@@ -145,7 +145,7 @@ impl Front {
 
     async fn serve_until(self, leaders: Leaders, stop: LocalBoxFuture<'_, ()>) -> Result<(), Failure> {
         let reporter = self.reporter(leaders.clone());
-        let interior = Arc::new(OnceLock::new());
+        let front_core = Arc::new(OnceLock::new());
         let files = Files::new(
             daemon::connections::files_max(),
             self.memory_bytes,
@@ -167,7 +167,7 @@ impl Front {
             );
         }
         if let Some(listener) = self.metrics {
-            ports.spawn(operators::serve(listener, interior.clone()));
+            ports.spawn(operators::serve(listener, front_core.clone()));
         }
         let run = async {
             let connect = || Client::connect_through(leaders.clone(), Options { timeout: STORE_TIMEOUT });
@@ -179,10 +179,10 @@ impl Front {
                 no_old_fronts_until: reporter.no_old_fronts_until(),
             };
             let store = retry_until_answered(connect).await?.into();
-            let (new, upkeep) = Interior::new(store, duties);
-            let interior = interior.get_or_init(|| new);
+            let (new, upkeep) = FrontCore::new(store, duties);
+            let front_core = front_core.get_or_init(|| new);
             let starts = names.iter().zip(&opens).map(async |(name, open)| {
-                open.send_replace(Some(interior.open(name).await?));
+                open.send_replace(Some(front_core.open(name).await?));
                 Ok::<_, Failure>(())
             });
             let serve_tenants = async {
@@ -192,15 +192,15 @@ impl Front {
                 tracing::info!(%address, "listening for tenants");
                 let members = Arc::new(Members::new(&advertise, address));
                 let hosts = hosts(&[advertise, certificate_hosts].concat(), address);
-                let port = TenantsPort { interior: interior.clone(), files, members, own: self.own_files, hosts };
-                Err::<(), _>(port.serve(listener, interior.tenant_ca()).await)
+                let port = TenantsPort { front_core: front_core.clone(), files, members, own: self.own_files, hosts };
+                Err::<(), _>(port.serve(listener, front_core.tenant_ca()).await)
             };
             let upkeep = async { Err::<(), _>(upkeep.await) };
             let starts = starts.collect::<FuturesUnordered<_>>().try_collect::<()>();
             tokio::try_join!(starts, serve_tenants, upkeep)
         };
         let tasks = || -> Vec<Task> {
-            let mut tasks = interior.get().map(|interior| interior.tasks()).unwrap_or_default();
+            let mut tasks = front_core.get().map(|front_core| front_core.tasks()).unwrap_or_default();
             let is_unlisted = |new: &Task| tasks.iter().all(|task| task.name != new.name);
             let waiting: Vec<Task> = names.iter().map(report::loading).filter(is_unlisted).collect();
             tasks.extend(waiting);
@@ -208,8 +208,8 @@ impl Front {
         };
         let troubles = || {
             let mut troubles = daemon::logging::troubles();
-            if let Some(interior) = interior.get() {
-                troubles.extend(interior.troubles());
+            if let Some(front_core) = front_core.get() {
+                troubles.extend(front_core.troubles());
             }
             troubles
         };

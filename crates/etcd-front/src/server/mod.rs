@@ -17,7 +17,7 @@ mod services;
 mod transport;
 
 pub use front::{Config, Front, Port, Tenants};
-pub use hosting::interior::{Duties, Interior};
+pub use hosting::front_core::{Duties, FrontCore};
 pub use hosting::tenant::Tenant;
 pub use limits::files::Files;
 pub use services::connection::Connection;

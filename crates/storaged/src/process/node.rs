@@ -24,7 +24,7 @@ use crate::control::user_table::UserTable;
 use crate::grpc::leaders::KnownView;
 use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::reports::Reports;
-use crate::messaging::standing::StandingWriter;
+use crate::messaging::session_state::SessionStateWriter;
 use crate::peers::detours::{Detours, KnownServers};
 use crate::process::runtime::NodeRuntime;
 use crate::process::servers::{Ports, Servers};
@@ -182,7 +182,8 @@ async fn live(
     );
     let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
     let storage_report = Arc::new(StorageReport::default());
-    let ((standing_writer, standing), fencing_tokens) = (StandingWriter::new(), Arc::new(FencingTokens::default()));
+    let ((standing_writer, session_state), fencing_tokens) =
+        (SessionStateWriter::new(), Arc::new(FencingTokens::default()));
     let session = Session {
         description,
         viewleaders,
@@ -195,7 +196,7 @@ async fn live(
         users,
         first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,
         reports: reports.clone(),
-        standing: standing_writer,
+        session_state: standing_writer,
         fencing_tokens: fencing_tokens.clone(),
         storage_report: storage_report.clone(),
         disk_space,
@@ -233,7 +234,7 @@ async fn live(
         view,
         &admission,
         routes,
-        (reports, standing, fencing_tokens),
+        (reports, session_state, fencing_tokens),
         storage_report,
         health,
         disk_monitor,

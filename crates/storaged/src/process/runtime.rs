@@ -12,8 +12,8 @@ use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::outbox::peer::PeerOutboxes;
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reports::Reports;
+use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::{ShardHandle, ShardInput, Shards};
-use crate::messaging::standing::Standing;
 use crate::messaging::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::process::own_troubles;
@@ -71,7 +71,7 @@ impl NodeRuntime {
         durable_view: watch::Sender<Arc<View>>,
         admission: &Admission,
         routes: Routes,
-        (reports, standing, fencing_tokens): (Arc<Reports>, Arc<Standing>, Arc<FencingTokens>),
+        (reports, session_state, fencing_tokens): (Arc<Reports>, Arc<SessionState>, Arc<FencingTokens>),
         storage_report: Arc<StorageReport>,
         health: Health,
         disk_monitor: DiskMonitor,
@@ -123,7 +123,7 @@ impl NodeRuntime {
                 promises: promises.clone(),
                 voucher: voucher.clone(),
                 reports: reports.clone(),
-                standing: standing.clone(),
+                session_state: session_state.clone(),
                 fencing_tokens: fencing_tokens.clone(),
                 failure: failure.clone(),
                 clock: clock.clone(),
@@ -175,7 +175,7 @@ impl NodeRuntime {
             view: durable_view.subscribe(),
             voucher,
             reports: reports.clone(),
-            standing,
+            session_state,
             peers: peers.clone(),
             streams: streams.clone(),
             engine: engine.clone(),

@@ -185,7 +185,7 @@ fn readiness(admission: Arc<Admission>, health: Health) -> Readiness {
         let damaged = is_repairing.then(|| "the store is damaged, and the node will restart to repair it".to_owned());
         let stopping = admission.is_stopping().then(|| "the node is stopping".to_owned());
         let stalled = health.has(Source::StateStore).then(|| "a call to the state store hangs".to_owned());
-        let sickness = health.disabling().or_else(|| admission.node()?.standing.sickness());
+        let sickness = health.disabling().or_else(|| admission.node()?.session_state.sickness());
         vec![
             Check { name: "accepted", failing: accepted },
             Check { name: "partition-map", failing: has_map },

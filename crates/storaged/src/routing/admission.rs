@@ -6,8 +6,8 @@ use crate::basics::clock::Clock;
 use crate::basics::identity::AcceptedIdentity;
 use crate::messaging::reply_to::refusal;
 use crate::messaging::reports::Reports;
+use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::Shards;
-use crate::messaging::standing::Standing;
 use crate::messaging::voucher::Voucher;
 use crate::peers::supervisor::PeerStreams;
 use crate::store::compaction::Compactor;
@@ -28,7 +28,7 @@ pub(crate) struct AcceptedNode {
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) standing: Arc<Standing>,
+    pub(crate) session_state: Arc<SessionState>,
     pub(crate) peers: Arc<PeerStreams>,
     /// For requests that another node must answer.
     pub(crate) streams: NodeStreams,

@@ -75,7 +75,7 @@ pub(crate) fn route(
     };
     if configuration.primary() == Some(own) {
         let deadline = now.after_ms(u64::from(timeout_ms));
-        let vouched_term = replcore::believed_term(vouched_term, node.standing.has_session());
+        let vouched_term = replcore::believed_term(vouched_term, node.session_state.has_session());
         return Route::Here(ClientRequest { partition, operation, deadline, vouched_term, fence_question: None });
     }
     if is_forwarded || view.primary(partition).is_none() {

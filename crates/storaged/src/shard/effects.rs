@@ -94,7 +94,7 @@ impl Shard {
         if self.catch_up.take_news() {
             self.context.shards.at(self.context.index).set_caught_up();
         }
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.standing.version_offset() };
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
         self.feeds.catch_up(reader, |slot| Some(&self.replicas.get(slot)?.replica));
         if self.feeds.wants_to_wake() {
             // This shard holds the receiver.
@@ -133,7 +133,7 @@ impl Shard {
     /// Updates what the shard remembers of a replica, after its flush.
     fn settle(&mut self, slot: usize) {
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
-        let reader = LogReader { clock: &self.context.clock, offset: self.context.standing.version_offset() };
+        let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
         self.feeds.feed(slot, &hosted.replica, reader);
         self.catch_up.look_at(slot, &hosted.replica);
         self.ticker.look_at(slot, hosted);

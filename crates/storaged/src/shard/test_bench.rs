@@ -179,7 +179,7 @@ impl Bench {
             promises: Arc::new(PromiseCounter::new(Incarnation(1))),
             voucher: Arc::default(),
             reports: reports.clone(),
-            standing: Arc::default(),
+            session_state: Arc::default(),
             fencing_tokens: Arc::default(),
             failure: failure.clone(),
             clock: Clock::start(&Environment::default()),

@@ -10,8 +10,8 @@ use crate::messaging::outbox::watcher::{Subscription, WatcherOutbox};
 use crate::messaging::promise_counter::PromiseCounter;
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::reports::Reports;
+use crate::messaging::session_state::SessionState;
 use crate::messaging::shard_inbox::{Completion, ShardInput, Shards};
-use crate::messaging::standing::Standing;
 use crate::messaging::voucher::Voucher;
 use crate::shard::burst_output::BurstOutput;
 use crate::shard::catch_up::CatchUp;
@@ -77,7 +77,7 @@ pub(crate) struct ShardContext {
     pub(crate) promises: Arc<PromiseCounter>,
     pub(crate) voucher: Arc<Voucher>,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) standing: Arc<Standing>,
+    pub(crate) session_state: Arc<SessionState>,
     pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) failure: Arc<NodeFailure>,
     pub(crate) clock: Clock,

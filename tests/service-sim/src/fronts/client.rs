@@ -78,7 +78,7 @@ impl<'a> Client<'a> {
         credentials: Credentials,
     ) -> Result<Client<'a>, Status> {
         let process = stage.process(front);
-        let connect = async { Some(Session::of_tenant(&*stage.interior(front)?, credentials.holder.clone()).await) };
+        let connect = async { Some(Session::of_tenant(&*stage.front_core(front)?, credentials.holder.clone()).await) };
         let session = judged(stage, tenant, &credentials.holder.id, connect).await?;
         Ok(Client { stage, tenant, credentials, front, process, session })
     }

@@ -58,7 +58,8 @@ impl<'a> Club<'a> {
     /// Also returns the token for its calls.
     pub(super) async fn connect(&self, user: &str, front: usize) -> Result<(Session, Option<String>), Status> {
         let holder = Holder { user: user.to_owned(), namespace: NAMESPACE.to_owned(), id: user.to_owned() };
-        let session = in_time(async { Some(Session::of_tenant(&*self.stage.interior(front)?, holder).await) }).await?;
+        let session =
+            in_time(async { Some(Session::of_tenant(&*self.stage.front_core(front)?, holder).await) }).await?;
         if self.logs_in(user) && self.token.borrow().is_none() {
             let request = AuthenticateRequest { name: user.to_owned(), password: PASSWORD.to_owned() };
             let login: AuthenticateResponse = in_time(session.call("Auth/Authenticate", None, &request).next()).await?;

@@ -53,8 +53,8 @@ pub(super) async fn judge_warning(stage: &Stage) {
     let used_bytes: u64 =
         stage.tenants.iter().filter_map(|tenant| stage.head(&tenant.name)?["used_bytes"].as_u64()).sum();
     let percent = stage.duties.memory_bytes.map_or(0, |_| 100 * used_bytes / CONTENTS_BYTES);
-    for interior in (0..stage.fronts()).filter_map(|front| stage.interior(front)) {
-        match (interior.troubles().iter().any(|trouble| trouble.what.contains("--memory")), percent) {
+    for front_core in (0..stage.fronts()).filter_map(|front| stage.front_core(front)) {
+        match (front_core.troubles().iter().any(|trouble| trouble.what.contains("--memory")), percent) {
             (true, 60..) => stage.world.count(Moment::MemoryWarned),
             (false, ..85) => {}
             (has_warned, _) => {

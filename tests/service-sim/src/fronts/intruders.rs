@@ -28,7 +28,7 @@ async fn get(session: &Session, token: Option<&str>) -> Result<RangeResponse, St
 
 async fn as_guest(stage: &Stage) -> Result<Session, Status> {
     let guest = Holder { user: "guest".to_owned(), namespace: GUARDED.to_owned(), id: "guest".to_owned() };
-    in_time(async { Some(Session::of_tenant(&*stage.interior(stage.any_front())?, guest).await) }).await
+    in_time(async { Some(Session::of_tenant(&*stage.front_core(stage.any_front())?, guest).await) }).await
 }
 
 /// Its user `root` has no password, and its guest no rights.
@@ -89,7 +89,7 @@ pub(super) async fn keep_using_old_tokens(stage: &Stage) -> Infallible {
     loop {
         let (front, users) = (stage.any_front(), stage.cluster.lock().users().clone());
         sleep(USERS_DELAY_MAX).await;
-        let connect = async { Some(Session::at_port(&*stage.interior(front)?, &name("port")).await) };
+        let connect = async { Some(Session::at_port(&*stage.front_core(front)?, &name("port")).await) };
         let Ok(session) = in_time(connect).await else { continue };
         let recent: Vec<_> = stage.tokens.borrow().iter().rev().take(3).cloned().collect();
         for token in recent {

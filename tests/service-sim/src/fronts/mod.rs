@@ -106,7 +106,7 @@ async fn keep_asking_for_readiness(stage: &Stage) -> Infallible {
     loop {
         sleep(Duration::from_secs(1)).await;
         for front in 0..stage.fronts() {
-            let Some(is_ready) = stage.interior(front).map(|interior| interior.is_ready()) else { continue };
+            let Some(is_ready) = stage.front_core(front).map(|front_core| front_core.is_ready()) else { continue };
             match (is_ready, stage.cut_off_for(front) > READINESS_DELAY_MAX) {
                 (true, true) => stage.world.violate("P53: a front that is cut off isn't ready", front),
                 (false, true) => stage.world.count(Moment::NotReady),

@@ -1,7 +1,7 @@
 //! A client's connection without a socket. It stands in for TLS and HTTP/2: the front's own code admits it and serves its calls.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use etcd_front::{Connection, Files, Interior, Members, Name, Service, serve_grpc};
+use etcd_front::{Connection, Files, FrontCore, Members, Name, Service, serve_grpc};
 use futures::future::{BoxFuture, Shared, pending};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
@@ -32,7 +32,7 @@ fn connection() -> Connection {
 
 impl Session {
     /// Connects to the port for tenants.
-    pub(super) async fn of_tenant(front: &Interior, holder: Holder) -> Result<Session, Status> {
+    pub(super) async fn of_tenant(front: &FrontCore, holder: Holder) -> Result<Session, Status> {
         // The real port needs the tenant CA for its handshakes, so the front follows it.
         drop(front.tenant_ca());
         let (connection, files) = (connection(), Files::new(FILES_MAX, None, 0, true));
@@ -47,7 +47,7 @@ impl Session {
     }
 
     /// Connects to a namespace's own port.
-    pub(super) async fn at_port(front: &Interior, name: &Name) -> Result<Session, Status> {
+    pub(super) async fn at_port(front: &FrontCore, name: &Name) -> Result<Session, Status> {
         let service = front.open(name).await.map_err(|failure| Status::unavailable(failure.message))?;
         Ok(Session { service, connection: connection().into(), closed: pending().boxed().shared() })
     }

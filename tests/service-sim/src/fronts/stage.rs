@@ -4,7 +4,7 @@ use crate::process::{Machine, Process};
 use crate::store::{Cluster, connect};
 use crate::world::{Shared, World};
 use daemon::Failure;
-use etcd_front::{Duties, Interior, Name, Namespaces};
+use etcd_front::{Duties, FrontCore, Name, Namespaces};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl Tenant {
 
 struct Front {
     machine: Shared<Machine>,
-    running: Option<(Arc<Interior>, Process<Failure>)>,
+    running: Option<(Arc<FrontCore>, Process<Failure>)>,
     starts: u64,
     /// When it was last started, cut off or connected again.
     changed_at: Instant,
@@ -152,8 +152,8 @@ impl Stage {
         self.world.between(0, self.fronts() as u64 - 1) as usize
     }
 
-    pub(super) fn interior(&self, front: usize) -> Option<Arc<Interior>> {
-        self.fronts[front].borrow().running.as_ref().map(|(interior, _)| interior.clone())
+    pub(super) fn front_core(&self, front: usize) -> Option<Arc<FrontCore>> {
+        self.fronts[front].borrow().running.as_ref().map(|(front_core, _)| front_core.clone())
     }
 
     /// Tells one process of a front from the next. `None` while none runs.
@@ -166,9 +166,9 @@ impl Stage {
         let front = &mut *self.fronts[front].borrow_mut();
         if front.running.is_none() {
             front.machine = Shared::default();
-            let (interior, upkeep) =
-                Interior::new(connect(&self.world, &self.cluster, &front.machine), self.duties.clone());
-            front.running = Some((interior, Process::start(&front.machine, upkeep)));
+            let (front_core, upkeep) =
+                FrontCore::new(connect(&self.world, &self.cluster, &front.machine), self.duties.clone());
+            front.running = Some((front_core, Process::start(&front.machine, upkeep)));
             (front.starts, front.changed_at) = (front.starts + 1, Instant::now());
         }
     }

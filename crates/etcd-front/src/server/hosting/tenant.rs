@@ -1,6 +1,6 @@
 //! P40 (tenants): admits a client with a tenant's certificate to its namespace.
 
-use super::interior::Interior;
+use super::front_core::FrontCore;
 use crate::refusal::Refusal;
 use crate::server::limits::files::{File, Files};
 use crate::server::services::connection::Connection;
@@ -35,7 +35,7 @@ impl Tenant {
     }
 }
 
-impl Interior {
+impl FrontCore {
     /// The tenant CA, once the front has read it. The front follows it from the first call on.
     pub fn tenant_ca(&self) -> watch::Receiver<Option<Arc<TenantAuthority>>> {
         self.logins.subscribe()

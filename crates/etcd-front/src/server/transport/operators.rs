@@ -2,7 +2,7 @@
 
 use super::talk::HANDSHAKE_MAX;
 use super::{json, port};
-use crate::server::hosting::interior::Interior;
+use crate::server::hosting::front_core::FrontCore;
 use crate::server::services::metrics;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -13,14 +13,14 @@ use tokio::net::TcpListener;
 
 const SCRAPES_MAX: usize = 16;
 
-pub(crate) async fn serve(listener: TcpListener, interior: Arc<OnceLock<Arc<Interior>>>) {
+pub(crate) async fn serve(listener: TcpListener, front_core: Arc<OnceLock<Arc<FrontCore>>>) {
     let mut open = std::collections::VecDeque::<tokio::task::JoinHandle<_>>::new();
     loop {
         let socket = port::accept(&listener).await;
-        let interior = interior.clone();
+        let front_core = front_core.clone();
         let answer = service_fn(move |request| {
-            let metrics = interior.get().map(|interior| || metrics::render(&interior.hosted.metrics()));
-            let is_ready = interior.get().is_some_and(|interior| interior.is_ready());
+            let metrics = front_core.get().map(|front_core| || metrics::render(&front_core.hosted.metrics()));
+            let is_ready = front_core.get().is_some_and(|front_core| front_core.is_ready());
             std::future::ready(Ok::<_, Infallible>(json::for_operator(request, metrics, is_ready)))
         });
         let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);

@@ -3,7 +3,7 @@
 use super::port::accept;
 use super::talk::{self, HANDSHAKE_MAX, Socket};
 use crate::refusal::Refusal;
-use crate::server::hosting::interior::Interior;
+use crate::server::hosting::front_core::FrontCore;
 use crate::server::limits::files::Files;
 use crate::server::limits::newcomers::{Newcomers, Place};
 use crate::server::services::connection::Connection;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 const REISSUE_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) struct TenantsPort {
-    pub(crate) interior: Arc<Interior>,
+    pub(crate) front_core: Arc<FrontCore>,
     pub(crate) files: Files,
     pub(crate) members: Arc<Members>,
     /// The operator's certificate and key.
@@ -66,7 +66,7 @@ impl TenantsPort {
         let Some((socket, holder)) = place.keep_for(handshake).await.flatten() else { return };
         let admitted = match holder {
             Some(holder) => {
-                let admission = self.interior.admit_tenant(&holder, &connection, &self.files);
+                let admission = self.front_core.admit_tenant(&holder, &connection, &self.files);
                 place.pin_during(admission).await.map(|tenant| (tenant, holder))
             }
             None => Err(Refusal::Uncertified("this port needs a client certificate")),
@@ -76,7 +76,7 @@ impl TenantsPort {
             // The client should try another front.
             Err(Refusal::Timeout) => return,
             Err(refusal) => {
-                place.keep_for(Box::pin(talk::turn_away(socket, &refusal, self.interior.is_ready()))).await;
+                place.keep_for(Box::pin(talk::turn_away(socket, &refusal, self.front_core.is_ready()))).await;
                 return;
             }
         };
@@ -103,7 +103,7 @@ impl TenantsPort {
         if let Err(error) = &accepted
             && error.kind() == std::io::ErrorKind::InvalidData
         {
-            self.interior.deny_tenant("unknown", connection, error);
+            self.front_core.deny_tenant("unknown", connection, error);
         }
         accepted.ok()
     }

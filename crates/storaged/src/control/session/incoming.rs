@@ -23,7 +23,7 @@ impl Session {
     /// P34 (versions after a restore): before the node answers anybody, or reports the epoch of a new offset.
     pub(super) async fn learn_version_offset(&mut self, version_offset: u64) {
         self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
-        self.standing.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
+        self.session_state.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
     }
 
     /// P5 (views move forward): an older view changes nothing.
@@ -69,7 +69,7 @@ impl Session {
             }
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
-                self.standing.set_sickness(reply.sickness);
+                self.session_state.set_sickness(reply.sickness);
                 if reply.may_compact {
                     self.storage_report.compactor.permit();
                 }

@@ -27,7 +27,7 @@ use crate::control::storage_report::StorageReport;
 use crate::control::user_table::UserTable;
 use crate::messaging::fencing_tokens::FencingTokens;
 use crate::messaging::reports::Reports;
-use crate::messaging::standing::StandingWriter;
+use crate::messaging::session_state::SessionStateWriter;
 use crate::store::disk_space::DiskSpace;
 use daemon::health::Health;
 use daemon::logging::is_starting;
@@ -75,7 +75,7 @@ pub(crate) struct Session {
     pub(crate) users: UserTable,
     pub(crate) first_numbers: FirstNumbersFile,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) standing: StandingWriter,
+    pub(crate) session_state: SessionStateWriter,
     pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) storage_report: Arc<StorageReport>,
     /// This node tells how much room it has, and hears which other nodes have little.
@@ -99,7 +99,7 @@ impl Session {
             let failed_before = failed_attempts;
             failed_attempts += 1;
             let Err(end) = self.hold(&address, &mut failed_attempts).await;
-            self.standing.set_has_session(false);
+            self.session_state.set_has_session(false);
             if self.routes.relay_to(&address) != relay {
                 // Only the way to it has changed.
                 self.viewleaders.set_leader(&address);
@@ -136,7 +136,7 @@ impl Session {
         self.inquiry.on_registered();
         tracing::info!(address, "a viewleader has accepted this node");
         node_metrics::show_session(true);
-        self.standing.set_has_session(true);
+        self.session_state.set_has_session(true);
         self.reports.send_again();
         self.talk(address, &up, &mut down).await
     }

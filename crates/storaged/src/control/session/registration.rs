@@ -68,7 +68,7 @@ impl Session {
             Down::Refused(error) => return Err(self.on_refused(error, address).await),
             Down::NotLeader(not_leader) => return Err(self.on_not_leader(&not_leader, address)),
             Down::KeptOut(why) => {
-                self.standing.set_sickness(why.clone());
+                self.session_state.set_sickness(why.clone());
                 self.viewleaders.set_leader(address);
                 tokio::time::sleep(KEPT_OUT_PAUSE).await;
                 return Err(SessionEnd::Broken(why));

@@ -48,7 +48,7 @@ impl Shard {
     /// A backup begins, continues or ends its hold, and learns how far each partition is that this shard serves.
     pub(super) fn hold_writes(&mut self, backup: u64, release: bool) -> HeldWrites {
         let held_since = self.requests.waiting.holder(self.now) == Some(backup);
-        let offset = self.context.standing.version_offset();
+        let offset = self.context.session_state.version_offset();
         let partitions = self.replicas.iter().map(|hosted| &hosted.replica).filter_map(|replica| {
             let RoleSummary::Serving(term) = replica.role() else { return None };
             let (partition, in_transaction) = (replica.partition(), !replica.in_doubt().is_empty());
@@ -81,7 +81,7 @@ impl Shard {
             reads: ReadKeys::of(&operation),
             no_room: Cell::new(false),
         });
-        let offset = self.context.standing.version_offset();
+        let offset = self.context.session_state.version_offset();
         let digest = || digest.expect("the checks take the digest of each request that has an ID");
         let event = match operation {
             ClientOperation::Get(key) => Event::read(handle, key, vouched_term),
@@ -126,7 +126,7 @@ impl Shard {
             }
             _ => {}
         }
-        self.context.standing.version_offset().show(&mut answer);
+        self.context.session_state.version_offset().show(&mut answer);
         self.output.answered.push(request.arrived);
         self.output.answer(request.reply_to, Response { node: self.context.identity.node, result: Ok(answer) });
     }

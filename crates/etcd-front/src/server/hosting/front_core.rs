@@ -30,16 +30,16 @@ pub struct Duties {
     pub no_old_fronts_until: watch::Receiver<Option<Instant>>,
 }
 
-pub struct Interior {
+pub struct FrontCore {
     pub(crate) hosted: Hosted,
     pub(crate) cluster_users: ClusterUsers,
     pub(crate) logins: Arc<Logins>,
     namespaces: Namespaces,
 }
 
-impl Interior {
+impl FrontCore {
     /// The returned future follows the store. It ends if the cluster no longer accepts the front.
-    pub fn new(store: Store, duties: Duties) -> (Arc<Interior>, impl Future<Output = Failure>) {
+    pub fn new(store: Store, duties: Duties) -> (Arc<FrontCore>, impl Future<Output = Failure>) {
         let Duties { with_ports, unload_after, memory_bytes, no_old_fronts_until } = duties;
         let (cluster_users, follow_users) = ClusterUsers::new(store.clone());
         let logins = Arc::new(Logins::new());
@@ -47,10 +47,10 @@ impl Interior {
         let namespaces = Namespaces::new(store);
         let common = Common::new(memory, cluster_users.clone(), logins.clone(), no_old_fronts_until);
         let hosted = Hosted::new(namespaces.clone(), common, unload_after);
-        let interior = Arc::new(Interior { hosted, cluster_users, logins, namespaces });
-        let this = interior.clone();
+        let front_core = Arc::new(FrontCore { hosted, cluster_users, logins, namespaces });
+        let this = front_core.clone();
         let upkeep = async move {
-            let Interior { hosted, logins, namespaces, .. } = &*this;
+            let FrontCore { hosted, logins, namespaces, .. } = &*this;
             let follow = async {
                 futures::join!(
                     hosted.follow(&with_ports),
@@ -70,7 +70,7 @@ impl Interior {
                 format!("the cluster no longer accepts this front: {why}; start it with a valid token"),
             )
         };
-        (interior, upkeep)
+        (front_core, upkeep)
     }
 
     /// Loads a namespace that has a port of its own. It is created if it doesn't exist.

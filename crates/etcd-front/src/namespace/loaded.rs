@@ -28,10 +28,10 @@ const SHORT_LAG_BYTES: u64 = 16 << 20;
 /// Clients should go to another front while this much is loaded again.
 const LONG_RELOAD_BYTES: u64 = 16 << 20;
 
-pub(super) struct Replica {
+pub(super) struct LoadedNamespace {
     shared: Arc<Shared>,
     known: Option<Arc<Snapshot>>,
-    /// The last state, if the front is too far behind to follow the log beside it. [`Replica::load`] takes it.
+    /// The last state, if the front is too far behind to follow the log beside it. [`LoadedNamespace::load`] takes it.
     stale: Option<Arc<Snapshot>>,
     /// The namespace's ID, and the last revision that this front has published.
     last: Option<(u64, i64)>,
@@ -53,9 +53,9 @@ pub(super) struct Committed {
     pub(super) is_contended: bool,
 }
 
-impl Replica {
-    pub(super) fn new(shared: Arc<Shared>) -> Replica {
-        Replica {
+impl LoadedNamespace {
+    pub(super) fn new(shared: Arc<Shared>) -> LoadedNamespace {
+        LoadedNamespace {
             shared,
             known: None,
             stale: None,
@@ -95,7 +95,7 @@ impl Replica {
         self.expires_after = Instant::now() + RENEWAL_TIME;
     }
 
-    /// Returns when there is something to do for [`Replica::catch_up`], [`Replica::prune`] or a commit. Safe to cancel.
+    /// Returns when there is something to do for [`LoadedNamespace::catch_up`], [`LoadedNamespace::prune`] or a commit. Safe to cancel.
     pub(super) async fn wait_for_work(&mut self) {
         let expires_at = self.expires_at();
         let forgets_at = self.forgets.map(|(at, _)| at);
@@ -185,7 +185,7 @@ impl Replica {
     }
 
     /// The state at a head that was read after this call began. `None`: the caller must let go of all states, and then call
-    /// [`Replica::load`]. So a front never holds two whole ones.
+    /// [`LoadedNamespace::load`]. So a front never holds two whole ones.
     pub(super) async fn catch_up(&mut self) -> Result<Option<Arc<Snapshot>>, Error> {
         let caught_up = self.follow_log().await;
         if matches!(caught_up, Ok(None) | Err(Error::Missing(_))) && self.is_loaded() {

@@ -1,17 +1,17 @@
-//! What the viewleaders have told this node besides the view. Only the session has the [`StandingWriter`].
+//! What the viewleaders have told this node besides the view. Only the session has the [`SessionStateWriter`].
 
 use replcore::VersionOffset;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct SessionState {
     has_session: AtomicBool,
     version_offset: AtomicU64,
     sickness: Mutex<String>,
 }
 
-impl Standing {
+impl SessionState {
     /// Without a session, this node may not know the latest view or users.
     pub(crate) fn has_session(&self) -> bool {
         self.has_session.load(Ordering::Relaxed)
@@ -28,12 +28,12 @@ impl Standing {
     }
 }
 
-pub(crate) struct StandingWriter(Arc<Standing>);
+pub(crate) struct SessionStateWriter(Arc<SessionState>);
 
-impl StandingWriter {
-    pub(crate) fn new() -> (StandingWriter, Arc<Standing>) {
-        let standing = Arc::new(Standing::default());
-        (StandingWriter(standing.clone()), standing)
+impl SessionStateWriter {
+    pub(crate) fn new() -> (SessionStateWriter, Arc<SessionState>) {
+        let session_state = Arc::new(SessionState::default());
+        (SessionStateWriter(session_state.clone()), session_state)
     }
 
     pub(crate) fn set_has_session(&self, has: bool) {
