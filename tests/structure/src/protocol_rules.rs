@@ -1,13 +1,15 @@
-//! The rules P1, P2, … : `docs/protocol.md` explains them, and comments in the code cite them.
+//! The rules P1, P2, … : `docs/protocol.md` lists them, `docs/rules-*.md` explain them, and comments in the code cite them.
 
 use crate::files::{assert_none, read_all, root};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number and name, from headings like `### P7 (log matching)`.
 fn documented() -> BTreeMap<u32, String> {
-    let text = std::fs::read_to_string(root().join("docs/protocol.md")).unwrap();
-    let headings = text.lines().filter_map(|line| line.strip_prefix("### P"));
+    let pages = read_all("docs", ".md");
+    let lines = pages.iter().filter(|(file, _)| file.starts_with("docs/rules-")).flat_map(|(_, text)| text.lines());
+    let headings = lines.filter_map(|line| line.strip_prefix("##")?.trim_start_matches('#').strip_prefix(" P"));
     headings
+        .filter(|heading| heading.starts_with(|first: char| first.is_ascii_digit()))
         .map(|heading| {
             let (number, name) = heading.split_once(" (").expect("a rule's heading is `### P7 (its name)`");
             (number.parse().unwrap(), name.trim_end_matches(')').to_owned())
@@ -55,6 +57,13 @@ fn the_code_cites_rules_that_exist_by_their_names() {
         }
     }
     assert_none(&problems, "docs/protocol.md lists the rules. Cite one as `// P7 (log matching): …`.");
+}
+
+#[test]
+fn the_index_links_every_rule() {
+    let index = std::fs::read_to_string(root().join("docs/protocol.md")).unwrap();
+    let labels = documented().into_iter().map(|(number, name)| format!("[P{number} {name}]"));
+    assert_none(&Vec::from_iter(labels.filter(|label| !index.contains(label))), "docs/protocol.md lacks these links.");
 }
 
 #[test]
