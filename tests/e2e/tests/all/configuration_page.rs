@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "# Configuration
 
 <!-- Made from the help of the servers. tests/e2e/tests/all/configuration_page.rs says how. -->
 
-Each setting can be given in three ways. The first one that is there counts:
+Each setting of a viewleader or storage node can be given in three ways. The first one that is there counts:
 
 1. a flag: `--data-dir /data`
 2. a variable: `DHT_DATA_DIR=/data`
@@ -19,29 +19,36 @@ Each setting can be given in three ways. The first one that is there counts:
 
 [deploy/](../deploy/README.md) has files to start from.
 ";
+const ONLY_FLAGS: &str = "It has no file of settings, and a variable only where one is named. It also takes the options of all commands, such as
+`--leaders`, `--token-file` and `--identity-dir`.";
 
 /// Flags stand further left than their descriptions.
 const FLAG_INDENT: &str = "      ";
 
 struct Setting {
-    name: String,
+    flag: String,
     default: String,
+    variable: String,
     meaning: String,
 }
 
 /// Reads the help text of one setting: its flag, and the lines below.
 fn setting(flag: &str, lines: &[&str]) -> Setting {
     let mut text = lines.join(" ");
-    let mut default = String::new();
+    let (mut default, mut variable) = (String::new(), String::new());
     // Notes such as `[env: …]` and `[default: …]` come last.
     while let Some((before, note)) = text.strip_suffix(']').and_then(|text| text.rsplit_once('[')) {
         if let Some(value) = note.strip_prefix("default: ") {
-            default = value.to_owned();
+            default = format!("`{value}`");
+        } else if let Some((condition, value)) = note.strip_prefix("default ").and_then(|it| it.split_once(": ")) {
+            default = format!("`{value}` {condition}");
+        } else if let Some(name) = note.strip_prefix("env: ") {
+            name.trim_end_matches('=').clone_into(&mut variable);
         }
         text = before.trim_end().to_owned();
     }
     let meaning = text.replace(" Possible values: - ", ": ").replace(" - ", "; ").replace('|', "\\|");
-    Setting { name: flag.trim_start_matches("--").replace('-', "_"), default, meaning }
+    Setting { flag: flag.to_owned(), default: if default.is_empty() { "–".to_owned() } else { default }, variable, meaning }
 }
 
 fn settings(server: &str) -> Result<Vec<Setting>> {
@@ -67,9 +74,16 @@ fn configuration_page_shows_all_settings() -> Result<()> {
     let mut page = INTRODUCTION.to_owned();
     for (server, title) in [("viewleader", "Viewleader"), ("storaged", "Storage node")] {
         writeln!(page, "\n## {title}\n\n| Setting | Default | Meaning |\n| --- | --- | --- |")?;
-        for Setting { name, default, meaning } in settings(server)? {
-            let default = if default.is_empty() { "–".to_owned() } else { format!("`{default}`") };
-            writeln!(page, "| `{name}` | {default} | {meaning} |")?;
+        for Setting { flag, default, meaning, .. } in settings(server)? {
+            writeln!(page, "| `{}` | {default} | {meaning} |", flag.trim_start_matches("--").replace('-', "_"))?;
+        }
+    }
+    for (command, title, guide) in [("etcd", "Etcd front", "etcd.md"), ("backup", "Archiver", "backups.md")] {
+        writeln!(page, "\n## {title}\n\nThis is `dhtctl {command}`, and [{guide}]({guide}) is its guide.\n{ONLY_FLAGS}")?;
+        writeln!(page, "\n| Flag | Default | Meaning |\n| --- | --- | --- |")?;
+        for Setting { flag, default, variable, meaning } in settings(command)? {
+            let variable = if variable.is_empty() { variable } else { format!(", `{variable}`") };
+            writeln!(page, "| `{flag}`{variable} | {default} | {meaning} |")?;
         }
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
