@@ -1,8 +1,8 @@
 //! Signs certificates with the authority in the group's state, and renews them.
 //!
-//! Each holder has an [`Issuance`] as long as somebody can send it new credentials: a storage node during its session, a user
-//! or host during a call of `Follow`, and this member itself. [`viewcore::certificate_dates`] decides the dates, by the time
-//! on which the servers agree.
+//! Each holder has an [`Issuance`] for as long as this member can send it new credentials: a storage node during its session, a
+//! user or host during a call of `Follow`, and this member itself. [`viewcore::certificate_dates`] decides the dates, by the
+//! agreed time.
 
 use crate::Error;
 use crate::identity::MemberId;
@@ -21,20 +21,20 @@ use viewcore::certificate_dates::{Dates, Terms};
 use viewcore::{AuthorityKeys, ClusterState, Command, Security, SecurityOrder};
 use wire::v1;
 
-/// How long to wait at most before looking again whether a certificate has to be renewed. The clock may have been set.
+/// The longest time between two checks whether a certificate has to be renewed. The clock may have been set in between.
 const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The pause after a certificate could not be signed.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The pause between two attempts to give the group its authority.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);
-/// Bounds the size of a certificate.
+/// The most host names in a certificate, and the length of each. They bound its size.
 const HOSTS_MAX: usize = 32;
 const HOST_BYTES_MAX: usize = 253;
 
-/// Whom to trust, and the holder's certificate with the one of the authority.
+/// The trust, and the certificate chain: the holder's certificate, followed by the authority's.
 pub(crate) type Issued = (Trust, Vec<Bytes>);
 
-/// Who gets certificates.
+/// A server, host or user that gets certificates.
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub(crate) identity: Identity,
@@ -50,10 +50,10 @@ impl Holder {
     }
 }
 
-/// Signs a holder's first certificate.
+/// Signs a holder's first certificate. Returns `None` in a cluster without encryption.
 ///
 /// # Errors
-/// One line. `None` stands for a cluster without encryption.
+/// [`tls::Error`] if the certificate can't be signed.
 pub(crate) fn sign(security: &Security, holder: &Holder, now_s: u64) -> Result<Option<Issued>, tls::Error> {
     sign_for(security, holder, holder.terms(security).dates(None, now_s))
 }
@@ -85,7 +85,7 @@ pub(crate) fn to_wire((trust, certificates): &Issued) -> v1::Credentials {
     v1::Credentials { certificates: certificates.clone(), trust: Some(trust.into()) }
 }
 
-/// The certificate that somebody has shown.
+/// The identity and dates of the certificate that a peer has presented.
 #[derive(Clone, Debug)]
 pub(crate) struct Proof {
     identity: String,
@@ -93,7 +93,7 @@ pub(crate) struct Proof {
 }
 
 impl Proof {
-    /// That of the sender of a request; `None` if it has none.
+    /// The certificate of the request's sender; `None` if the sender has none.
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Option<Proof> {
         match request.extensions().get::<ConnectionHandle>()?.peer() {
             Peer::Certified { identity, issued_s, expires_s } => {
@@ -112,9 +112,9 @@ impl Proof {
 pub(crate) struct Issuance {
     state: watch::Receiver<Arc<ClusterState>>,
     holder: Holder,
-    /// With what the holder has proved who it is.
+    /// The certificate with which the holder has authenticated.
     proof: Option<Proof>,
-    /// Whoever is revoked later must prove again who it is.
+    /// The holder's revocation time when this issuance began. If it changes, the holder must authenticate again.
     revoked_before: Option<u64>,
     /// The generation of the trust that the holder was sent.
     generation: Option<u64>,
@@ -143,7 +143,7 @@ impl Issuance {
         self.next_by(|| agreed_clock.now_ms() / 1000).await
     }
 
-    /// As [`Issuance::next`], by a clock that tells the seconds since 1970.
+    /// Like [`Issuance::next`], with a clock that returns the seconds since 1970.
     async fn next_by(&mut self, clock: impl Fn() -> u64) -> Issued {
         loop {
             let state = self.state.borrow_and_update().clone();
@@ -186,7 +186,8 @@ impl Issuance {
     }
 }
 
-/// What a new certificate for `identity` takes over from one of `owner`. A server's does not last as long as its host's.
+/// The dates that a new certificate for `identity` inherits from a certificate of `owner`. The expiry is inherited only by the
+/// same identity, so that a server's certificate does not last as long as its host's.
 fn inherited(identity: &Identity, owner: &str, dates: Dates) -> Dates {
     if identity.to_string() == owner { dates } else { Dates { expires_s: dates.issued_s, ..dates } }
 }
@@ -214,7 +215,7 @@ impl OwnCertificate {
         Ok(self.credentials.install(trust, holder.0, chain)?)
     }
 
-    /// The dates of the present certificate, which may be that of the host.
+    /// The dates inherited from the present certificate, which may still be the host's.
     fn held(&self, holder: &Holder) -> Option<Dates> {
         let tls::Certificate { identity, issued_s, expires_s, .. } = self.credentials.certificate()?;
         Some(inherited(&holder.identity, &identity?.to_string(), Dates { issued_s, expires_s }))
@@ -224,7 +225,7 @@ impl OwnCertificate {
         let identity = Identity::Viewleader(member);
         let present = self.credentials.certificate().and_then(|certificate| certificate.identity);
         let key = match self.credentials.key() {
-            // The key of the host stays with the host.
+            // The host's key is never reused for the viewleader's certificate.
             Some(key) if present.as_ref() == Some(&identity) => key,
             _ => PrivateKey::generate()?,
         };
@@ -255,7 +256,7 @@ pub(crate) fn authority_keys(authority: &Authority) -> AuthorityKeys {
     AuthorityKeys { certificate: authority.certificate().to_vec().into(), key: authority.key().pkcs8().to_vec().into() }
 }
 
-/// Whenever this member leads: gives the group the authority that this host was started with, unless it has one.
+/// Proposes the authority that this host was started with, until the group has an authority. Only the leader's proposal can succeed.
 pub(crate) async fn introduce_authority(group: Group, authority: Authority) {
     let mut state = group.state();
     let order = Command::Secure(SecurityOrder::Begin { authority: authority_keys(&authority), accepts_plain: false });

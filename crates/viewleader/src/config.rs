@@ -38,7 +38,7 @@ pub struct Config {
     pub addresses_changed: bool,
     /// The `host:port` of the web console and the admin paths; `None` serves no HTTP.
     pub http: Option<String>,
-    /// Names under which people ask for HTTP, besides IP addresses, `localhost` and the names above.
+    /// Host names that HTTP requests may use, besides IP addresses, `localhost` and the names above.
     pub http_allow_hosts: Vec<String>,
     /// Allows listening on addresses that other machines reach, although there is no TLS.
     pub insecure: bool,
@@ -50,11 +50,11 @@ pub struct Config {
     /// How long a storage node must be dead before its replicas are rebuilt on other nodes, unless an operator has set
     /// it.
     pub replace_after: Duration,
-    /// The machine around the member.
+    /// The clock, disk and credentials of the machine that the member runs on.
     pub environment: Environment,
 }
 
-/// The settings of a new cluster. If members disagree, the first ones that are committed count.
+/// The settings of a new cluster. If members disagree, the settings that are committed first apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSettings {
     /// The number of partitions. It never changes.
@@ -68,7 +68,7 @@ pub struct ClusterSettings {
 }
 
 impl Config {
-    /// The names under which this member is asked for HTTP.
+    /// The host names that HTTP requests to this member may use.
     pub(crate) fn host_names(&self) -> HostNames {
         let configured = [&self.listen, &self.advertise].into_iter().chain(&self.http);
         HostNames::new(configured.chain(&self.http_allow_hosts))
@@ -89,7 +89,7 @@ impl Config {
         [first].iter().chain(&self.http_allow_hosts).map(|host| format!("{host}:{port}")).collect()
     }
 
-    /// Checks everything that can be checked without touching anything, and sorts the peers.
+    /// Makes all checks that need no disk or network, and sorts the peers.
     ///
     /// # Errors
     /// [`Error::Setting`], which names the flag to change.

@@ -6,13 +6,12 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A process that is being killed closes its listening port a moment after its connections.
+/// A process that is being killed closes its listening port a moment after its connections, so one attempt is not enough.
 const ATTEMPTS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Whether connections to `address` are refused, so no server listens there. Every other result proves nothing, not
-/// even a missing answer.
+/// Whether connections to `address` are refused, so no server listens there. Any other result, including a timeout, proves nothing.
 pub(crate) async fn is_refused(network: &dyn Network, address: &str) -> bool {
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {

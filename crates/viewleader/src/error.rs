@@ -5,7 +5,7 @@ use daemon::Exit;
 use std::path::PathBuf;
 use types::ClusterId;
 
-/// The way back for a member with damaged files. An older copy of them would have forgotten votes and entries.
+/// The advice for a member with damaged files. Restoring an older copy of them is no option: it would lack votes and entries.
 const REJOIN: &str = "remove this member (dhtctl leaders remove) and start it with --join and an empty --data-dir";
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum Error {
     /// The identity file is damaged, or was written by a newer version.
     #[error("cannot read {}: {reason}; start the version that wrote it, or {REJOIN}", path.display())]
     Identity { path: PathBuf, reason: String },
-    /// The data directory was created with other `--peers`, or for another one of them.
+    /// The data directory was created with other `--peers`, or for another member of that list.
     #[error(
         "the data directory {} belongs to member {member} of --peers {stored}; start without --peers, with the original --peers \
          and --advertise, or with --addresses-changed if the members have moved",

@@ -1,4 +1,4 @@
-//! Keeps this member's [`History`] up to date, and the clock by which it counts.
+//! Keeps this member's [`History`] up to date, and provides the clock for its timestamps.
 
 use crate::raft::Group;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +35,7 @@ impl HistoryKeeper {
         keeper
     }
 
-    /// This member begins to lead. `view` is the newest one.
+    /// Records that this member begins to lead. `view` is the newest view.
     pub(crate) fn begin_leading(&self, view: Option<&Arc<View>>) {
         let (mut history, now_ms) = (self.lock(), self.now_ms());
         if let Some(view) = view {
@@ -44,8 +44,8 @@ impl HistoryKeeper {
         history.begin_leading();
     }
 
-    /// A primary has sent a heartbeat to this member, which leads. `view` is the newest one: the primary may have been faster
-    /// than the task that follows the views.
+    /// Records a heartbeat that a primary has sent to this member, the leader. `view` is the newest view: the primary may have
+    /// seen it before the task that follows the views did.
     pub(crate) fn heard(&self, view: Option<&Arc<View>>, heartbeat: &Heartbeat) {
         let (mut history, now_ms) = (self.lock(), self.now_ms());
         if let Some(view) = view {

@@ -49,7 +49,7 @@ struct Stored {
     /// Whether the group has removed this member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
-    /// Addresses that members have told after `--addresses-changed`. They override all others.
+    /// The addresses that members have announced after `--addresses-changed`. They override all other addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     moved: BTreeMap<MemberId, String>,
     /// The list of all members that came with `--addresses-changed`.
@@ -201,7 +201,7 @@ impl Stored {
         Ok(Stored { format: FORMAT, directory: random_directory_id()?, ..Stored::default() })
     }
 
-    /// Takes the addresses in the settings for the right ones.
+    /// Applies `--addresses-changed`: the addresses in the settings replace the stored ones.
     fn moved(mut self, directory: &DataDirectory, config: &Config) -> Result<Stored, Error> {
         if !self.begun {
             return Err(Error::Setting(format!(
@@ -251,7 +251,7 @@ impl Candidate {
         self.stored.directory
     }
 
-    /// The group has admitted this directory. Writes that down durably.
+    /// Records durably that the group has admitted this directory.
     ///
     /// # Errors
     /// [`Error::Daemon`].
@@ -311,7 +311,7 @@ impl Identity {
         self.change(|stored| stored.members = members)
     }
 
-    /// The address that a member has told, if it has.
+    /// The address that a member has announced after a move, if any.
     pub(crate) fn moved_to(&self, member: MemberId) -> Option<String> {
         self.stored().moved.get(&member).cloned()
     }
@@ -364,7 +364,7 @@ impl Identity {
         self.change(|stored| stored.begun = true)
     }
 
-    /// The group has removed this member, so the data directory can't be used any more.
+    /// Records that the group has removed this member, so the data directory can't be used any more.
     pub(crate) fn set_removed(&self) -> Result<(), Error> {
         self.change(|stored| stored.removed = true)
     }

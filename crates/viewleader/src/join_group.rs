@@ -25,9 +25,9 @@ const CLUSTER_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a member did not admit the directory.
 enum NotAdmitted {
-    /// Ask again.
-    Yet(String),
-    Ever(Error),
+    /// The request should be repeated.
+    Retryable(String),
+    Permanent(Error),
 }
 
 /// Asks until the group has admitted the directory.
@@ -61,11 +61,11 @@ pub(crate) async fn admitted(candidate: Candidate, config: &Config, network: &dy
                     tracing::info!(member = reply.member, %cluster, by = address, "admitted to the group");
                     return candidate.admitted(reply.member, cluster, members);
                 }
-                Err(NotAdmitted::Ever(error)) => return Err(error),
-                Err(NotAdmitted::Yet(why)) if round % ROUNDS_PER_WARNING == 0 => {
+                Err(NotAdmitted::Permanent(error)) => return Err(error),
+                Err(NotAdmitted::Retryable(why)) if round % ROUNDS_PER_WARNING == 0 => {
                     tracing::warn!(address, why, "not admitted to the group yet; trying again");
                 }
-                Err(NotAdmitted::Yet(why)) => tracing::debug!(address, why, "not admitted to the group yet"),
+                Err(NotAdmitted::Retryable(why)) => tracing::debug!(address, why, "not admitted to the group yet"),
             }
         }
         sleep(ROUND_PAUSE).await;
@@ -83,25 +83,25 @@ async fn ask(
     address: &str,
     request: Request<v1::JoinRequest>,
 ) -> Result<v1::JoinReply, NotAdmitted> {
-    let channel = network.channel(address).map_err(NotAdmitted::Yet)?;
+    let channel = network.channel(address).map_err(NotAdmitted::Retryable)?;
     let answer = timeout(JOIN_ANSWER_MAX, LeadersClient::new(channel).join(request)).await;
-    let answer = answer.map_err(|_| NotAdmitted::Yet("it does not answer".into()))?;
+    let answer = answer.map_err(|_| NotAdmitted::Retryable("it does not answer".into()))?;
     let reply = match answer {
         Ok(reply) => reply.into_inner(),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             let why = format!("{address} is not a viewleader; check --join");
-            return Err(NotAdmitted::Ever(Error::JoinRefused(why)));
+            return Err(NotAdmitted::Permanent(Error::JoinRefused(why)));
         }
-        Err(status) => return Err(NotAdmitted::Yet(wire::connection::status_text(&status))),
+        Err(status) => return Err(NotAdmitted::Retryable(wire::connection::status_text(&status))),
     };
     let Some(error) = &reply.error else {
         let is_complete = reply.member != 0 && !reply.cluster.is_empty();
-        let incomplete = || NotAdmitted::Yet("its answer lacks the member ID or the cluster ID".into());
+        let incomplete = || NotAdmitted::Retryable("its answer lacks the member ID or the cluster ID".into());
         return if is_complete { Ok(reply) } else { Err(incomplete()) };
     };
     match ErrorCode::from_number(error.code) {
-        ErrorCode::Refused | ErrorCode::Invalid => Err(NotAdmitted::Ever(Error::JoinRefused(error.message.clone()))),
-        _ => Err(NotAdmitted::Yet(error.message.clone())),
+        ErrorCode::Refused | ErrorCode::Invalid => Err(NotAdmitted::Permanent(Error::JoinRefused(error.message.clone()))),
+        _ => Err(NotAdmitted::Retryable(error.message.clone())),
     }
 }
 

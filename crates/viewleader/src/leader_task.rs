@@ -26,13 +26,13 @@ use viewcore::{
 /// The most events that wait for the leader. Senders wait when the queue is full.
 const EVENTS_WAITING_MAX: usize = 4096;
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the notes for the next leader are brought up to date.
+/// How often the notes for the next leader (see [`viewcore::notes`]) are brought up to date.
 const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a leadership that could not be confirmed is tried again.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
-/// So many partitions are planned within milliseconds.
-const QUICKLY_PLANNED_MAX: u32 = 256;
+/// Up to this many partitions are planned within milliseconds, so they need no blocking thread.
+const INLINE_PLAN_PARTITIONS_MAX: u32 = 256;
 
 /// Distinguishes several sessions of one node.
 pub(crate) type SessionNumber = u64;
@@ -57,13 +57,13 @@ pub(crate) enum LeaderInput {
         node: NodeId,
         session: SessionNumber,
     },
-    /// A known node wants to register with a higher start count.
+    /// A known node wants to register with a higher incarnation.
     NewStart {
         node: NodeId,
         nonce: BootNonce,
         answer: oneshot::Sender<NewStart>,
     },
-    /// A node that is running wants a new session. The answer says why it must stay out, if it must.
+    /// A running node wants a new session. The answer is the sickness for which it is refused, if there is one.
     Return {
         node: NodeId,
         troubles: Vec<Trouble>,
@@ -81,18 +81,19 @@ pub(crate) struct LeaderMemory {
     /// For how long this member has been the leader.
     pub(crate) leading_ms: u64,
     pub(crate) traffic: Traffic,
-    /// How each node was started, if it has said so to this leader.
+    /// How each node was started, if it has reported that to this leader.
     pub(crate) started_by: BTreeMap<NodeId, Start>,
 }
 
 impl LeaderMemory {
-    /// All moves of a large cluster take a second to plan. Raft and the heartbeats must not wait for that.
+    /// Plans the remaining moves. In a large cluster that takes a second, so it runs on a blocking thread: Raft and the
+    /// heartbeats must not wait for it.
     pub(crate) async fn outlook(&self, state: ClusterState) -> (Moves, Outlook) {
-        if state.view().is_none_or(|view| view.partition_count.get() <= QUICKLY_PLANNED_MAX) {
+        if state.view().is_none_or(|view| view.partition_count.get() <= INLINE_PLAN_PARTITIONS_MAX) {
             return self.leader.outlook(self.now_ms, &state);
         }
         let (leader, now_ms) = (self.leader.clone(), self.now_ms);
-        // It only fails when the program ends.
+        // The task fails only when the program ends.
         tokio::task::spawn_blocking(move || leader.outlook(now_ms, &state)).await.unwrap_or_default()
     }
 }
@@ -104,15 +105,16 @@ pub(crate) struct LeaderHandle {
     /// Cancelled when the leadership ends.
     pub(crate) ended: CancellationToken,
     pub(crate) lease_expiry: LeaseExpiry,
-    pub(crate) news: watch::Receiver<News>,
+    pub(crate) findings: watch::Receiver<Findings>,
 }
 
-/// What sessions tell their nodes with each answer to a heartbeat.
+/// The leader's findings about the storage nodes. Sessions send them to their nodes with each answer to a heartbeat.
 #[derive(Default)]
-pub(crate) struct News {
+pub(crate) struct Findings {
     /// Nodes whose disks are nearly full.
     pub(crate) low_space: BTreeSet<NodeId>,
     pub(crate) sick: BTreeMap<NodeId, Sickness>,
+    /// The node whose turn it is to compact its store.
     pub(crate) may_compact: Option<NodeId>,
 }
 
@@ -174,7 +176,7 @@ async fn lead_once(
     let (inputs, waiting) = mpsc::channel(EVENTS_WAITING_MAX);
     let ended = CancellationToken::new();
     let lease_expiry = LeaseExpiry::begin(group, ended.clone());
-    let (news, news_seen) = watch::channel(News::default());
+    let (findings, findings_receiver) = watch::channel(Findings::default());
     let (notes, now) = tasks.recall();
     let mut leader = Leader::new(settings.clone(), now.steady_ms);
     leader.recall(&notes, now);
@@ -186,14 +188,14 @@ async fn lead_once(
         group: group.clone(),
         inputs: inputs.clone(),
         sessions: HashMap::new(),
-        news,
+        findings,
         history: history.clone(),
         traffic: Traffic::default(),
         started_by: BTreeMap::new(),
     };
     history.begin_leading(group.state().borrow().view());
     tracing::info!(epoch = %task.state.borrow().epoch(), "leading the group");
-    publish.send_replace(Some(LeaderHandle { inputs, ended, lease_expiry, news: news_seen }));
+    publish.send_replace(Some(LeaderHandle { inputs, ended, lease_expiry, findings: findings_receiver }));
     metrics::gauge!("viewleader_leads").set(1.0);
     task.run(waiting).await;
 }
@@ -218,8 +220,8 @@ struct Task {
     inputs: mpsc::Sender<LeaderInput>,
     /// The newest session of each node, and the token that ends it.
     sessions: HashMap<NodeId, (SessionNumber, CancellationToken)>,
-    news: watch::Sender<News>,
-    // For operators: none of this is needed for decisions.
+    findings: watch::Sender<Findings>,
+    // These three are only shown to operators. No decision depends on them.
     history: HistoryKeeper,
     traffic: Traffic,
     started_by: BTreeMap<NodeId, Start>,
@@ -236,7 +238,7 @@ impl Task {
             tokio::select! {
                 _ = tick.tick() => {
                     self.step(Event::Tick);
-                    self.tell_news();
+                    self.publish_findings();
                     self.traffic.tick(self.history.now_ms());
                 }
                 _ = note.tick() => {
@@ -303,7 +305,7 @@ impl Task {
         }
     }
 
-    /// Takes from a heartbeat what only people want to know.
+    /// Records the parts of a heartbeat that are only shown to operators: the traffic, and the history.
     fn note(&mut self, node: NodeId, heartbeat: &mut Heartbeat) {
         let now_ms = self.history.now_ms();
         if let Some(traffic) = heartbeat.traffic.take() {
@@ -314,10 +316,10 @@ impl Task {
         }
     }
 
-    fn tell_news(&self) {
+    fn publish_findings(&self) {
         let sick = self.leader.sicknesses().all(&self.state.borrow(), self.now_ms());
         let heartbeats = self.leader.heartbeats();
-        self.news.send_replace(News { low_space: heartbeats.low_space(), sick, may_compact: heartbeats.may_compact() });
+        self.findings.send_replace(Findings { low_space: heartbeats.low_space(), sick, may_compact: heartbeats.may_compact() });
     }
 
     fn count_sessions(&self) {

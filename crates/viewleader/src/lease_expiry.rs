@@ -1,7 +1,7 @@
-//! Ends expired leases while this member leads, and tells the group how old the others are.
+//! Ends expired leases while this member leads, and reports the passing time to the group, which tracks the ages of the leases.
 //!
-//! [`LeaseClock`] has the rules. This module gives it the time and proposes what it finds. A member that was suspended,
-//! and does not know yet that another one leads, proposes in vain: the group checks each expiry again.
+//! [`LeaseClock`] has the rules. This module gives it the time, and proposes the expiries that it finds. A member that was
+//! suspended may not know yet that another member leads. Its proposals do no harm, because the group checks each expiry again.
 
 use crate::raft::Group;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -73,7 +73,7 @@ impl LeaseExpiry {
         })
     }
 
-    /// Brings the clock up to date, and passes it on with its time and the leases.
+    /// Brings the clock up to date, and calls `then` with the clock, its time and the leases.
     fn with_clock<T>(&self, group: &Group, then: impl FnOnce(&mut LeaseClock, u64, &Leases) -> T) -> T {
         let table = group.lock_table().read();
         let (clock, time) = &mut *self.clock.lock().unwrap_or_else(PoisonError::into_inner);

@@ -23,7 +23,7 @@
 //!
 //! # Invariants
 //!
-//! - Storage nodes and clients only hear what the group has committed.
+//! - Storage nodes and clients only see what the group has committed.
 //! - P2 (durable before answered): a member ends when a write or fsync of its log fails.
 //! - Heartbeats of storage nodes never enter the log.
 //! - All queues are bounded.

@@ -15,7 +15,7 @@ pub(crate) struct MemberChannels {
 
 #[derive(Default)]
 struct Open {
-    /// Who this member was when it opened them.
+    /// The identity with which this member opened the channels.
     identity: Option<Identity>,
     channels: HashMap<String, Channel>,
 }
@@ -38,7 +38,7 @@ impl MemberChannels {
     /// One line that names the invalid address.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, String> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        // A new member is a host until it has its own certificate, and a host may not pass on the requests of users.
+        // A new member uses its host's certificate until it has its own, and a host may not forward the requests of users.
         let identity = self.network.identity();
         if open.identity != identity {
             *open = Open { identity, channels: HashMap::new() };
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::network::HostNetwork;
 
-    /// Notes as whom each channel was opened.
+    /// Records the identity with which each channel was opened.
     struct Recorder {
         identity: Mutex<Identity>,
         opened: Mutex<Vec<Identity>>,

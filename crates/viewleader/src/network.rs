@@ -15,7 +15,7 @@ use wire::Connector;
 /// How soon a broken connection is noticed. Members depend on that for elections.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// In a large cluster, one change of the view takes hundreds of kilobytes in the log.
+/// Log entries between two snapshots. In a large cluster, one change of the view takes hundreds of kilobytes in the log.
 const SNAPSHOT_INTERVAL: u64 = 1000;
 
 /// How a member reaches others.
@@ -27,15 +27,15 @@ pub trait Network: Send + Sync + 'static {
     /// One line that names the invalid address.
     fn channel(&self, address: &str) -> Result<Channel, String>;
 
-    /// As [`Network::channel`], to a storage node.
+    /// Like [`Network::channel`], to a storage node.
     ///
     /// # Errors
-    /// As there.
+    /// Like [`Network::channel`].
     fn node_channel(&self, address: &str) -> Result<Channel, String> {
         self.channel(address)
     }
 
-    /// As whom this member opens connections now. `None` without encryption.
+    /// The identity with which this member opens connections now; `None` without encryption.
     fn identity(&self) -> Option<Identity> {
         None
     }
@@ -77,7 +77,7 @@ impl Network for HostNetwork {
     }
 
     fn node_channel(&self, address: &str) -> Result<Channel, String> {
-        // There may be hundreds, and they are seldom used.
+        // There may be hundreds of these channels, and they are seldom used.
         Ok(self.connector.connect_lazy(&endpoint(address)?.keep_alive_while_idle(false)))
     }
 

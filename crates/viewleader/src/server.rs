@@ -191,7 +191,7 @@ async fn run_member(
     tokio::spawn(stopping.clone().run_until_cancelled_owned(introductions.clone().collect()));
     let gate = Gate::new(group.users(), wire::calls::needs, audit);
     gate.belongs_to(identity.cluster());
-    tokio::spawn(tell_cluster(group.state(), gate.clone()));
+    tokio::spawn(pass_cluster_to_gate(group.state(), gate.clone()));
     let (marks, state) = (KnownMarks::open(&directory), group.state());
     let is_member = move |node| state.borrow().node(node).is_some();
     let keeping_marks =
@@ -240,8 +240,8 @@ async fn run_member(
     ended
 }
 
-/// A new member learns its cluster from the log.
-async fn tell_cluster(mut state: watch::Receiver<Arc<ClusterState>>, gate: Gate) {
+/// Passes the cluster's ID to the gate as soon as it is known. A new member learns it from the log.
+async fn pass_cluster_to_gate(mut state: watch::Receiver<Arc<ClusterState>>, gate: Gate) {
     if let Ok(state) = state.wait_for(|state| state.view().is_some()).await {
         gate.belongs_to(state.cluster());
     }
@@ -276,7 +276,7 @@ fn given_authority(config: &Config) -> Result<Option<Authority>, Error> {
     Ok(directory.map(|directory| directory.authority()).transpose()?.flatten())
 }
 
-/// A new cluster gets the ID that its authority has.
+/// The settings of the leader. A new cluster gets the ID in its authority, or a random ID if there is no authority.
 fn leader_settings(config: &Config, authority: Option<&Authority>) -> Result<LeaderSettings, Error> {
     let random = |error: getrandom::Error| Error::Random(error.to_string());
     let (high, low) = (getrandom::u64().map_err(random)?, getrandom::u64().map_err(random)?);

@@ -40,7 +40,7 @@ impl TaskKeeper {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The steady clock, by which the leader counts too.
+    /// The steady clock. The leader's task uses it too.
     pub(crate) fn now_ms(&self) -> u64 {
         CLOCK_BEGINS_MS + self.began.elapsed().as_millis() as u64
     }
@@ -49,7 +49,7 @@ impl TaskKeeper {
         Moment { steady_ms: self.now_ms(), agreed_ms: self.agreed_clock.now_ms() }
     }
 
-    /// P62 (lasting knowledge): this member begins to lead. Returns the notes of earlier leaders, and the present moment.
+    /// P62 (lasting knowledge): called when this member begins to lead. Returns the notes of earlier leaders, and the present moment.
     pub(crate) fn recall(&self) -> (Notes, Moment) {
         let ((roster, programs), now) = (&mut *self.lock(), self.moment());
         let notes = stored_notes(roster);
@@ -57,7 +57,7 @@ impl TaskKeeper {
         (notes, now)
     }
 
-    /// P39 (an address is no identity): a copy of a cluster must not miss the fronts of the original.
+    /// P39 (an address is no identity): clears the notes, so that a copy of a cluster does not report the original's fronts as dead.
     pub(crate) fn forget_notes(&self) {
         self.change(|roster, _, agreed_ms| roster.set_notes(String::new(), agreed_ms));
     }
@@ -71,7 +71,7 @@ impl TaskKeeper {
         });
     }
 
-    /// `change` gets the time of day, and returns whether it has changed the roster.
+    /// Calls `change` with the agreed time. `change` returns whether it has changed the roster, which is then saved.
     fn change(&self, change: impl FnOnce(&mut Roster, &mut Programs, u64) -> bool) {
         let (roster, programs) = &mut *self.lock();
         if change(roster, programs, self.agreed_clock.now_ms()) {
@@ -79,7 +79,7 @@ impl TaskKeeper {
         }
     }
 
-    /// Returns [`Programs::all_note_callers`].
+    /// Records the report of a program, and returns [`Programs::all_note_callers`].
     pub(crate) fn report(&self, program: Program, notes_callers: bool) -> bool {
         self.change(|roster, programs, agreed_ms| {
             let id = program.id;
@@ -94,7 +94,7 @@ impl TaskKeeper {
         self.change(|roster, _, agreed_ms| roster.finish(task, agreed_ms));
     }
 
-    /// Takes the roster of another member, as [`TaskKeeper::to_json`] gives it.
+    /// Merges the roster of another member, in the format of [`TaskKeeper::to_json`].
     pub(crate) fn merge(&self, json: &[u8]) {
         if let Ok(other) = serde_json::from_slice(json) {
             self.change(|roster, _, agreed_ms| roster.merge(&other, agreed_ms));
@@ -119,7 +119,7 @@ impl TaskKeeper {
         self.lock().1.dead_fronts(self.now_ms())
     }
 
-    /// Saves each change, until `stop`.
+    /// Saves the roster after each change, until `stop` is cancelled.
     pub(crate) async fn keep(self, directory: Arc<DataDirectory>, stop: CancellationToken) {
         loop {
             tokio::select! {
@@ -135,7 +135,7 @@ impl TaskKeeper {
     }
 }
 
-/// Without readable notes, a leader counts anew.
+/// The notes in the roster. If they are unreadable, the leader starts with empty notes.
 fn stored_notes(roster: &Roster) -> Notes {
     serde_json::from_str(roster.notes()).unwrap_or_default()
 }

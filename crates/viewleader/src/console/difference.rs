@@ -7,7 +7,7 @@ use crate::services::Overview;
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
-/// Lists, and the field that tells their items apart.
+/// The lists that are compared item by item, each with the field that identifies its items.
 const LISTS: &[(&str, &str)] = &[("nodes", "id"), ("history", "first"), ("traffic", "second"), ("tenants", "name")];
 
 pub(super) fn difference(before: &Overview, now: &Overview) -> Overview {

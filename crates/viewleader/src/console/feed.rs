@@ -1,6 +1,6 @@
-//! Looks at the cluster for all pages that watch, and tells them what has changed.
+//! Collects the state of the cluster once for all open pages, and sends them what has changed.
 //!
-//! Nobody watches most of the time, and then this costs nothing.
+//! While no page is open, the feed costs nothing.
 
 use super::difference::difference;
 use crate::services::{LeadersService, Overview, known_members};
@@ -14,19 +14,20 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use types::{Configuration, SharedList, View};
 
-/// The page shows that it has lost its connection when it hears nothing for a few times this long.
-const SPEAK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two looks.
+/// The longest wait between two updates. The page reports a lost connection when it gets none for a few times this long.
+const UPDATE_EVERY: Duration = Duration::from_secs(1);
+/// The shortest pause between two updates.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// In a very large cluster, a look takes long. Then the pause is this much longer, so that the console keeps no core busy.
-const PAUSE_PER_LOOK: u32 = 10;
+/// Within the two limits above, the pause is this many times as long as the last update took. So the console keeps no core busy
+/// in a very large cluster.
+const PAUSE_FACTOR: u32 = 10;
 
 /// Where messages for one page go.
 pub(super) type Watcher = mpsc::Sender<Bytes>;
 
 type Partitions = SharedList<Arc<Configuration>>;
 
-/// What the pages were told last.
+/// The state that was last sent to the pages.
 struct Seen {
     overview: Overview,
     view: Option<Arc<View>>,
@@ -54,21 +55,21 @@ async fn serve(service: &LeadersService, first: Watcher, joining: &mut mpsc::Rec
     while !(watchers.is_empty() && new.is_empty()) {
         let began = Instant::now();
         let view = state.borrow_and_update().view().cloned();
-        let mut overview = look(service).await;
-        note_solitude(before.as_ref().map(|before| &before.overview), &mut overview);
+        let mut overview = collect_overview(service).await;
+        set_alone_since(before.as_ref().map(|before| &before.overview), &mut overview);
         let now = Seen { overview, view };
         if let Some(before) = &before {
-            send(&mut watchers, &news(before, &now));
+            send(&mut watchers, &changes_event(before, &now));
         }
         if !new.is_empty() {
             send(&mut new, &everything(&now));
             watchers.append(&mut new);
         }
         before = Some(now);
-        let pause = (began.elapsed() * PAUSE_PER_LOOK).clamp(PAUSE_MIN, SPEAK_EVERY);
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, UPDATE_EVERY);
         let earliest = Instant::now() + pause;
         tokio::select! {
-            () = sleep(SPEAK_EVERY) => {}
+            () = sleep(UPDATE_EVERY) => {}
             // An error means that this member is stopping.
             Ok(()) = state.changed() => {}
             Some(watcher) = joining.recv() => new.push(watcher),
@@ -80,7 +81,7 @@ async fn serve(service: &LeadersService, first: Watcher, joining: &mut mpsc::Rec
     }
 }
 
-async fn look(service: &LeadersService) -> Overview {
+async fn collect_overview(service: &LeadersService) -> Overview {
     let mut overview = service.newest_overview().await;
     let member = |member: &wire::v1::Member| {
         json!({
@@ -94,8 +95,8 @@ async fn look(service: &LeadersService) -> Overview {
     overview
 }
 
-/// Since when this member has had no leader. What it shows may be that old.
-fn note_solitude(before: Option<&Overview>, now: &mut Overview) {
+/// Replaces `is_alone` with `alone_since`, the time since which this member has had no leader. Its overview may be that old.
+fn set_alone_since(before: Option<&Overview>, now: &mut Overview) {
     let since = before.and_then(|before| before.get("alone_since")).filter(|since| !since.is_null());
     let since = match now.remove("is_alone") {
         Some(Value::Bool(true)) => since.or(now.get("time")).cloned(),
@@ -104,7 +105,7 @@ fn note_solitude(before: Option<&Overview>, now: &mut Overview) {
     now.insert("alone_since".into(), since.unwrap_or_default());
 }
 
-/// Drops watchers that have gone, or that don't read.
+/// Sends the message to all watchers, and drops those that have disconnected or don't read.
 fn send(watchers: &mut Vec<Watcher>, message: &Bytes) {
     watchers.retain(|watcher| watcher.try_send(message.clone()).is_ok());
 }
@@ -121,7 +122,7 @@ fn everything(now: &Seen) -> Bytes {
     event(&overview, &all(&now.partitions()))
 }
 
-fn news(before: &Seen, now: &Seen) -> Bytes {
+fn changes_event(before: &Seen, now: &Seen) -> Bytes {
     let overview = difference(&before.overview, &now.overview);
     let (old, new) = (before.partitions(), now.partitions());
     if old.len() != new.len() {
@@ -135,7 +136,7 @@ fn all(partitions: &Partitions) -> String {
     format!("[{}]", joined(partitions.iter().map(|configuration| replicas(configuration))))
 }
 
-/// Written by hand: there may be 65,536 of them.
+/// Formats the JSON by hand, because there may be 65,536 partitions.
 fn replicas(configuration: &Configuration) -> String {
     format!("[{}]", joined(configuration.replicas.iter().map(|node| node.0)))
 }
@@ -149,7 +150,7 @@ fn joined(items: impl Iterator<Item = impl std::fmt::Display>) -> String {
     text
 }
 
-/// A server-sent event with one JSON object. JSON has no line breaks unless one asks for them.
+/// A server-sent event with one JSON object. Compact JSON has no line breaks, so it fits in one `data` line.
 fn event(overview: &Overview, partitions: &str) -> Bytes {
     let fields = serde_json::to_string(overview).unwrap_or_default();
     let fields = fields.trim_start_matches('{');
@@ -184,7 +185,7 @@ mod tests {
         serde_json::from_str(content).unwrap()
     }
 
-    /// Guards against messages that are not JSON, and against a page that never hears of the first partition map.
+    /// Guards against messages that are not JSON, and against a page that never gets the first partition map.
     #[test]
     fn pages_get_everything_once_and_then_the_news() {
         let (empty, first) = (seen(1, &[]), seen(2, &[&[1, 2], &[2, 1], &[1, 2], &[2, 1]]));
@@ -193,18 +194,18 @@ mod tests {
             read(&everything(&first)),
             json!({ "all": true, "epoch": 2, "name": "a\nb", "partitions": [[1, 2], [2, 1], [1, 2], [2, 1]] })
         );
-        assert_eq!(read(&news(&first, &second)), json!({ "epoch": 3, "partitions": { "1": [3, 1] } }));
-        assert_eq!(read(&news(&empty, &first))["partitions"][3], json!([2, 1]));
-        assert_eq!(read(&news(&second, &second)), json!({ "partitions": {} }));
+        assert_eq!(read(&changes_event(&first, &second)), json!({ "epoch": 3, "partitions": { "1": [3, 1] } }));
+        assert_eq!(read(&changes_event(&empty, &first))["partitions"][3], json!([2, 1]));
+        assert_eq!(read(&changes_event(&second, &second)), json!({ "partitions": {} }));
     }
 
-    /// Guards against outdated figures that look like news.
+    /// Guards against outdated figures that look current.
     #[test]
     fn a_member_says_since_when_it_has_no_leader() {
         let mut last: Option<Overview> = None;
         let mut look = |time: u64, is_alone: bool| {
             let mut now = json!({ "time": time, "is_alone": is_alone }).as_object().cloned().unwrap();
-            note_solitude(last.as_ref(), &mut now);
+            set_alone_since(last.as_ref(), &mut now);
             last.insert(now)["alone_since"].clone()
         };
         assert_eq!([look(1, false), look(2, true), look(3, true)], [json!(null), json!(2), json!(2)]);

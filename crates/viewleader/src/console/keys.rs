@@ -19,12 +19,12 @@ use types::access::Action;
 
 const PAGE_KEYS: usize = 50;
 const SCAN_BYTES_MAX: usize = 4 << 20;
-/// Each request has connections to all nodes.
+/// The most requests that run at the same time. Each opens connections to all nodes.
 const REQUESTS_MAX: usize = 2;
 
 type Refusal = (StatusCode, String);
 
-/// `key` and `after` are JSON, as an answer has named the key.
+/// The query of a request. `key` and `after` are keys in JSON, in the form that answers use.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wanted {

@@ -10,7 +10,7 @@
 //! Any viewleader serves the page. When its viewleader dies, the page in the browser continues with another one. So members
 //! answer pages that came from other members, and no other pages ([`origins`]).
 //!
-//! [`feed`] looks at the cluster only while somebody watches, and once for all of them.
+//! [`feed`] collects the state of the cluster only while a page is open, and only once for all pages.
 
 mod difference;
 mod feed;
@@ -38,13 +38,14 @@ use types::access::{Action, Denied};
 
 /// The most pages that can watch at the same time.
 const WATCHERS_MAX: usize = 100;
-/// Messages that wait for one page. One that lets more wait is disconnected, connects again, and gets everything anew.
+/// The most messages that wait for one page. A page that falls further behind is disconnected. It then reconnects and gets the whole state.
 const MESSAGES_WAITING_MAX: usize = 32;
 
 #[derive(Clone)]
 struct Console {
     service: LeadersService,
     watchers: mpsc::Sender<feed::Watcher>,
+    /// One permit for each page that watches.
     places: Arc<Semaphore>,
 }
 

@@ -1,6 +1,6 @@
 //! Which web pages may read what the console shows: those of this group's viewleaders.
 //!
-//! Names of locks and clients are nobody else's business. Programs such as curl send no origin, and are not restricted.
+//! Other sites must not learn the names of locks and clients. Programs such as curl send no origin, and are not restricted.
 
 use crate::services::LeadersService;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -13,19 +13,19 @@ pub(super) fn http_addresses(service: &LeadersService) -> Vec<String> {
     addresses.filter(|address| is_plain(address)).collect()
 }
 
-/// Other members choose their addresses, which become part of headers and links here.
+/// Whether the address is safe to use in headers and links. It comes from another member, which may have chosen any text.
 fn is_plain(address: &str) -> bool {
     address.contains(':') && address.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c))
 }
 
-/// The origin that the answer has to name; `None` if no other site is involved.
+/// Checks that the requesting page may read the answer. Returns the origin that the answer has to allow; `None` if the request names none.
 ///
 /// # Errors
 /// The reason why the page may not read it.
 pub(super) fn reader(headers: &HeaderMap, viewleaders: &[String]) -> Result<Option<HeaderValue>, &'static str> {
     let refused = Err("only pages of this cluster's viewleaders may read this");
     let Some(origin) = headers.get(header::ORIGIN) else {
-        // A page that embeds this as a picture or a script can't read it, but would keep a place occupied.
+        // A page that embeds the answer as a picture or a script can't read it, but would use up a watcher's permit.
         let is_embedded = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
         return if is_embedded { refused } else { Ok(None) };
     };
@@ -36,7 +36,7 @@ pub(super) fn reader(headers: &HeaderMap, viewleaders: &[String]) -> Result<Opti
     if is_own || is_member { Ok(Some(origin.clone())) } else { refused }
 }
 
-/// People open `localhost:39080` where the viewleader names itself `127.0.0.1:39080`.
+/// Replaces `localhost` with `127.0.0.1`. People open `localhost:39080` where the viewleader names itself `127.0.0.1:39080`.
 fn numeric(address: &str) -> Cow<'_, str> {
     match address.strip_prefix("localhost:") {
         Some(port) => Cow::Owned(format!("127.0.0.1:{port}")),

@@ -1,5 +1,5 @@
-//! The files of the page, which are part of the program. The page loads nothing from elsewhere, and the browser makes sure of
-//! it.
+//! The files of the page, which are compiled into the program. The page loads nothing from elsewhere, and its content security
+//! policy makes the browser enforce that.
 
 use axum::extract::Path;
 use axum::http::{StatusCode, header};
@@ -49,7 +49,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
 }
 
 fn answer(kind: &'static str, content: &'static str) -> Response {
-    // After an upgrade, old scripts must not meet new ones.
+    // Nothing is cached, so that a browser never mixes old and new scripts after an upgrade.
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::CACHE_CONTROL, "no-store"),

@@ -1,4 +1,4 @@
-//! What this viewleader has last heard from one member.
+//! The last introduction that this viewleader has received from one member.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -6,7 +6,7 @@ use types::health::{self, Trouble};
 use wire::health::troubles_from_wire;
 use wire::{MemberRole, v1};
 
-/// A member is missing when it was not heard for this long. A busy one may fail to answer once.
+/// A member counts as unreachable when it has not answered for this long. A busy member may fail to answer once.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Another member, or this one.
@@ -16,10 +16,11 @@ pub(crate) struct KnownMember {
     pub(crate) address: String,
     /// Its last answer.
     pub(crate) introduction: v1::Introduction,
+    /// When its last answer arrived.
     heard: Option<Instant>,
     /// P39 (an address is no identity): the last answer at its address came from a server of another cluster.
     pub(crate) has_foreign_server: bool,
-    /// If it leads, the log index that it had applied one answer earlier. A follower that keeps up has applied that by now.
+    /// If the member leads: the log index that it had applied one answer earlier. A follower that keeps up has applied it by now.
     pub(super) applied_before: u64,
 }
 
@@ -48,7 +49,7 @@ impl KnownMember {
         if self.is_heard() { troubles_from_wire(self.introduction.troubles.clone()) } else { Vec::new() }
     }
 
-    /// Why it doesn't work although it answers.
+    /// Why the member is disabled although it answers; `None` if it works or is silent.
     pub(crate) fn disabled(&self) -> Option<String> {
         health::disabling(&self.troubles()).map(str::to_owned)
     }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use types::StartedBy;
 
-/// What this member knows about all of them. Clones share it.
+/// What this member knows about all members. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Introductions {
     group: Group,

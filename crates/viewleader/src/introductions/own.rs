@@ -5,7 +5,7 @@ use wire::health::troubles_to_wire;
 use wire::{MemberRole, v1};
 
 impl Introductions {
-    /// Answers another member. The roster is included only if the other's differs.
+    /// Answers another member. The roster is included only if the asking member has a different one.
     pub(crate) fn answer(&self, request: v1::IntroduceRequest) -> v1::Introduction {
         let roster = Some(self.tasks.to_json()).filter(|json| crc32c::crc32c(json) != request.roster_checksum);
         v1::Introduction { roster: roster.unwrap_or_default().into(), ..self.own() }

@@ -37,7 +37,7 @@ impl Introductions {
         }
     }
 
-    /// Which generation of the trust each member uses; 0 for those that don't answer.
+    /// Which generation of the trust each member uses; 0 for a member that doesn't answer.
     pub(crate) async fn trust_generations(&self) -> BTreeMap<MemberId, u64> {
         self.ask_all().await.map(|(member, answer)| (member, answer.trust_generation)).collect()
     }
@@ -47,14 +47,14 @@ impl Introductions {
         self.ask_all().await.find(|(_, answer)| !answer.knows_groups).map(|(member, _)| member)
     }
 
-    /// A member that doesn't answer gets an empty introduction.
+    /// Asks all members. An empty introduction stands for a member that doesn't answer.
     async fn ask_all(&self) -> impl Iterator<Item = (MemberId, v1::Introduction)> + use<> {
         let addresses = self.group.addresses();
         let answers = join_all(addresses.values().map(|address| self.ask(address))).await;
         addresses.into_keys().zip(answers.into_iter().map(Result::unwrap_or_default))
     }
 
-    /// Also passes the member's time to the agreed clock, and merges its roster.
+    /// Asks one member. Also passes the member's time to the agreed clock, and merges its roster.
     async fn ask(&self, address: &str) -> Result<v1::Introduction, NoIntroduction> {
         if address == self.group.address() {
             return Ok(self.own());

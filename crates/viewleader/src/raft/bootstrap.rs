@@ -4,9 +4,9 @@
 //! It may take part once a majority of the list, itself included, has answered and no member remembers another data
 //! directory for it.
 //!
-//! If no member's log has begun yet, the lowest member that is there begins the group. Should two members do so at
-//! once, their first entries name the same members, and the elected one keeps its own. A member with another list counts as missing. It ends
-//! when it meets a group that has already begun.
+//! If no member's log has begun yet, the running member with the lowest ID begins the group. Should two members do so at once,
+//! their first entries name the same members, and the elected member keeps its own entry. A member with another list counts as
+//! missing. Its process ends when it meets a group that has already begun.
 //!
 //! If a majority of the members loses its directories at the same time, the rest can't distinguish that from a new
 //! group. Then a new cluster begins, with another cluster ID, and the storage nodes refuse it.
@@ -27,7 +27,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_PER_LOG_LINE: u32 = 50;
 
-/// Returns once this member takes part in a group that has begun. A member with a certificate needs the authority to begin one.
+/// Returns once this member takes part in a group that has begun. A member with a certificate can begin a group only if it has
+/// the authority.
 ///
 /// # Errors
 /// [`Error::PeersDiffer`], [`Error::DirectoryReplaced`], [`Error::NoAuthority`] or [`Error::Raft`]. The process has to end.

@@ -73,7 +73,7 @@ async fn the_log_is_purged_only_when_the_snapshot_is_on_disk() {
     assert_eq!(log.purged_index(), Some(50));
 }
 
-/// Guards against a member that hangs, or purges all the same, when the snapshot can't be written.
+/// Guards against a member that hangs, or purges anyway, when the snapshot can't be written.
 #[tokio::test]
 async fn a_snapshot_that_can_not_be_written_fails_the_purge() {
     let disk = Disk::with(entries(1, 0..=9)).await;

@@ -1,8 +1,8 @@
 //! Starts elections. openraft's own timers are off, so this is the only place where an election begins.
 //!
-//! A member that hears no leader waits for a random time of 0.3 to 0.5 s, and for longer if it has started elections
-//! lately: the machines may just be slow. Then it asks the others for pre-votes, and
-//! starts an election only if a majority would vote for it: see [`super::pre_vote`].
+//! A member that hears from no leader waits for a random time of 0.3 to 0.5 s. It waits longer if it has started elections
+//! lately, because the machines may just be slow. Then it asks the others for pre-votes, and starts an election only if a
+//! majority would vote for it: see [`super::pre_vote`].
 
 use super::Group;
 use super::group_types::LogId;
@@ -19,14 +19,14 @@ use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Each election that a member has started within this time doubles its wait, up to four times.
+/// Each earlier election that a member has started within this time doubles its wait, up to four times the normal wait.
 const RECENT: Duration = Duration::from_secs(30);
 /// The pause after refused pre-votes. They have no side effects, so they may be repeated soon.
 const RETRY_PAUSE_MS: Range<u64> = 50..150;
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a member that leads or can't vote checks whether this is still so.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
-/// Members up to release 0.5 don't know that message, and ours has been answered already.
+/// openraft's own pre-vote is off. Members up to release 0.5 don't know its message, and this module has already won a pre-vote.
 const OPENRAFTS_PRE_VOTE: bool = false;
 
 /// Starts an election whenever there is no leader and this member can win. Returns when openraft has stopped.
@@ -70,8 +70,8 @@ fn is_quorum(quorums: &[BTreeSet<MemberId>], granted: &BTreeSet<MemberId>) -> bo
 
 /// Asks all voters at the same time, until a majority has agreed or all have answered.
 ///
-/// The answers are void if this member has voted or heard a leader meanwhile: its election would depose the winner. It casts no
-/// vote while the returned guard lives.
+/// The answers don't count if this member has voted or heard from a leader meanwhile, because its election would depose the
+/// winner. The member casts no vote while the returned guard lives.
 async fn win_pre_vote<'a>(
     group: &'a Group,
     quorums: &[BTreeSet<MemberId>],

@@ -1,5 +1,5 @@
-//! The bytes on disk and between members, as release 0.5 has encoded them with openraft 0.9.25. They must never change: stored
-//! logs have them, and members of different releases work in one group.
+//! The bytes on disk and between members, as release 0.5 encodes them with openraft 0.9.25. They must never change: stored logs
+//! contain them, and members of different releases work in one group.
 
 use super::codec;
 use super::group_types::{Entry, GroupTypes, Members, Membership, Meta, Vote, log_id};
@@ -16,14 +16,14 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use viewcore::Command;
 
-/// The part that encodes [`members`].
+/// The encoding of [`members`].
 const MEMBERS: &str = "02020102020204030103613a310203623a320414633a332030303030303030303030303030616263";
 
 fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
 
-/// Checks both directions.
+/// Checks both encoding and decoding.
 #[track_caller]
 fn check<T: Serialize + DeserializeOwned>(value: &T, hex: &str) {
     let released = bytes(hex);

@@ -32,8 +32,7 @@ use types::limits::MESSAGE_BYTES_MAX;
 use viewcore::{ClusterState, Command, Outcome};
 use wire::MemberRole;
 
-/// The longest encoded command. The largest partition map takes a quarter of this, and a message to another member has
-/// room for twice as much.
+/// The longest encoded command. The largest partition map takes a quarter of this, and a message to another member can hold twice as much.
 const COMMAND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 /// How long a member may take to answer for the status.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
@@ -88,7 +87,7 @@ pub(crate) struct Group {
     /// Whether this member may vote. False until enough others have confirmed that they don't remember another data
     /// directory for it.
     pub(super) may_vote: Arc<AtomicBool>,
-    /// Held from the decision to start an election until openraft has the order, and while a vote is cast.
+    /// Held from the decision to start an election until openraft has been told to start it, and while a vote is cast.
     pub(super) voting: Arc<Mutex<()>>,
     pub(super) member_list: watch::Receiver<Arc<MemberList>>,
     /// Held while the members are being changed.
@@ -184,12 +183,12 @@ impl Group {
         &self.health
     }
 
-    /// P37 (sick servers): a disabled member takes no part in the group.
+    /// P37 (sick servers): fails if this member is disabled. It then takes no part in the group.
     pub(super) fn check_works(&self) -> Result<(), NotDone> {
         if self.health.disabling().is_some() { Err(NotDone::NotLeader) } else { Ok(()) }
     }
 
-    /// [`ClusterId::NONE`] until it is known.
+    /// The cluster's ID; [`ClusterId::NONE`] until it is known.
     pub(crate) fn cluster(&self) -> ClusterId {
         self.identity.cluster()
     }
@@ -342,7 +341,7 @@ fn config(snapshot_interval: u64) -> Config {
         // A leader that has removed itself ends its process, and the others elect the next one.
         removed_leader_step_down: StepDownPolicy::Never,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_interval),
-        // For members that are slightly behind.
+        // Entries that are kept after a snapshot, for members that are slightly behind.
         max_in_snapshot_log_to_keep: snapshot_interval / 5,
         ..Config::default()
     }
@@ -365,7 +364,7 @@ async fn run_barriers(
 }
 
 async fn confirm_leadership(raft: &Raft) -> Result<(), NotDone> {
-    // A member gets one heartbeat at a time, so the read may have to wait for an earlier one before its own.
+    // A follower gets one heartbeat at a time, so the read may have to wait for an earlier heartbeat before its own.
     let by_heartbeats = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * HEARTBEAT_TIMEOUT);
     match raft.ensure_linearizable(by_heartbeats).await {
         Ok(_) => Ok(()),

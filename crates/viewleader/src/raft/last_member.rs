@@ -1,12 +1,12 @@
 //! Lets the last member of a group continue alone, after a majority has lost its disks for good.
 //!
 //! Every change of the members needs a majority, so a running group can't do this. Instead, the last member is stopped, and two
-//! entries are added to its log as if the group had committed them: it is the only member, and numbers are skipped that the
-//! others may have issued.
+//! entries are added to its log as if the group had committed them. The first makes it the only member. The second skips the
+//! numbers of leases and locks that the lost members may have issued.
 //!
-//! The whole log counts as committed, because the others may have committed the end of it. What only they had is lost. If that
-//! changed the view, storage nodes notice it. Then the viewleader makes no changes until an operator accepts the loss: P20 (node
-//! registration).
+//! The whole log counts as committed, because the lost members may have committed the end of it. Entries that only they had are
+//! lost. If those entries changed the view, storage nodes notice it. Then the viewleader makes no changes until an operator
+//! accepts the loss: P20 (node registration).
 
 use super::group_types::{Entry, LogId, Vote, log_id};
 use super::log_store::LogStore;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use types::{ClusterId, Epoch};
 use viewcore::{Command, coordination};
 
-/// More leases and locks than lost entries can have granted.
+/// How many numbers are skipped after a loss: more than the lost entries can have used for leases and locks.
 pub(crate) const NUMBERS_LOST_MAX: u32 = 1 << 20;
 
 /// What the last member knows.
@@ -95,7 +95,7 @@ impl LastMember {
         &self.remains
     }
 
-    /// Makes it the only member. It continues when its process is started again.
+    /// Makes this member the only one in the group. It continues when its process is started again.
     ///
     /// # Errors
     /// [`Error`]; nothing has changed then, unless the disk failed.
@@ -103,7 +103,7 @@ impl LastMember {
         let member = self.identity.member();
         let vote = self.log.read_vote().await.map_err(|error| Error::Raft(error.to_string()))?;
         let voted = vote.map_or(0, |vote| vote.leader_id.term);
-        // Later than everything that this member has ever answered.
+        // The new term is later than every term in which this member has ever answered.
         let term = voted.max(self.last_entry.leader_id.term) + 1;
         let alone = Membership::from(BTreeMap::from([(member, self.node)]));
         let skip = coordination::Request::SkipNumbers(NUMBERS_LOST_MAX);

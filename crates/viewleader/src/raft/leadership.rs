@@ -1,8 +1,8 @@
 //! Who leads the group, as far as this member knows.
 //!
-//! P37 (sick servers): openraft waits for the disk when it stores a vote or purges the log. While that hangs, it neither answers
-//! nor notices that the others have elected a new leader. So its word is not enough: a member that is disabled, or hears a
-//! [`NewerLeader`], doesn't lead. It then ends its sessions and streams, and sends nodes and clients on.
+//! P37 (sick servers): openraft waits for the disk when it stores a vote or purges the log. While the disk hangs, openraft
+//! neither answers nor notices that the others have elected a new leader. So openraft's state is not enough: a member that is
+//! disabled, or knows of a [`NewerLeader`], doesn't lead. It then ends its sessions and streams, and redirects nodes and clients.
 //!
 //! Every call that needs a majority goes through [`while_leading`], so no caller depends on openraft to answer it.
 
@@ -29,7 +29,7 @@ pub(crate) struct Leadership {
     pub(crate) leader_address: Option<String>,
 }
 
-/// The term and the sender of entries that openraft has not looked at in time. It is forgotten when openraft continues.
+/// The term and the sender of entries that openraft has not handled in time. The value is cleared when openraft continues.
 pub(super) type NewerLeader = watch::Sender<Option<(u64, MemberId)>>;
 
 /// Keeps the leadership up to date until openraft stops.

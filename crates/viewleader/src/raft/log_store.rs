@@ -8,7 +8,7 @@
 //! is acknowledged any more, and the process ends. openraft does not wait for the fsync of entries before it goes on. So a leader
 //! may apply entries that are on the disks of a majority, but not yet on its own.
 //!
-//! Entries are purged only when a snapshot that contains them is on disk. openraft does not wait for that.
+//! Entries are purged only when a snapshot that contains them is on disk. openraft does not wait for the snapshot, so `purge` does.
 
 use super::codec;
 use super::group_types::{Entry, GroupTypes, LogId, Vote};
@@ -99,8 +99,9 @@ impl State {
         self.purged = self.purged.max(Some(id));
     }
 
-    /// Forgets an early purge if all its entries are still there. The member never confirmed that snapshot, so it continues
-    /// as if it had not received it. Otherwise the purge stands, and the gap stops the member.
+    /// Forgets an early purge if all its entries are still there. The member never confirmed that snapshot, so it continues as if
+    /// it had not received it. Otherwise the purge is applied, and the gap between snapshot and log keeps the member from
+    /// starting.
     fn settle_early_purge(&mut self, first_segment: SegmentNumber) {
         let Some(id) = self.early_purge.take() else { return };
         let has_its_end = first_segment == SegmentNumber(1) || !self.entries.is_empty();
@@ -170,7 +171,8 @@ impl LogStore {
         Ok(LogStore { state: Arc::new(Mutex::new(state)), writer, snapshot })
     }
 
-    /// Finishes an installation that a crash has interrupted: deletes a log that does not lead up to the snapshot's last entry.
+    /// Finishes the installation of a snapshot that a crash has interrupted: deletes a log that does not lead up to the
+    /// snapshot's last entry.
     pub(super) async fn continue_after(&mut self, snapshot: LogId) -> io::Result<()> {
         if self.purged_index() >= Some(snapshot.index) || self.id_at(snapshot.index) == Some(snapshot) {
             return Ok(());
@@ -223,7 +225,7 @@ impl LogStore {
     /// Deletes all entries from this index on.
     fn truncate_from(&self, index: u64) -> io::Result<()> {
         self.state().entries.split_off(&index);
-        // This need not be durable before the next entries are, and those are written after it.
+        // The truncation need not be durable before the next entries are, and those are written after it.
         self.write(&[Record::Truncated(index)], |_| {})
     }
 

@@ -8,8 +8,8 @@ use openraft::{Membership, StoredMembership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A term, and a member that leads in it or wants to. They are ordered by term, then by member. Members of all releases must
-/// agree on that order.
+/// A term, and a member that leads in it or is a candidate. These IDs are ordered by term, then by member. Members of all
+/// releases must agree on that order.
 pub(super) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, MemberId>;
 
 /// What openraft stores about a member.

@@ -1,5 +1,5 @@
-//! Work that keeps the members up to date: the leader promotes learners and finishes interrupted changes, and every
-//! member writes down who the others are and checks that it still belongs to the group.
+//! Background work that keeps the membership up to date. The leader promotes learners and finishes interrupted changes. Every
+//! member stores the addresses of the others, and checks that it still belongs to the group.
 
 use super::membership_change::NotChanged;
 use super::{Group, new_addresses};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use types::ClusterId;
 use viewcore::Refusal;
 
-/// How often the leader looks for learners that could vote.
+/// How often the leader checks for learners that could vote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(200);
 /// A learner that lacks no more entries than this has caught up. It gets the rest with the next messages.
 const LAG_MAX: u64 = 100;
@@ -41,7 +41,7 @@ async fn promote_one(group: &Group) -> Result<(), NotChanged> {
         let commands = group.state().borrow().forgetting_addresses();
         for command in commands {
             match group.propose(command).await.map_err(|_| NotChanged::NotLeader)? {
-                // The nodes' addresses must be gone before the members' are right.
+                // The storage nodes' old addresses must be forgotten before the members' new ones are recorded.
                 Err(Refusal::Halted(_)) => return Ok(()),
                 outcome => tracing::debug!(?outcome, "forgot the address of a storage node"),
             }
@@ -110,7 +110,8 @@ async fn removed(group: &Group) -> Error {
     }
 }
 
-/// A removed member gets no messages any more, so it has to ask. The answer is noted by [`super::peer_client`].
+/// Asks the other members in turn, because a removed member gets no messages any more. [`super::peer_client`] records an answer
+/// that reports the removal.
 async fn ask_others(group: &Group) {
     let own = group.identity.member();
     for index in 0usize.. {

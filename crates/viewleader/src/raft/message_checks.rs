@@ -1,8 +1,8 @@
 //! Checks what members claim in their messages, before openraft acts on it.
 //!
 //! openraft trusts every message. One with the highest possible term, for example, would prevent all later elections,
-//! and entries that don't follow each other would end the process. These checks stop mistakes, damage, and anonymous clients
-//! who can reach the port. They can't stop someone who imitates a member perfectly.
+//! and entries that don't follow each other would end the process. These checks stop mistakes, damage, and anonymous clients that
+//! can reach the port. They can't stop an attacker who imitates a member perfectly.
 //!
 //! A message from an earlier term needs no check: openraft answers it with the present term, and does nothing else.
 
@@ -128,8 +128,8 @@ impl Checks<'_> {
         Ok(())
     }
 
-    /// P7 (log matching): every later leader has all committed entries. So what it sends is either one of them or after
-    /// them, by index as well as by term.
+    /// P7 (log matching): every later leader has all committed entries. So an entry that it sends is either one of them or comes
+    /// after them, by index as well as by term.
     fn committed(&self, id: Option<LogId>) -> Result<(), String> {
         let (Some(id), Some(committed)) = (id, self.known.committed) else { return Ok(()) };
         if (id.index <= committed.index) != (id <= committed) {
@@ -139,7 +139,7 @@ impl Checks<'_> {
     }
 }
 
-/// openraft relies on voters. A voter without an address can't be decoded.
+/// openraft panics without voters. A voter without an address needs no check here, because it can't be decoded.
 fn check_membership(members: &Members) -> Result<(), String> {
     let configs = members.get_joint_config();
     if configs.is_empty() || configs.iter().any(BTreeSet::is_empty) {
@@ -148,11 +148,11 @@ fn check_membership(members: &Members) -> Result<(), String> {
     Ok(())
 }
 
-/// What openraft may count as committed after it has taken this message. The ID comes from the entries themselves,
+/// The entry that openraft may count as committed after it has accepted this message. The ID comes from the entries themselves,
 /// because openraft would look for every entry up to the ID that the message claims. `own` finds this member's entries.
 ///
-/// Like in Raft's original description, this is never beyond the message's last entry. It is nothing if the message does not
-/// continue this member's log: openraft believes the ID even then, and the member's own entries may be those of a deposed leader.
+/// As in Raft's original description, the result is never beyond the message's last entry. It is `None` if the message does not
+/// continue this member's log: openraft trusts the ID even then, and the member's own entries may be those of a deposed leader.
 pub(super) fn commit_within(
     request: &AppendEntriesRequest<GroupTypes>,
     own: impl Fn(u64) -> Option<LogId>,
@@ -198,7 +198,7 @@ mod tests {
         crate::raft::codec::decode(&crate::raft::codec::encode(&(vec![voters], nodes)).unwrap())
     }
 
-    /// Guards against a term that leaves no room for later elections, and against members that speak for others.
+    /// Guards against a term so high that no later election is possible, and against members that speak for others.
     #[test]
     fn a_vote_must_be_the_senders_own_and_its_term_near() {
         let vote = |term, node, committed| Candidacy {

@@ -65,13 +65,13 @@ pub(crate) struct HelloReply {
     pub(crate) last_applied: u64,
 }
 
-/// The present address of the sender. It is also the answer.
+/// Announces the present address of the sender. The answer has the same type.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Moved {
     pub(super) address: String,
 }
 
-/// The receiver of a message to whichever member has an address.
+/// The receiver ID of a message that is meant for whichever member answers at the address.
 pub(super) const ANY_MEMBER: MemberId = 0;
 
 /// Asks a member whether it would vote for the sender.
@@ -105,7 +105,7 @@ impl From<Candidacy> for VoteRequest<GroupTypes> {
 pub(super) enum AppendReply {
     /// All entries are on disk.
     Stored,
-    /// No release sends this.
+    /// No release sends this. It keeps the positions of the later variants.
     Unused,
     /// The log lacks the entry before the first one.
     Conflict,
@@ -123,7 +123,8 @@ impl From<AppendResult<GroupTypes>> for AppendReply {
 }
 
 impl AppendReply {
-    /// What this means for the entries after `previous`, up to `last`. `None` if it can't be the answer to them.
+    /// The result for openraft, if the request had the entries after `previous`, up to `last`. `None` if this reply can't belong
+    /// to that request.
     pub(super) fn result(self, previous: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<GroupTypes>> {
         match self {
             AppendReply::Stored => Some(Ok(last)),
@@ -186,7 +187,7 @@ pub(super) enum ChunkError {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum StopCause {
-    /// Details follow, so such an answer can't be decoded. That has the same effect: the call has failed.
+    /// The sender appends details, so such an answer can't be decoded. The effect is the same: the call has failed.
     Storage,
     Panic,
     Shutdown,

@@ -7,11 +7,11 @@
 //! - [`peer_client`], [`peer_service`] and [`messages`]: what members send to each other.
 //! - [`message_checks`] and [`snapshot_assembly`]: what a member checks before openraft acts on a message.
 //! - [`bootstrap`]: how a new group begins.
-//! - [`heartbeats`], [`elections`] and [`pre_vote`]: how a leader is heard, and when a member starts an election.
+//! - [`heartbeats`], [`elections`] and [`pre_vote`]: the leader's heartbeats, and when a member starts an election.
 //! - [`leadership`]: who leads, even if the disk of this member hangs, and how calls end with a leadership.
 //! - [`proposals`]: how the leader waits for a commit.
 //! - [`member_list`], [`membership_change`] and [`member_upkeep`]: which members there are, and how they change.
-//! - [`last_member`]: how the last one continues if the others are lost for good.
+//! - [`last_member`]: how the last member continues if the others are lost for good.
 //! - [`new_group`] and [`new_addresses`]: how a cluster continues if all members are lost, or have moved.
 
 mod bootstrap;

@@ -1,12 +1,13 @@
 //! Lets a group continue after the addresses of its members have changed (`--addresses-changed`).
 //!
 //! The addresses in the group's log can't change without a majority, and there is none until the members have found each other.
-//! So a member that has moved tells its ID and its address to all addresses on its new list, and gets theirs in return. Each
-//! member writes down what it hears, and prefers it to the log. The leader then corrects the log, for members that join later.
+//! So a member that has moved sends its ID and its address to all addresses on its new list, and gets theirs in return. Each
+//! member stores the addresses that it receives, and prefers them to those in the log. The leader then corrects the log, for
+//! members that join later.
 //!
 //! P39 (an address is no identity): a group that has moved may be a copy, and the original may still run at the old addresses. So
-//! a member forgets the addresses that are not on its new list. If most members have moved, the group also forgets those of the
-//! storage nodes. Until that is done, a member that has moved publishes no view.
+//! a member forgets the addresses that are not on its new list. If most members have moved, the group also forgets the addresses
+//! of the storage nodes. Until that is done, a member that has moved publishes no view.
 
 use super::Group;
 use super::member_list::{MemberList, MemberNode};
@@ -19,7 +20,7 @@ use types::view::is_unknown_address;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 
-/// If this member has ever moved: tells the others, until all of them have answered.
+/// If this member has ever moved, announces its address to the others until all of them have answered.
 pub(super) async fn announce(group: Group) {
     let identity = &group.identity;
     let mut heard = BTreeSet::from([identity.member()]);
@@ -34,7 +35,7 @@ pub(super) async fn announce(group: Group) {
         }
         let mut asked = identity.moved_peers();
         asked.retain(|address| !known.values().any(|known| known == address));
-        let answers = join_all(asked.iter().map(|address| group.peer_clients.tell_address(address, ANSWER_TIMEOUT)));
+        let answers = join_all(asked.iter().map(|address| group.peer_clients.exchange_addresses(address, ANSWER_TIMEOUT)));
         for (address, answer) in asked.iter().zip(answers.await) {
             match answer {
                 Ok(member) => drop(heard.insert(member)),
@@ -65,7 +66,8 @@ pub(super) fn corrections(group: &Group, list: &MemberList) -> Corrections {
 }
 
 impl Group {
-    /// Whether this member has moved, and has not applied that yet. Its view may name the servers of the original.
+    /// Whether this member has moved, and has not applied its new address yet. Until then, its view may name the servers of the
+    /// cluster that it was copied from.
     pub(crate) fn is_moving(&self) -> bool {
         let own = self.identity.member();
         let is_recorded = || self.member_list.borrow().members.get(&own).is_some_and(|it| it.address == self.address());

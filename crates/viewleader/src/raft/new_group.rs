@@ -1,4 +1,4 @@
-//! P33 (a new group): writes the data directory of the first viewleader of a cluster that has lost all of them.
+//! P33 (a new group): writes the data directory of the first new viewleader, for a cluster that has lost all its viewleaders.
 //!
 //! The directory looks like that of a member that has joined, received a snapshot, and seen all others leave.
 
@@ -17,7 +17,8 @@ use std::sync::Arc;
 use tls::Authority;
 use viewcore::{Command, Refounding, SecurityOrder};
 
-/// The IDs of the lost members count as removed, so none of them can take part if it turns up again.
+/// Each new group skips this many member IDs. The IDs of the lost members then count as removed, so none of them can take part if
+/// it turns up again.
 const MEMBER_IDS_LOST_MAX: MemberId = 100;
 
 /// An empty, locked data directory.
@@ -27,7 +28,7 @@ pub struct NewGroup {
 }
 
 impl NewGroup {
-    /// Others will reach the viewleader at `address`.
+    /// Locks the empty directory. Others will reach the new viewleader at `address`.
     ///
     /// # Errors
     /// [`Error`] if the directory is in use or not empty, or the address is invalid.

@@ -36,7 +36,7 @@ pub(super) const REMOVED: Code = Code::NotFound;
 #[derive(Clone)]
 pub(super) struct PeerClients {
     pub(super) identity: Identity,
-    /// openraft asks for a new client for each vote, and a vote has no time for a TLS handshake. So all clients of a member
+    /// openraft asks for a new client for each vote, and a vote can't wait for a TLS handshake. So all clients for one member
     /// share one connection.
     pub(super) channels: MemberChannels,
     /// The address of a member that says that this one was removed from the group.
@@ -89,7 +89,7 @@ impl PeerClients {
     }
 
     /// Exchanges addresses with the member at `address`, and returns its ID.
-    pub(super) async fn tell_address(&self, address: &str, timeout: Duration) -> Result<MemberId, NoAnswer> {
+    pub(super) async fn exchange_addresses(&self, address: &str, timeout: Duration) -> Result<MemberId, NoAnswer> {
         let own = Moved { address: self.identity.address().to_owned() };
         let mut client = self.client(ANY_MEMBER, address);
         let reply: Envelope<Moved> = client.ask(Method::Moved, own, timeout).await?;
@@ -154,7 +154,7 @@ impl PeerClient {
     pub(super) async fn hello(&mut self, timeout: Duration) -> Result<(DirectoryId, HelloReply), NoAnswer> {
         let peers = self.clients.identity.founders().to_vec();
         let reply: Envelope<HelloReply> = self.ask(Method::Hello, Hello { peers }, timeout).await?;
-        // A server that is just founding another cluster has no cluster ID yet.
+        // The server at this address may be founding another cluster. It has no cluster ID yet, so only its directory gives it away.
         let identity = &self.clients.identity;
         if identity.has_begun() && identity.met(self.target).is_some_and(|met| met != reply.directory) {
             return Err(NoAnswer::Refused("it has another data directory".to_owned()));
@@ -194,7 +194,7 @@ impl PeerClient {
             }
             Err(error) => {
                 if daemon::logging::is_starting() {
-                    // It may be starting, too. If it stays silent, the warning comes later.
+                    // The other member may be starting too. If it stays silent, the warning comes later.
                     self.answers = true;
                 } else if answered_before {
                     tracing::warn!(member = self.target, ?method, %error, "a viewleader does not answer");

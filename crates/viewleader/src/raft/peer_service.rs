@@ -91,8 +91,8 @@ impl PeerService {
             return Err(Status::new(REMOVED, format!("member {} was removed from this group", envelope.from)));
         }
         let is_founder = self.identity.other_founders().any(|(member, _)| member == envelope.from);
-        // A member that this one does not know yet may have been admitted by the others. Without its vote, or without
-        // our vote for it, the group could be left without a leader.
+        // A sender that this member does not know yet may have been admitted by the others. Without the sender's vote, or without
+        // this member's vote for the sender, the group could be left without a leader.
         let is_same_group = theirs == ours && ours != ClusterId::NONE;
         if envelope.from == self.identity.member() || !(is_founder || is_same_group) {
             return Err(Status::failed_precondition(format!("this group has no other member {}", envelope.from)));
@@ -115,15 +115,15 @@ impl PeerService {
         if !self.may_vote.load(Ordering::Acquire) {
             return Err(Status::unavailable("this member is still asking the others whether it may take part"));
         }
-        // P37 (sick servers): a restart may forget what this member confirms now, or its disk hangs and messages would pile up.
+        // P37 (sick servers): a disabled member may forget at a restart what it confirms now, or its disk hangs and messages would pile up.
         if let Some(why) = self.health.disabling() {
             return Err(Status::unavailable(why));
         }
         let (envelope, content) = Envelope::from_wire(body).map_err(|error| malformed(&error))?.split();
         check_caller(request, envelope.from)?;
         self.check(body, &envelope)?;
-        // Members that were admitted later have their directory in the list of members. If such a member is not in the
-        // list yet, anyone could claim its ID, so the directory is not written down.
+        // Members that were admitted later have their directory in the list of members. If such a member is not in the list yet,
+        // any sender could claim its ID, so the directory is not recorded.
         let is_founder = self.identity.other_founders().any(|(member, _)| member == envelope.from);
         let is_listed = || self.member_node(envelope.from).is_some_and(|node| node.directory.is_none());
         if is_founder || is_listed() {
@@ -188,7 +188,7 @@ fn malformed(error: &CodecError) -> Status {
     refused(&format!("invalid message from a member: {error}"))
 }
 
-/// The message does not reach openraft.
+/// Counts and refuses an invalid message, which then does not reach openraft.
 fn refused(why: &impl ToString) -> Status {
     metrics::counter!("viewleader_invalid_messages_total").increment(1);
     Status::invalid_argument(why.to_string())

@@ -17,8 +17,8 @@ use std::time::Duration;
 /// What decides this member's answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PreVoteState {
-    /// How long this member has heard from no leader and of no election. For a leader: how long it has had no answers
-    /// from a majority.
+    /// The time since this member last heard from a leader or took part in an election. For a leader: how long it has had no
+    /// answers from a majority.
     pub(super) silence: Duration,
     pub(super) last_log: Option<LogId>,
 }

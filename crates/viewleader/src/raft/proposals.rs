@@ -13,7 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 pub(super) type WriteError = RaftError<GroupTypes, ClientWriteError<GroupTypes>>;
 type Written = Result<ClientWriteResponse<GroupTypes>, WriteError>;
 
-/// Makes a proposal by calling `attempt`, as often as it comes too early.
+/// Makes a proposal by calling `attempt`, and repeats it for as long as openraft refuses it as too early.
 ///
 /// # Errors
 /// P58 (proposals end): [`NotLeading`] as soon as the leadership ends.
@@ -33,8 +33,9 @@ pub(super) async fn commit<F: Future<Output = Written>>(
     while_leading(leadership, attempts).await
 }
 
-/// openraft refuses proposals unless a majority has answered a message of the last 300 ms. With distant or busy members, that
-/// is often not so for a moment. It also refuses to change the members before it has committed the first entry of its term.
+/// Whether the refusal is only temporary. openraft refuses proposals unless a majority has answered a message of the last 300 ms.
+/// With distant or busy members, that often fails for a moment. It also refuses to change the members before it has committed the
+/// first entry of its term.
 fn is_too_early(error: &ClientWriteError<GroupTypes>) -> bool {
     match error {
         ClientWriteError::ForwardToLeader(forward) => forward.reason == ForwardReason::LeaseExpired,

@@ -34,7 +34,7 @@ pub(super) enum ChunkRefused {
 }
 
 impl SnapshotAssembly {
-    /// Adds a chunk. Returns the snapshot with the last one.
+    /// Adds a chunk. Returns the whole snapshot if this is its last chunk.
     pub(super) fn add(&mut self, chunk: SnapshotChunk) -> Result<Option<Snapshot>, ChunkRefused> {
         let SnapshotChunk { label, offset, data, is_last, .. } = chunk;
         if offset == 0 {
@@ -69,8 +69,7 @@ mod tests {
         SnapshotChunk { vote: Vote::new_committed(1, 1), label, offset, data: data.to_vec(), is_last }
     }
 
-    /// Guards against a chunk whose offset makes this member reserve memory up to there, and against chunks of two
-    /// snapshots in one.
+    /// Guards against a chunk whose offset makes this member reserve memory up to there, and against mixing the chunks of two snapshots.
     #[test]
     fn chunks_must_follow_each_other() {
         let content = codec::encode(&SnapshotContent::default()).unwrap();

@@ -52,13 +52,14 @@ pub(super) struct SnapshotContent {
     pub(super) directory_keys: BTreeMap<NodeId, DirectoryKey>,
     pub(super) security: Security,
     pub(super) users: Arc<Users>,
-    /// Also has the ages of the leases, as the owner of [`NO_LEASE`]. Members of version 0.2 would refuse another field.
+    /// Also holds the ages of the leases, as JSON under the key [`NO_LEASE`]. Members of version 0.2 would refuse another field.
     pub(super) lease_owners: BTreeMap<LeaseId, String>,
     pub(super) retired_tokens: FencingToken,
-    /// Follows the rest unless it is 0, so that members of version 0.2 can read all other snapshots.
+    /// Encoded after the other fields, and only if it is not 0 or there is a group size. So members of version 0.2 can read all
+    /// other snapshots.
     #[serde(skip)]
     pub(super) version_offset: u64,
-    /// Follows the offset if an operator has set it. Members of version 0.5 refuse such a snapshot.
+    /// Encoded after the offset, if an operator has set a group size. Members of version 0.5 refuse such a snapshot.
     #[serde(skip)]
     pub(super) group_size: Option<GroupSize>,
 }
@@ -130,7 +131,7 @@ impl SnapshotContent {
         }
     }
 
-    /// Puts everything in its place again.
+    /// Returns the cluster state, the highest member ID and the coordination state, with the separately stored fields put back into them.
     pub(super) fn restore(self) -> (ClusterState, MemberId, Coordination) {
         let SnapshotContent {
             mut state,
@@ -145,7 +146,7 @@ impl SnapshotContent {
             group_size,
         } = self;
         (state.version_offset, state.chosen_group_size) = (version_offset, group_size);
-        // Without ages, leases only last longer.
+        // If the ages are missing, leases just last longer.
         let ages = lease_owners.remove(&NO_LEASE).and_then(|ages| serde_json::from_str(&ages).ok());
         coordination.set_lease_ages(ages.unwrap_or_default());
         (state.directory_keys, state.security, state.users) = (directory_keys, security, users);
@@ -260,7 +261,7 @@ impl SnapshotStore {
         Ok((SnapshotStore { directory, last: Arc::new(Mutex::new(stored)), durable }, content))
     }
 
-    /// Follows the snapshot on disk.
+    /// Returns a handle that follows which snapshot is on disk.
     pub(super) fn durable(&self) -> DurableSnapshot {
         DurableSnapshot(self.durable.subscribe())
     }
@@ -306,7 +307,7 @@ impl SnapshotStore {
 
 /// Puts a snapshot in place that was written completely before a crash: version 0.2 may have purged the log for it.
 ///
-/// Also syncs the directory. A killed process may have renamed a file without that, and a power cut must not bring the older
+/// Also syncs the directory. A killed process may have renamed a file without syncing, and a power cut must not bring the older
 /// file back once this process relies on the newer one.
 fn finish_writing(directory: &DataDirectory) -> Result<(), daemon::Error> {
     // An incomplete file has a wrong checksum.

@@ -69,7 +69,7 @@ impl StateMachine {
         self.applied
     }
 
-    /// Follows the snapshot on disk.
+    /// Returns a handle that follows which snapshot is on disk.
     pub(super) fn durable_snapshot(&self) -> DurableSnapshot {
         self.snapshots.durable()
     }
@@ -117,7 +117,8 @@ impl StateMachine {
     }
 
     fn set_membership(&mut self, membership: Membership, highest_id: MemberId) {
-        // P39 (an address is no identity): a task that finds a move recorded must not read a view from before it.
+        // P39 (an address is no identity): the state is published first. A task that sees the members' new addresses must not
+        // read a view from before the move.
         self.publish();
         self.member_list.send_replace(Arc::new(MemberList::new(&membership, highest_id)));
         self.membership = membership;

@@ -14,7 +14,7 @@ use wal::{Files, WalError};
 /// The name of the log's directory within the data directory.
 pub(crate) const LOG_DIRECTORY: &str = "log";
 
-/// The last three arguments are those of [`LogStore::open`].
+/// Opens the snapshot and the log. The last three arguments are those of [`LogStore::open`].
 ///
 /// # Errors
 /// [`Error`] if a file is missing, damaged or can't be read.

@@ -49,7 +49,7 @@ fn open(files: &SimulatedDisk) -> LogStore {
     LogStore::open(Arc::new(files.clone()), Path::new("/log"), true, any_snapshot(), |error| panic!("{error}")).unwrap()
 }
 
-/// Waits until the second segment is prepared. After that, there are no fsyncs but those that the test causes.
+/// Waits until the second segment is prepared. After that, the only fsyncs are those that the test causes.
 async fn wait_until_quiet(files: &SimulatedDisk) {
     let files = files.clone();
     let next = Path::new("/log/000000000002.wal");

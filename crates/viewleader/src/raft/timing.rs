@@ -13,7 +13,7 @@ pub(super) const ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a candidate waits for votes.
 pub(super) const VOTE_TIMEOUT: Duration = Duration::from_millis(250);
-/// openraft is waiting for the disk if it takes longer to look at a message.
+/// If openraft takes longer than this to handle a message, it is assumed to be waiting for the disk.
 pub(super) const BLOCKED_AFTER: Duration = Duration::from_millis(150);
 /// Members refuse pre-votes and votes for this long after they have heard from a leader.
 pub(super) const LEADER_HEARD: Duration = Duration::from_millis(300);

@@ -40,8 +40,7 @@ async fn propose_batches(group: Group, mut queue: mpsc::Receiver<Waiting>) {
         let activations = batch.iter().map(|(partition, term, _)| (*partition, *term)).collect();
         let accepted = match group.propose(Command::Activate(activations)).await {
             Ok(Ok(Done::Activated(accepted))) => accepted,
-            // Dropping the senders makes the primaries ask again later. That also holds if the group has stopped all
-            // changes.
+            // Dropping the senders makes the primaries ask again later. They also do so if the group has stopped all changes.
             Ok(_) | Err(NotDone::NotLeader | NotDone::Deposed | NotDone::Stopped(_) | NotDone::TooLong(_)) => {
                 batch.clear();
                 continue;

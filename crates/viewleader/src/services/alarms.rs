@@ -8,13 +8,13 @@ use types::health::{Program, Severity, Task, Trouble};
 use types::{NodeId, PartitionId};
 use viewcore::{ClusterState, verdict};
 
-/// From then on, the status reminds operators to replace the authority.
+/// With fewer days left than this, the status reminds operators to replace the authority.
 const AUTHORITY_EXPIRES_SOON_DAYS: u64 = 90;
 /// A server renews its certificate 84 hours before it expires. With less than this left, the renewal has failed.
 const CERTIFICATE_EXPIRES_SOON_HOURS: u64 = 48;
 
 impl LeadersService {
-    /// `memory` is `None` if this member does not lead.
+    /// Collects all troubles of the cluster. `memory` is `None` if this member does not lead.
     pub(super) fn troubles(
         &self,
         state: &ClusterState,
@@ -51,7 +51,7 @@ impl LeadersService {
         troubles
     }
 
-    /// P30 (agreed time).
+    /// P30 (agreed time): one alarm for each server whose clock differs from the agreed time.
     fn odd_clocks(&self, state: &ClusterState) -> Vec<String> {
         let members = self.group.addresses();
         let alarm = |(address, ahead_ms): (String, i64)| {
@@ -63,13 +63,14 @@ impl LeadersService {
     }
 }
 
-/// Names whose trouble it is. Users don't notice a disabled server as such: the verdict knows whether the others are enough.
+/// Prefixes a trouble with the name of its server. A disabling trouble becomes a warning, because users don't notice one disabled
+/// server: the verdict decides whether the others are enough.
 fn of(name: &str, trouble: &Trouble) -> Trouble {
     let severity = if trouble.severity == Severity::Disabling { Severity::Warning } else { trouble.severity };
     severity.because(format!("{name}: {}", trouble.what))
 }
 
-/// P37 (sick servers).
+/// P37 (sick servers): sick storage nodes, bad links between nodes, and the troubles that nodes report themselves.
 fn node_troubles(state: &ClusterState, memory: &LeaderMemory) -> Vec<Trouble> {
     let (sicknesses, now_ms) = (memory.leader.sicknesses(), memory.now_ms);
     let name =
@@ -132,7 +133,7 @@ fn cluster_alarms(state: &ClusterState, memory: Option<&LeaderMemory>, now_s: u6
     halted.into_iter().chain(expiring).chain(of_nodes).chain(slow.map(str::to_owned)).collect()
 }
 
-/// `expires_s` is 0 for a server without a certificate.
+/// The alarm for a certificate that was not renewed in time. `expires_s` is 0 for a server without a certificate.
 fn expiring_certificate(server: &str, expires_s: u64, now_s: u64) -> Option<String> {
     let when = match expires_s.checked_sub(now_s).map(|left_s| left_s / 3600) {
         _ if expires_s == 0 => return None,
@@ -143,7 +144,7 @@ fn expiring_certificate(server: &str, expires_s: u64, now_s: u64) -> Option<Stri
     Some(format!("the certificate of {server} was not renewed and {when}: look into the server's log, and restart it"))
 }
 
-/// Certificates renew themselves, but only an operator can replace the authority.
+/// The alarm for an authority that expires soon. Certificates are renewed automatically, but only an operator can replace the authority.
 fn expiring_authority(state: &ClusterState, now_s: u64) -> Option<String> {
     let authority = Certificate::read(&state.security.signer()?.certificate).ok()?;
     let days = authority.expires_s.saturating_sub(now_s) / (24 * 3600);

@@ -18,13 +18,13 @@ use wire::v1;
 use wire::v1::identity_client::IdentityClient;
 use wire::v1::secure_request::Order;
 
-/// A forgotten token should not admit anybody next year.
+/// The longest lifetime of a join token. A forgotten token should not admit hosts a year later.
 const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
-/// Tokens, revocations and authorities need a time that is certain within this.
+/// Join tokens, revocations and authorities need an agreed time whose uncertainty is at most this.
 const TIME_RANGE_MAX_MS: u64 = 600_000;
 /// How many digits of its key's fingerprint name a host.
 const HOST_NAME_LENGTH: usize = 16;
-/// Who moves a running cluster to TLS gets a certificate with this name.
+/// The operator who moves a running cluster to TLS gets a certificate with this name.
 const FIRST_USER: &str = "admin";
 
 /// Bounds the tasks that anonymous clients can leave behind by asking to join and disconnecting.
@@ -32,7 +32,7 @@ static ENROLLING: Semaphore = Semaphore::const_new(256);
 
 pub(super) type CredentialsStream = Pin<Box<dyn Stream<Item = Result<v1::Credentials, Status>> + Send>>;
 
-/// An order in the words of the audit log.
+/// Describes an order for the audit log.
 fn describe(request: &v1::SecureRequest) -> String {
     match &request.order {
         None => "an invalid order".to_owned(),
@@ -62,7 +62,7 @@ impl LeadersService {
         }
     }
 
-    /// A new cluster gets its authority a moment after it begins.
+    /// Fails while a new encrypted cluster has no authority yet. It gets one a moment after it begins.
     fn check_authority(&self) -> Result<(), v1::Error> {
         let is_missing = self.group.state().borrow().security.trust().is_none();
         if is_missing && self.environment.credentials.are_installed() {
@@ -71,7 +71,7 @@ impl LeadersService {
         Ok(())
     }
 
-    /// The time for a decision that stays in the group's state.
+    /// The agreed time, for a decision that stays in the group's state. Fails if the time is too uncertain.
     fn certain_time(&self) -> Result<Time, v1::Error> {
         let time = self.environment.agreed_clock().time();
         if time.latest_ms - time.earliest_ms > TIME_RANGE_MAX_MS {
@@ -82,7 +82,7 @@ impl LeadersService {
         Ok(time)
     }
 
-    /// Credentials from the newest state.
+    /// Signs credentials with the authority in the newest state.
     fn issue(&self, identity: Identity, public_key: bytes::Bytes) -> Result<v1::Credentials, v1::Error> {
         let state = self.group.state().borrow().clone();
         let now_s = self.environment.agreed_clock().now_ms() / 1000;
@@ -100,7 +100,7 @@ impl LeadersService {
             checked.map_err(|refusal| error(refusal.code(), refusal.to_string()))
         };
         check_join_token()?;
-        // First, so that an invalid key does not use up the token.
+        // The certificate is signed first, so that an invalid key does not use up the token.
         let credentials = self.issue(Identity::Host(host.clone()), request.public_key)?;
         self.secure_order(SecurityOrder::Redeem { hash, host: host.clone(), now_ms }).await?;
         // The host may have been revoked while its certificate was signed.
@@ -154,7 +154,7 @@ impl LeadersService {
         Ok(reply)
     }
 
-    /// Whom to trust, now and after each change.
+    /// A stream of the trust, now and after each change. It carries no certificates.
     fn follow_trust(&self) -> CredentialsStream {
         let updates = stream::unfold((self.group.state(), 0), |(mut state, sent)| async move {
             let changed = state.wait_for(|state| state.security.trust().is_some_and(|trust| trust.generation > sent));
@@ -166,7 +166,7 @@ impl LeadersService {
         Box::pin(updates.take_until(self.stopping.clone().cancelled_owned()))
     }
 
-    /// Those of a new authority for this cluster.
+    /// Creates the certificate and key of a new authority for this cluster.
     pub(super) fn new_keys(&self) -> Result<AuthorityKeys, v1::Error> {
         let cluster = self.group.state().borrow().cluster();
         let authority = Authority::create(cluster, self.certain_time()?.now_ms / 1000).map_err(|why| broken(&why))?;
@@ -210,7 +210,8 @@ impl v1::identity_server::Identity for LeadersService {
         let identity = match connection.map(|connection| connection.peer().caller()) {
             Some(Caller::Host(name)) => Identity::Host(name),
             Some(Caller::User(name)) => Identity::User(name),
-            // Servers get theirs in other ways, with the names of their machines. Others may have a token.
+            // Servers get their certificates in other ways, with the names of their machines. Other callers may have a user
+            // token. They all get only the trust.
             _ => {
                 principal.check_user().map_err(|denied| Status::permission_denied(denied.to_string()))?;
                 return Ok(Response::new(self.follow_trust()));

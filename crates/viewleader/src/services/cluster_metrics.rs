@@ -1,4 +1,4 @@
-//! What `/metrics` shows about the cluster. It is counted when somebody asks for it.
+//! What `/metrics` shows about the cluster. The figures are computed for each request.
 //!
 //! Only the leader knows the state of nodes and partitions. The other members show zeros, so that sums are right.
 
@@ -17,7 +17,7 @@ use viewcore::partition_health::PartitionHealth;
 use viewcore::verdict::{Level, Restore};
 use viewcore::{Cause, ClusterState, verdict};
 
-/// A partition is counted in the worst state that applies to it. These are the others, the worst first.
+/// The states of a partition, the worst first. A partition is counted in the worst state that applies to it.
 const PARTITION_STATES: [&str; 5] = ["without_quorum", "not_serving", "under_replicated", "catching_up", "healthy"];
 
 impl LeadersService {

@@ -15,14 +15,14 @@ use wire::{MemberRole, v1};
 /// The most alarms, and the most notices.
 const LINES_MAX: usize = 50;
 
-/// How the cluster is.
+/// The state of the cluster, and what is wrong with it.
 pub(super) struct Assessment {
     pub(super) state: Arc<ClusterState>,
     /// Replicas on nodes that don't work count as dead.
     pub(super) health: PartitionHealth,
     /// Partitions that have a majority, but have not been served for some time.
     pub(super) overdue: Vec<PartitionId>,
-    /// Its nodes are in the order of the state's.
+    /// `facts.nodes` has the same order as `state.nodes()`.
     pub(super) facts: Facts,
     pub(super) programs: Vec<Program>,
     pub(super) tasks: Vec<Task>,
@@ -30,7 +30,7 @@ pub(super) struct Assessment {
 }
 
 impl LeadersService {
-    /// `memory` is `None` if this member does not lead. Then much is unknown.
+    /// Assesses the cluster. `memory` is `None` if this member does not lead. Many facts are unknown then.
     pub(super) fn assess(&self, memory: Option<&LeaderMemory>, members: &[v1::Member]) -> Assessment {
         let state = self.group.state().borrow().clone();
         let Survey { health, overdue, mut facts } = match memory {
@@ -82,7 +82,7 @@ impl LeadersService {
     }
 }
 
-/// The lines that change the verdict, and those that don't.
+/// Returns the alarms, which change the verdict, and the notices, which don't.
 pub(super) fn alarms_and_notices(facts: &Facts) -> (Vec<String>, Vec<String>) {
     let lines = |are_notices: bool| {
         let mut chosen = facts.troubles.iter().filter(|trouble| (trouble.severity == Severity::Notice) == are_notices);

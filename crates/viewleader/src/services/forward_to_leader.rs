@@ -1,4 +1,4 @@
-//! Passes requests on that only the leader can answer.
+//! Forwards requests that only the leader can answer.
 //!
 //! A request is forwarded at most once. Otherwise members that disagree on the leader would send it round in circles.
 
@@ -52,7 +52,7 @@ impl LeadersService {
         self.at_leading_member(request, here, |channel, request| call(client(channel), request)).await
     }
 
-    /// As [`LeadersService::at_leader`], for all services.
+    /// Like [`LeadersService::at_leader`], for a call of any gRPC service.
     pub(super) async fn at_leading_member<Q, A, H, C>(
         &self,
         request: Request<Q>,

@@ -16,7 +16,7 @@ use wire::v1;
 pub(super) struct KeyLeases {
     /// Leases that were alive at the last check.
     alive: BTreeSet<LeaseId>,
-    /// Leases that this member has never seen, while it could not catch up. They are checked again.
+    /// Leases that this member had never seen and could not check, because it failed to catch up. They are checked again.
     unknown: BTreeSet<LeaseId>,
     /// The number of leases that had ended at the last check. While it stays the same, `alive` need not be searched.
     ended_count: u64,

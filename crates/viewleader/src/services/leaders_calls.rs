@@ -88,7 +88,7 @@ impl Leaders for LeadersService {
     }
 
     async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesReply>, Status> {
-        // A dry run tells which users exist and what they may do.
+        // A dry run reveals which users exist and what they may do.
         if request.get_ref().if_done.as_ref().is_some_and(operations::changes_user) {
             let checked = Principal::of(&request)?.check(&Action::Operate);
             checked.map_err(|denied| Status::permission_denied(denied.to_string()))?;

@@ -69,7 +69,7 @@ fn check_request(request: &v1::JoinRequest) -> Result<(), String> {
     check_address(&request.address)
 }
 
-/// Waits for a change that runs to its end even if the client disconnects.
+/// Runs a change in a task of its own, so that it finishes even if the client disconnects, and waits for it.
 async fn in_background<T: Send + 'static>(
     change: impl Future<Output = Result<T, NotChanged>> + Send + 'static,
 ) -> Result<T, NotChanged> {

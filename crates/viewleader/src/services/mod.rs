@@ -1,7 +1,7 @@
 //! The gRPC services for storage nodes, clients and operators. Any member answers any request.
 //!
 //! - [`leaders_calls`]: passes each call to one of the following.
-//! - [`node_session`]: a storage node's session with the leader: registration, heartbeats and reports up, views down.
+//! - [`node_session`]: a storage node's session with the leader. The node registers, sends heartbeats and reports, and gets views.
 //! - [`views`]: the view and its changes.
 //! - [`status`]: the state of the cluster, for operators.
 //! - [`overview`]: the same for the web console. [`facts`] and [`alarms`] collect what is wrong for both.
@@ -81,11 +81,12 @@ pub(crate) struct LeadersService {
     node_channels: partition_sizes::NodeChannels,
     activations: ActivationBatcher,
     recent_views: RecentViews,
-    /// P41 (continuous backup): random, so that no other start has the same number, not even one from a copy of the directory.
+    /// P41 (continuous backup): identifies this start of the process. It is random, so that no other start has the same number,
+    /// not even one from a copy of the directory.
     process: u64,
     tickets: Arc<Mutex<OrderTickets>>,
     /// Held while an operator's order is carried out.
-    one_order: Arc<tokio::sync::Mutex<()>>,
+    order_lock: Arc<tokio::sync::Mutex<()>>,
     /// The number of the next session.
     sessions: Arc<AtomicU64>,
     /// A session ends if its node does not read for this long.
@@ -114,7 +115,7 @@ impl LeadersService {
         Ok(LeadersService {
             process: group.network().random()?.max(1),
             tickets: Arc::new(Mutex::new(OrderTickets::new(group.network().random()?))),
-            one_order: Arc::default(),
+            order_lock: Arc::default(),
             activations: ActivationBatcher::start(group.clone()),
             recent_views: RecentViews::begin(&group),
             channels: introductions.channels().clone(),
@@ -141,7 +142,7 @@ impl LeadersService {
         })
     }
 
-    /// The newest view that this member has applied, and each change.
+    /// The newest state that this member has applied, and each change.
     pub(crate) fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.group.state()
     }
@@ -243,7 +244,7 @@ async fn run_to_end<T: Send + 'static>(
     reply.map(Response::new).map_err(|error| Status::unavailable(format!("the command was interrupted: {error}")))
 }
 
-/// For the audit log.
+/// Converts the error of a reply to the outcome for the audit log.
 fn outcome(error: Option<&v1::Error>) -> Result<(), &str> {
     error.map_or(Ok(()), |error| Err(error.message.as_str()))
 }

@@ -17,7 +17,7 @@ const SLOW_TRANSACTION_BYTES_MAX: usize = 8 << 10;
 const SILENT_PEERS_MAX: usize = 16;
 /// The most different latencies in one report.
 const LATENCIES_MAX: usize = 1024;
-/// The most nodes that have to do with one partition: its replicas, the prior ones, and a learner.
+/// The most nodes that are involved in one partition: its replicas, the prior members, and a learner.
 const NODES_MAX: usize = 2 * REPLICATION_MAX as usize + 1;
 
 pub(super) fn registration(register: v1::Register) -> Result<Registration, Malformed> {
@@ -106,7 +106,7 @@ pub(super) fn heartbeat(heartbeat: v1::Heartbeat, count: PartitionCount) -> Resu
     })
 }
 
-/// Only people read it, so what is too much or doesn't fit together is left out.
+/// Traffic is only shown to operators, so surplus or unmatched latencies are dropped instead of refused.
 fn traffic(traffic: v1::Traffic) -> NodeTraffic {
     let v1::Traffic { reads, writes, latencies_us, counts, .. } = traffic;
     NodeTraffic { reads, writes, latencies_us: latencies_us.into_iter().zip(counts).take(LATENCIES_MAX).collect() }

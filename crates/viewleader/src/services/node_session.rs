@@ -1,4 +1,4 @@
-//! A storage node's session with the leader: first the registration, then heartbeats and reports up, and views down.
+//! A storage node's session with the leader. The node first registers. Then it sends heartbeats and reports, and the leader sends views.
 //!
 //! In an encrypted cluster, a node registers with the certificate of its host, or with the one of its node ID if it has that
 //! already. During the session it gets new certificates whenever it needs them.
@@ -42,7 +42,7 @@ use wire::v1::node_message::Message as FromNode;
 
 /// Messages that wait for one node.
 const MESSAGES_WAITING_MAX: usize = 64;
-/// Reports of one node that are being committed at the same time.
+/// The most reports of one node that are committed at the same time.
 const PROPOSALS_MAX: usize = 64;
 /// How long a node may take to send its registration.
 const FIRST_MESSAGE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -95,7 +95,8 @@ struct Applicant {
 }
 
 impl LeadersService {
-    /// P32 (stale copies). Any member answers, because any may have led when the node last ran.
+    /// P32 (stale copies): returns the last mark that this member knows of the node. Any member answers, because any of them may
+    /// have led when the node last ran.
     pub(super) fn answer_last_mark(&self, node: NodeId) -> v1::LastMarkReply {
         let state = self.group.state().borrow().clone();
         let others = state.nodes().filter(|other| other.id != node).map(|other| other.address.clone());
@@ -145,7 +146,7 @@ impl LeadersService {
         let Some(FromNode::Register(register)) = first else {
             return Err(End::refused(ErrorCode::Invalid, "the first message of a session must be a registration"));
         };
-        // A host without a node's certificate has to know the key of the data directory.
+        // A node's certificate is valid only for that node. A host without one has to know the key of the data directory instead.
         if let Caller::Node(node) = principal.connection()
             && register.node != node.0
         {
@@ -173,7 +174,7 @@ impl LeadersService {
             metrics::counter!("viewleader_invalid_requests_total").increment(1);
             return Err(End::refused(refusal.code(), refusal.to_string()));
         }
-        // P39 (an address is no identity): before the node is sent on to the leader of this cluster.
+        // P39 (an address is no identity): a node of another cluster is refused before it can be redirected to this cluster's leader.
         let (ours, theirs) = (self.group.cluster(), registration.cluster);
         if ours != theirs && ![ours, theirs].contains(&ClusterId::NONE) {
             let refusal = Refusal::WrongCluster { ours, theirs };
@@ -209,7 +210,7 @@ impl LeadersService {
         let restarted = known.is_some_and(|known| known < incarnation);
         let address = registration.address.clone();
         let command = Command::RegisterWithKey(registration.clone(), key);
-        // Any other reason to refuse it comes first.
+        // The leader is asked only if the registration would succeed, so that any other reason for a refusal comes first.
         let would_succeed = || ClusterState::clone(&state.borrow()).apply(&command).is_ok();
         match registration.node.filter(|_| would_succeed()) {
             Some(node) if restarted => check_last_start_has_ended(&leader, node, &registration).await?,
@@ -289,7 +290,7 @@ impl LeadersService {
     }
 }
 
-/// P37 (sick servers). The refusal is short, so it reaches a node that loses large packets.
+/// P37 (sick servers): refuses a node that the leader considers sick. The refusal is short, so it reaches a node that loses large packets.
 async fn check_not_sick(leader: &LeaderHandle, node: NodeId, troubles: Vec<Trouble>) -> Result<(), End> {
     let (answer, judged) = oneshot::channel();
     leader.inputs.send(LeaderInput::Return { node, troubles, answer }).await.map_err(|_| End::not_leader(None))?;
@@ -297,7 +298,7 @@ async fn check_not_sick(leader: &LeaderHandle, node: NodeId, troubles: Vec<Troub
     Err(End::Last(ToNode::KeptOut(sickness.to_string())))
 }
 
-/// P32 (stale copies).
+/// P32 (stale copies): refuses a new incarnation of a node while the previous one may still be running.
 async fn check_last_start_has_ended(leader: &LeaderHandle, node: NodeId, new: &Registration) -> Result<(), End> {
     let (answer, judged) = oneshot::channel();
     leader
@@ -326,7 +327,7 @@ struct Session {
     marks: KnownMarks,
     address: String,
     agreed_clock: AgreedClock,
-    /// P30 (agreed time): the last question that the node was asked.
+    /// P30 (agreed time): the number of the last clock question that was sent to the node.
     clock_question: u64,
     number: SessionNumber,
     group: Group,
@@ -423,7 +424,7 @@ impl Session {
         }
     }
 
-    async fn tell_leader(&self, event: Event) -> Result<(), End> {
+    async fn send_event(&self, event: Event) -> Result<(), End> {
         self.leader.inputs.send(LeaderInput::Event(event)).await.map_err(|_| End::not_leader(None))
     }
 
@@ -448,14 +449,14 @@ impl Session {
                 let clock_answer = self.compare_clocks(&heartbeat);
                 let (token_question, unknown_token) = (heartbeat.token_question, heartbeat.unknown_token);
                 let heartbeat = node_messages::heartbeat(heartbeat, count)?;
-                self.tell_leader(Event::Heartbeat(self.node, heartbeat)).await?;
+                self.send_event(Event::Heartbeat(self.node, heartbeat)).await?;
                 // The node needs the members' addresses to find the next leader.
                 let members_changed = self.members.has_changed().unwrap_or(false);
                 let member_addresses = match members_changed {
                     true => self.members.borrow_and_update().addresses().into_values().collect(),
                     false => Vec::new(),
                 };
-                // A later leader may have issued a token that this member doesn't know.
+                // A later leader may have issued a fencing token that this member doesn't know.
                 let is_known = unknown_token <= self.group.lock_table().read().locks().tokens_issued().0;
                 let is_settled = is_known || self.group.read_barrier().await.is_ok();
                 let (tokens_issued, tokens_retired) = {
@@ -463,11 +464,11 @@ impl Session {
                     (table.locks().tokens_issued().0, table.retired_tokens().0)
                 };
                 let (low_space, sickness, may_compact) = {
-                    let news = self.leader.news.borrow();
+                    let findings = self.leader.findings.borrow();
                     (
-                        news.low_space.iter().map(|node| node.0).collect(),
-                        news.sick.get(&self.node).filter(|it| it.concerns_clients()).map(ToString::to_string),
-                        news.may_compact == Some(self.node),
+                        findings.low_space.iter().map(|node| node.0).collect(),
+                        findings.sick.get(&self.node).filter(|it| it.concerns_clients()).map(ToString::to_string),
+                        findings.may_compact == Some(self.node),
                     )
                 };
                 let clock_question = self.agreed_clock.ask_again(&mut self.clock_question);
@@ -500,7 +501,7 @@ impl Session {
                 let holder = (stuck.holder != 0).then_some(NodeId(stuck.holder));
                 let term = Term(stuck.term);
                 let waited_ms = (stuck.waited_ms != 0).then_some(stuck.waited_ms.into());
-                self.tell_leader(Event::Stuck { node: self.node, partition, term, unreachable, holder, waited_ms })
+                self.send_event(Event::Stuck { node: self.node, partition, term, unreachable, holder, waited_ms })
                     .await?;
             }
             FromNode::Damaged(v1::Damaged { partition, term }) => {
@@ -521,12 +522,12 @@ impl Session {
                     })
                 })));
             }
-            FromNode::Suspect(v1::Suspect { node }) => self.tell_leader(Event::Suspect(NodeId(node))).await?,
+            FromNode::Suspect(v1::Suspect { node }) => self.send_event(Event::Suspect(NodeId(node))).await?,
         }
         Ok(None)
     }
 
-    /// P30 (agreed time): notes the node's clock, and tells it those of the viewleaders if it has asked.
+    /// P30 (agreed time): records the node's clock, and returns the clocks of the viewleaders if the node has asked for them.
     fn compare_clocks(&self, heartbeat: &v1::Heartbeat) -> Option<v1::ClockAnswer> {
         if let Some(answer) = &heartbeat.clock_answer {
             self.agreed_clock.hear(&self.address, answer);
@@ -539,7 +540,7 @@ impl Session {
     }
 
     /// P16 (starting a term): only a term's primary knows whether it holds everything that the prior members committed. If
-    /// another node could activate the term, the prior members would delete writes that nobody else has.
+    /// another node could activate the term, the prior members would delete writes that no other node has.
     fn check_leads(&self, partition: PartitionId, term: Term) -> Result<(), Malformed> {
         let state = self.state.borrow();
         match state.view().and_then(|view| view.configuration(partition)) {

@@ -43,7 +43,7 @@ impl LeadersService {
             self.vouch_for_deaths(nodes).await;
         }
         // Orders must reach the log in the sequence in which their tickets were checked.
-        let _permit = self.one_order.lock().await;
+        let _permit = self.order_lock.lock().await;
         // An order without a ticket counts as the newest.
         let ticket = if ticket == 0 { self.issue_ticket() } else { ticket };
         if !self.tickets().redeem(self.raft_term(), ticket) {
@@ -54,7 +54,8 @@ impl LeadersService {
             && matches!(&order, Order::Single(command) if adds_only_others(command, &operator))
             && self.group.users().borrow().is_open()
         {
-            // The first user closes the cluster. Whoever adds it with a certificate must not be locked out.
+            // Adding the first user closes the cluster. An operator who does so with a certificate is added too, so as not to be
+            // locked out.
             let permissions = Permissions::all();
             let add = UserChange::Add { name: operator, permissions, token: None };
             self.carry_out_order(&Order::Single(Command::Operate(Operation::ChangeUser(add)))).await?;
@@ -125,7 +126,7 @@ impl LeadersService {
         let ends_restore = matches!(command, Command::AddUsers(_));
         let outcome = propose(&self.group, command, COMMIT_WAIT_MAX).await?;
         if ends_restore {
-            // P38 (tasks): the users may have locked the restore out, so that it can't say this itself.
+            // P38 (tasks): the restored users may have locked the restore out, so that it can't report its end itself.
             self.introductions.tasks().finish(&Task::new(Task::RESTORE, ""));
         }
         if let Some(skip) = skip {
@@ -137,8 +138,8 @@ impl LeadersService {
         }
     }
 
-    /// P19 (failover): the operator's word that a node is gone is evidence, if the node is silent. A node
-    /// that still answers stays alive, and its removal is refused.
+    /// P19 (failover): an operator's statement that a node is gone counts as evidence, if the node is silent. A node that still
+    /// answers stays alive, and its removal is refused.
     async fn vouch_for_deaths(&self, nodes: &[NodeId]) {
         let mut state = self.group.state();
         // An empty node may be removed while it is alive.
@@ -181,7 +182,7 @@ impl LeadersService {
     }
 }
 
-/// An order in the words of the audit log.
+/// Describes an order for the audit log.
 pub(super) fn describe(request: &v1::OperateRequest) -> String {
     Order::of(request.clone()).map_or_else(|_| "an invalid order".to_owned(), |order| order.words())
 }

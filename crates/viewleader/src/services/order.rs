@@ -1,4 +1,4 @@
-//! An operator's order, and the commands that it takes.
+//! An operator's order, and the Raft commands that carry it out.
 
 use std::collections::BTreeSet;
 use types::{Duty, ErrorCode, NodeId, Operation};
@@ -11,7 +11,7 @@ use wire::v1::operate_request::Operation as Wire;
 
 #[derive(Debug)]
 pub(super) enum Order {
-    /// At least one node, and none twice.
+    /// Sets the duty of these nodes. There is at least one node, and none occurs twice.
     Duties(Vec<NodeId>, Duty),
     Single(Command),
 }
@@ -35,7 +35,7 @@ impl Order {
     pub(super) fn commands(&self, state: &ClusterState) -> Vec<Command> {
         match self {
             Order::Duties(nodes, duty) => state.commands_for_duty(nodes, *duty),
-            // It would change nothing, except that version 0.5 could no longer read the log.
+            // The command would change nothing, except that version 0.5 could no longer read the log.
             Order::Single(Command::SetGroupSize(size)) if state.view().is_some() && *size == state.group_size() => {
                 Vec::new()
             }
@@ -43,7 +43,7 @@ impl Order {
         }
     }
 
-    /// For logs.
+    /// Describes the order for logs.
     pub(super) fn words(&self) -> String {
         match self {
             Order::Duties(nodes, duty) => {

@@ -24,7 +24,7 @@ use wire::v1;
 use wire::v1::console_client::ConsoleClient;
 use wire::v1::console_server::Console;
 
-/// How long the leader may take.
+/// How long the leader may take to send its overview.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// The most locks that are shown, and clients that wait for one of them.
 const LOCKS_MAX: usize = 20;
@@ -104,7 +104,7 @@ impl LeadersService {
     /// The locks for which most clients wait, then the others by name.
     fn locks(&self, now_ms: u64) -> Value {
         let table = self.group.lock_table();
-        let (shown, held) = most_wanted(table);
+        let (shown, held) = most_contended(table);
         let lease_expiry = self.leader.borrow().as_ref().map(|leader| leader.lease_expiry.clone());
         let lease_ends = |lease: Option<LeaseId>| {
             let remaining_ms = lease_expiry.as_ref()?.remaining_ms(&self.group, lease?);
@@ -122,8 +122,8 @@ impl LeadersService {
     }
 }
 
-/// Locks with their names, and the number of all that are held.
-fn most_wanted(table: &LockTable) -> (Vec<(String, Lock)>, usize) {
+/// The locks with the most waiting clients, with their names, and the number of all locks that are held.
+fn most_contended(table: &LockTable) -> (Vec<(String, Lock)>, usize) {
     let table = table.read();
     let (mut shown, mut held): (Vec<(&str, &Lock)>, usize) = (Vec::new(), 0);
     for (name, lock) in table.locks().iter() {
@@ -193,12 +193,12 @@ fn front(front: &Program) -> Value {
     json!({ "address": front.address, "namespaces": names, "count": front.tasks.len(), "usage": front.usage() })
 }
 
-/// All of them, because the page filters and sorts. After the first message it gets only those that have changed.
+/// Lists all tenants, because the page filters and sorts them. After the first message, the page gets only those that have changed.
 fn tenants(tasks: &[Task]) -> Vec<Value> {
     tasks.iter().filter_map(|task| Some(json!({ "name": task.name, "usage": task.usage? }))).collect()
 }
 
-/// `current_at` can lie before the beginning of the console's clock.
+/// `current_at` is signed, because it can lie before the beginning of the console's clock.
 fn backup(task: &Task, now_ms: u64) -> Value {
     let current_at = task.age_ms.map(|age_ms| rounded(now_ms).cast_signed() - rounded(age_ms).cast_signed());
     json!({ "target": task.name, "current_at": current_at, "is_behind": task.trouble.is_some() })
@@ -214,7 +214,7 @@ fn traffic(memory: &LeaderMemory) -> Vec<Value> {
     memory.traffic.seconds().map(second).collect()
 }
 
-/// To a second: a time that is calculated again and again must not look like news.
+/// Rounds to a whole second, so that a time that is recomputed for each update does not look like a change.
 fn rounded(ms: u64) -> u64 {
     (ms + 500) / 1000 * 1000
 }

@@ -1,7 +1,8 @@
 //! Counts the keys that each storage node holds, by asking the primaries of all partitions.
 //!
-//! Heartbeats report sizes once a second. That is too late for somebody who writes five keys and then asks for the
-//! status. For the web console it is early enough. So it is while many writes arrive: the count is then out of date at once.
+//! Heartbeats report sizes once a second. That is too late for a user who writes five keys and then asks for the status. It is
+//! good enough for the web console. It is also good enough while many writes arrive, because any count is then out of date at
+//! once.
 
 use crate::Network;
 use crate::leader_task::LeaderMemory;
@@ -18,7 +19,7 @@ use wire::timing::SIZES_ANSWER_MAX;
 use wire::v1;
 use wire::v1::kv_client::KvClient;
 
-/// A node's process, by its address.
+/// One process of a storage node: its address and incarnation.
 type Process = (String, Incarnation);
 
 /// Connections that stay open between calls. With a handshake for each node, a script that polls the status would overload the leader.
@@ -26,7 +27,7 @@ type Process = (String, Incarnation);
 pub(super) struct NodeChannels(Arc<Mutex<BTreeMap<Process, Channel>>>);
 
 impl NodeChannels {
-    /// Closes the connections to all other processes.
+    /// Returns a channel to each of these processes, and closes the connections to all others.
     fn only_to(&self, network: &dyn Network, processes: impl Iterator<Item = Process>) -> Vec<Channel> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut before = std::mem::take(&mut *open);
@@ -54,7 +55,7 @@ pub(super) async fn by_node(
     sum(state, memory, &answers.into_iter().flatten().flatten().collect())
 }
 
-/// The same without asking: as primaries last reported.
+/// Like [`by_node`], but uses the sizes from the last heartbeats instead of asking the primaries.
 pub(super) fn reported(state: &ClusterState, memory: &LeaderMemory) -> BTreeMap<NodeId, PartitionSize> {
     sum(state, memory, &BTreeMap::new())
 }

@@ -12,7 +12,7 @@ type Series = (&'static str, Vec<(&'static str, String)>);
 pub(super) struct Raised(Arc<Mutex<BTreeSet<Series>>>);
 
 impl Raised {
-    /// The others return to 0.
+    /// Sets these gauges to 1, and resets those to 0 that were raised before and are not among them.
     pub(super) fn set(&self, now: BTreeSet<Series>) {
         let mut before = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for series @ (name, labels) in before.union(&now) {

@@ -66,7 +66,7 @@ impl LeadersService {
             expected_nodes: state.expected_nodes(),
             has_map: view.is_some_and(|view| view.has_map()),
             without_quorum: numbers(health.without_quorum),
-            // Primaries report only to the leader that they serve.
+            // Only the leader gets the reports of which partitions are served.
             not_serving: if memory.is_some() { numbers(health.not_serving) } else { Vec::new() },
             under_replicated: numbers(health.under_replicated),
             catching_up: numbers(health.catching_up),

@@ -1,4 +1,4 @@
-//! Which generation of trust the storage nodes and clients have.
+//! Which generation of the trust each storage node uses, and when its certificate expires.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::NodeId;
 
-/// Who uses which generation of the trust, as far as this leader knows. Clones share it.
+/// What the storage nodes have reported to this leader about their credentials. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct TrustGenerations(Arc<Mutex<Known>>);
 
@@ -24,19 +24,19 @@ impl TrustGenerations {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A storage node has told which generation it uses, and when its certificate expires.
+    /// Records which generation a storage node uses, and when its certificate expires.
     pub(super) fn note(&self, node: NodeId, generation: u64, expires_s: u64) {
         let mut known = self.lock();
         known.nodes.insert(node, generation);
         known.expires_s.insert(node, expires_s);
     }
 
-    /// When the node's certificate expires, in seconds since 1970; 0 if it has none or has not told.
+    /// When the node's certificate expires, in seconds since 1970; 0 if it has none or has not reported it.
     pub(super) fn expires_s(&self, node: NodeId) -> u64 {
         self.lock().expires_s.get(&node).copied().unwrap_or(0)
     }
 
-    /// How long all servers have had this generation.
+    /// How long all servers have had this generation, counted from the first call with it.
     pub(super) fn everywhere_for(&self, generation: u64) -> Duration {
         let everywhere = &mut self.lock().everywhere;
         let (_, since) = everywhere.filter(|(known, _)| *known == generation).unwrap_or((generation, Instant::now()));

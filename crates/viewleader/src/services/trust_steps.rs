@@ -1,7 +1,7 @@
 //! The steps that change whom the whole cluster trusts.
 //!
 //! Each step relies on the one before: a server that missed it would be locked out. So the leader refuses a step until every
-//! server has the newest credentials, also a server that is down. It has to return first, or to be removed from the cluster.
+//! server has the newest credentials. A server that is down has to return first, or be removed from the cluster.
 
 use super::LeadersService;
 use crate::identity::MemberId;
@@ -12,16 +12,16 @@ use viewcore::SecurityOrder;
 use wire::convert::error;
 use wire::v1::{self, SecurityStep};
 
-/// Clients get new credentials from the viewleaders, and nobody hears when they use them. A client whose viewleader has vanished
-/// needs this long to notice that and to ask another one.
-const CLIENTS_MAX: Duration = Duration::from_secs(4);
+/// How long a step of a rotation waits for clients. They get new credentials from the viewleaders, but don't report when they use
+/// them. A client whose viewleader has vanished needs this long to notice that and to ask another one.
+const CLIENT_RENEWAL_WAIT: Duration = Duration::from_secs(4);
 
 impl LeadersService {
     /// Takes a step, and returns the generation of the trust that it leads to.
     pub(super) async fn take_step(&self, step: i32) -> Result<u64, v1::Error> {
         let order = match SecurityStep::try_from(step).unwrap_or(SecurityStep::None) {
             SecurityStep::None => return Err(error(ErrorCode::Invalid, "unknown step")),
-            // Nobody depends on the new authority yet.
+            // No server or client depends on the new authority yet, so this step need not wait.
             SecurityStep::AddAuthority => {
                 return self.secure_order(SecurityOrder::AddAuthority(self.new_keys()?)).await;
             }
@@ -43,7 +43,7 @@ impl LeadersService {
             return Err(error(ErrorCode::Unavailable, why));
         }
         let is_rotating = authorities > 1;
-        if is_rotating && self.generations.everywhere_for(generation) < CLIENTS_MAX {
+        if is_rotating && self.generations.everywhere_for(generation) < CLIENT_RENEWAL_WAIT {
             return Err(error(
                 ErrorCode::Unavailable,
                 "clients are getting their new credentials; try again in a moment",

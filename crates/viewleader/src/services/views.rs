@@ -15,7 +15,7 @@ const UPDATES_WAITING_MAX: usize = 2;
 const MOVING: &str = "this viewleader has a new address, and waits for a majority of the others";
 
 impl LeadersService {
-    /// P39 (an address is no identity): no client may learn the addresses in the view before the move is recorded.
+    /// P39 (an address is no identity): no client may learn the addresses in the view before this member's move is recorded.
     pub(super) fn check_not_moving(&self) -> Result<(), Status> {
         if self.group.is_moving() { Err(Status::unavailable(MOVING)) } else { Ok(()) }
     }
@@ -38,7 +38,7 @@ impl LeadersService {
     }
 
     fn known_view(&self, asked: &v1::GetViewRequest) -> v1::GetViewReply {
-        // In this order, because the move may be recorded in between.
+        // The move is checked before the state is read, because it may be recorded in between.
         let is_moving = self.group.is_moving();
         let state = self.group.state().borrow().clone();
         let mut reply = v1::GetViewReply {
@@ -67,7 +67,7 @@ impl LeadersService {
     }
 
     /// Sends the view if it is newer than `have_epoch`, and then every change, until the watcher or this member stops, or
-    /// the watcher is no user any more.
+    /// the watcher is no longer a user.
     pub(super) fn watch(
         &self,
         have_epoch: u64,

@@ -7,9 +7,9 @@
 //! The stream ends with the leadership, and the client continues with the next leader. It repeats all unanswered
 //! requests, which is harmless. A client that vanishes leaves claims behind. They end with their leases.
 //!
-//! Answers to questions (lists) are confirmed by a majority first. What this member sends to observers and waiting
-//! clients comes from its own applied state. If another leader has been elected without this member knowing it, that
-//! may be outdated by up to two seconds.
+//! This member confirms its leadership with a majority before it answers a request for a list. What it sends to observers and
+//! waiting clients comes from its own applied state. If another leader has been elected without this member knowing it, that
+//! state may be outdated by up to two seconds.
 
 mod client_request;
 mod messages;
@@ -44,6 +44,7 @@ const ANSWERS_WAITING_MAX: usize = 256;
 const OPEN_MAX: usize = 4096;
 /// Open requests on all streams. The more there are, the fewer a single stream may have.
 const OPEN_IN_ALL_MAX: usize = 1 << 17;
+/// One stream may have at most the remaining capacity of all streams, divided by this.
 const OPEN_SHARE: usize = 8;
 /// Leases or locks in one message of a list.
 const PAGE_LENGTH: usize = 500;
@@ -55,7 +56,7 @@ type Out = mpsc::Sender<Result<v1::CoordinationReply, Status>>;
 pub(crate) struct CoordinationService {
     leaders: LeadersService,
     requests: RequestBatcher,
-    /// One clone for each open request.
+    /// Each open request holds a clone, so the reference count tells how many there are.
     open: Arc<()>,
 }
 
@@ -79,15 +80,15 @@ impl CoordinationService {
             out: out.clone(),
         };
         let mut open: FuturesUnordered<BoxFuture<'static, u64>> = FuturesUnordered::new();
-        // Sees each change, also those that `principal` has noticed during a check.
+        // A separate clone sees each change of the user, also those that `principal` has already noticed during a check.
         let mut user = principal.clone();
-        // The open requests by number, with what cancels them.
+        // The cancellation token of each open request, by its number.
         let mut cancels: HashMap<u64, CancellationToken> = HashMap::new();
         loop {
             let message = tokio::select! {
                 () = leader.ended.cancelled() => return self.not_leader(out),
                 () = self.leaders.stopping.cancelled() => return self.not_leader(out),
-                // Then the client repeats its open requests, and each is checked again.
+                // The user has changed. The client reconnects and repeats its open requests, and each is checked again.
                 () = user.changed() => return self.not_leader(out),
                 Some(number) = open.next(), if !open.is_empty() => {
                     cancels.remove(&number);
@@ -213,7 +214,7 @@ impl ClientStream {
         self.send(number, last).await;
     }
 
-    /// As [`permissions::own_leases`], but sure that a missing lease is not just unknown to an outdated leader.
+    /// Like [`permissions::own_leases`], but makes sure that a lease is not missing just because this leader is outdated.
     async fn own_leases(&self, leases: Vec<LeaseId>) -> Result<(Vec<LeaseId>, Vec<LeaseId>), Reply> {
         let (own, others) = permissions::own_leases(&self.principal, leases, self.group.lock_table());
         if others.is_empty() || self.principal.is_unknown() {
@@ -223,7 +224,7 @@ impl ClientStream {
         Ok(permissions::own_leases(&self.principal, [own, others].concat(), self.group.lock_table()))
     }
 
-    /// Answers a request for a lease that does not exist, without committing it.
+    /// Answers a request for a lease that does not exist or that the principal may not use, without committing the request.
     async fn check_lease(&self, request: &ClientRequest) -> Result<(), Reply> {
         use coordination::Request::{Abandon, Acquire, Revoke};
         let (lease, outcome) = match request {
@@ -237,7 +238,7 @@ impl ClientStream {
     }
 
     async fn keep_alive(&self, leases: Vec<LeaseId>) -> Result<Reply, Reply> {
-        // For their client, the leases of others are as good as gone.
+        // Leases of other users are reported to the client as gone.
         let (own, mut gone) = self.own_leases(leases).await?;
         if gone.iter().any(|lease| self.group.lock_table().read().leases().get(*lease).is_some()) {
             self.principal.log_denial("renew the lease of another user");

@@ -1,7 +1,7 @@
 //! What clients may do with leases and locks.
 //!
-//! A lease belongs to the user who created it. Whoever could end a foreign lease could delete the keys and release the locks
-//! that depend on it. Lists show only what their reader may use.
+//! A lease belongs to the user who created it. A user who could end another user's lease could delete the keys and release the
+//! locks that depend on it. Lists show only what their reader may use.
 
 use super::client_request::ClientRequest;
 use crate::raft::LockTable;
@@ -10,10 +10,11 @@ use types::LeaseId;
 use types::access::{Action, Denied};
 use viewcore::coordination::Request;
 
-/// The answer to an anonymous client's renewal repeats all its leases as gone, and waits in memory until the anonymous client reads it.
+/// The most leases that an anonymous client may renew in one request. The answer lists them all as gone, and stays in memory
+/// until the client reads it.
 const ANONYMOUS_LEASES_MAX: usize = 16;
 
-/// Checks a request, and notes whose the lease is that it creates.
+/// Checks that the principal may make the request. A request for a new lease gets the principal as the lease's owner.
 pub(super) fn permitted(
     principal: &mut Principal,
     request: ClientRequest,

@@ -19,11 +19,11 @@ use wire::v1;
 const WAITING_MAX: usize = 4096;
 /// The most changes in one command. With the longest names and values, they take about 2 MiB.
 const BATCH_MAX: usize = 1024;
-/// How long renewals wait for others.
+/// How long a renewal waits for others to share its command.
 const RENEWAL_DELAY: Duration = Duration::from_millis(50);
 /// The most leases that one command renews.
 const RENEWED_MAX: usize = 65_536;
-/// Without a majority, a command would take forever.
+/// The longest wait for a commit. Without a majority, a command would take forever.
 const PROPOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 type Answer<T> = oneshot::Sender<Result<T, v1::Error>>;
