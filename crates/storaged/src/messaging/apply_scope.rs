@@ -1,8 +1,8 @@
 //! Which partitions hand their changes to the engine before the log is trimmed.
 //!
-//! If all of them did so at once, the log's memory would be half empty on average, and the engine would work in long bursts. So
-//! groups of partitions do it one after the other. In the same memory, each change then waits longer, and more of them share a page or
-//! replace each other.
+//! If all partitions did so at once, the log's memory would be half empty on average, and the engine would work in long bursts.
+//! So groups of partitions take turns. With the same amount of memory, each change can then wait longer, and more changes share a
+//! page or replace each other.
 
 use types::PartitionId;
 
@@ -11,7 +11,7 @@ const GROUPS: u32 = replcore::MemoryBudget::GROUPS;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ApplyScope {
     All,
-    /// One group. The numbers go on counting, and wrap around the groups.
+    /// One group. The number keeps increasing, and is taken modulo the number of groups.
     Group(u32),
 }
 
@@ -28,7 +28,8 @@ impl ApplyScope {
         if self == other { self } else { ApplyScope::All }
     }
 
-    /// About how much of a log belongs to it. The next group has waited longest, so it has more than the others.
+    /// Estimates how many bytes of a log belong to this scope. The group whose turn it is has waited longest, so it has more than
+    /// the others.
     pub(crate) fn share_of(self, log_bytes: usize) -> usize {
         match self {
             ApplyScope::All => log_bytes,

@@ -1,6 +1,7 @@
 //! What this node knows about fencing tokens, and its questions to the viewleader about them.
 //!
-//! A client has its token before it writes. So a token was never issued if the answer to a later question doesn't include it.
+//! A client gets its token before it writes. So if the node asks after the write has arrived, and the answer doesn't include the
+//! token, the token was never issued.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::FencingToken;
@@ -15,7 +16,7 @@ struct State {
     /// The viewleaders have issued all tokens after `retired`, up to `issued`.
     retired: u64,
     issued: u64,
-    /// The numbers of questions.
+    /// The numbers of the last question that was asked, and of the last one that was answered.
     asked: u64,
     answered: u64,
     /// The highest token of the open questions.
@@ -41,13 +42,14 @@ impl FencingTokens {
         state.asked
     }
 
-    /// For a heartbeat: the last question and the highest token, unless all are answered.
+    /// The number of the last question and the highest token in question, for a heartbeat. `None` if all questions are answered.
     pub(crate) fn open_question(&self) -> Option<(u64, u64)> {
         let state = self.lock();
         (state.asked > state.answered).then_some((state.asked, state.highest))
     }
 
-    /// Takes the viewleader's answer to all questions up to this one, together with the tokens. Returns whether any of it is news.
+    /// Records which tokens the viewleaders have issued, as their answer to all questions up to `question`. Returns whether this
+    /// answers an open question or adds tokens.
     pub(crate) fn learn(&self, retired: FencingToken, issued: FencingToken, question: u64) -> bool {
         let mut state = self.lock();
         let (is_answer, are_new) = ((state.answered + 1..=state.asked).contains(&question), issued.0 > state.issued);
@@ -58,12 +60,12 @@ impl FencingTokens {
         is_answer || are_new
     }
 
-    /// Ask this before [`FencingTokens::is_issued`]: the answer may arrive between the two calls.
+    /// Call this before [`FencingTokens::is_issued`]: the answer may arrive between the two calls.
     pub(crate) fn is_answered(&self, question: Option<u64>) -> bool {
         question.is_some_and(|question| question <= self.lock().answered)
     }
 
-    /// A partition wants to know which grants of locks have ended, or the viewleader has said it.
+    /// Set when a partition wants to know which grants of locks have ended, and cleared when the viewleader has answered.
     pub(crate) fn set_wants_ended_grants(&self, wants: bool) {
         self.lock().wants_ended_grants = wants;
     }

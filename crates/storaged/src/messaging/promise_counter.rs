@@ -1,11 +1,10 @@
-//! P17 (confirmed reads): counts how often the promises of this node's replicas change. [`replcore::NodeRounds`] explains what
-//! for.
+//! P17 (confirmed reads): counts how often the promises of this node's replicas change. [`replcore::NodeRounds`] uses the count.
 
 use replcore::PromiseCount;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::Incarnation;
 
-/// All shards count together, and the streams to other nodes tell the count.
+/// All shards of a node share one counter, and send its value to other nodes.
 #[derive(Debug)]
 pub(crate) struct PromiseCounter(AtomicU64);
 
@@ -18,7 +17,7 @@ impl PromiseCounter {
         PromiseCount(self.0.load(Ordering::SeqCst))
     }
 
-    /// To be called before anything leaves that depends on the change.
+    /// Call this before sending any message that depends on the change.
     pub(crate) fn count_change(&self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }

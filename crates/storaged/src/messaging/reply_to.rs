@@ -1,4 +1,4 @@
-//! Where the answer to a request goes, and the words for a request that has failed.
+//! Where the answer to a request goes, and the error messages for requests that have failed.
 
 use crate::messaging::outbox::client::ClientOutbox;
 use dispatcher::{Failure, Response, ResponseSlot};
@@ -14,7 +14,7 @@ pub(crate) enum ReplyTo {
 }
 
 impl ReplyTo {
-    /// Returns the stream if the caller has to wake it, after its last answer.
+    /// Delivers the response. If this returns an outbox, the caller must wake it after adding its last answer.
     #[must_use]
     pub(crate) fn send(self, response: Response) -> Option<Arc<ClientOutbox>> {
         match self {
@@ -32,7 +32,7 @@ impl ReplyTo {
         }
     }
 
-    /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
+    /// Whether a shard may read another value for this client. `more` is the size of the values that it has read but not yet queued.
     pub(crate) fn has_room(&self, more: usize) -> bool {
         match self {
             ReplyTo::Stream(outbox, _) => outbox.has_room_for_answers(more),
@@ -41,7 +41,8 @@ impl ReplyTo {
     }
 }
 
-/// The response to a request that was not done, or whose outcome is unknown. Without `detail`, the code is explained.
+/// The response to a request that was not done, or whose outcome is unknown. Without `detail`, the message is the standard
+/// explanation of `code`.
 pub(crate) fn refusal(
     node: NodeId,
     view: Option<&View>,

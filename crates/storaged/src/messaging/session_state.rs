@@ -17,7 +17,7 @@ impl SessionState {
         self.has_session.load(Ordering::Relaxed)
     }
 
-    /// P34 (versions after a restore).
+    /// P34 (versions after a restore): the offset between the seqs of entries and the versions that clients see.
     pub(crate) fn version_offset(&self) -> VersionOffset {
         VersionOffset(self.version_offset.load(Ordering::Acquire))
     }
@@ -44,7 +44,7 @@ impl SessionStateWriter {
         self.0.version_offset.store(offset.0, Ordering::Release);
     }
 
-    /// Empty if the node is healthy.
+    /// `why` is empty if the node is healthy.
     pub(crate) fn set_sickness(&self, why: String) {
         *self.0.sickness.lock().unwrap_or_else(PoisonError::into_inner) = why;
     }

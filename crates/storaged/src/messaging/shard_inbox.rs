@@ -1,4 +1,4 @@
-//! What reaches a shard, and the handles that others use to reach it.
+//! The inputs of a shard, and the handles through which other tasks send them.
 
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::client_request::ClientRequest;
@@ -18,7 +18,7 @@ use wal::SegmentNumber;
 /// How many inputs a shard's queue holds before senders have to wait. An input is a whole batch.
 const QUEUE_LENGTH: usize = 256;
 
-/// The last entry that the engine holds of each partition.
+/// For each partition, the last entry that the engine has applied.
 pub(crate) type AppliedPositions = BTreeMap<PartitionId, (Generation, Seq)>;
 
 /// What other tasks send to a shard.
@@ -31,7 +31,7 @@ pub(crate) enum ShardInput {
     ClientRequest(ResponseSlot, ClientRequest),
     /// One peer's batch, in the order in which the peer sent it.
     PeerMessages { from: NodeId, messages: Vec<(PartitionId, Message)> },
-    /// For the primaries of these partitions, from primaries of others.
+    /// Messages for the primaries of these partitions, from the primaries of other partitions.
     TransactionMessages(Vec<(PartitionId, TransactionMessage)>),
     /// The stream to this peer was opened, closed, or has lost messages.
     PeerStreamChanged(NodeId),
@@ -41,29 +41,29 @@ pub(crate) enum ShardInput {
     ForReplica(PartitionId, Box<Event>),
     /// Keys that are bound to these leases expire now.
     LeasesEnded(Arc<[LeaseId]>),
-    /// Partitions that asked may forget the fencing tokens of these grants.
+    /// The partitions that asked about ended grants may forget the fencing tokens of these grants.
     GrantsEnded(Arc<EndedGrants>),
-    /// The viewleaders have issued more fencing tokens. Writes may wait for that.
+    /// The viewleaders have issued more fencing tokens. Some writes may be waiting for them.
     FencingTokensIssued,
     /// Hand the entries that these partitions have committed so far to the engine, and answer when the engine has them.
     ApplyCommitted(ApplyScope, oneshot::Sender<AppliedPositions>),
-    /// Everything up to `checkpointed` is durable in the engine: trim the logs in memory and write the replicas' metadata
-    /// again. Answered, once those are on disk, with the oldest segment of the write-ahead log that the shard still needs.
+    /// Everything up to `checkpointed` is durable in the engine: trim the logs in memory and write the replicas' metadata again.
+    /// Once the metadata is on disk, the shard answers with the oldest segment of the write-ahead log that it still needs.
     TrimLog {
         checkpointed: AppliedPositions,
-        /// The write-ahead log is too long: keep nothing in the segments before this one for other nodes.
+        /// The segments before this one must be freed, so replicas keep no entries in them for followers that are behind.
         room_before: SegmentNumber,
         done: oneshot::Sender<Option<SegmentNumber>>,
     },
-    /// A backup wants all writes to wait for a moment, or to continue, and asks how far each partition is.
+    /// A backup wants all writes to wait for a moment, or to continue, and asks for the last committed entry of each partition.
     HoldWrites { hold: u64, release: bool, answer: oneshot::Sender<HeldWrites> },
     /// Asks for the transactions whose writes readers are waiting for.
     HidingAttempts(oneshot::Sender<Vec<types::AttemptId>>),
     /// A client's new subscriptions.
     Watch { watcher: Arc<WatcherOutbox>, subscriptions: Vec<Subscription> },
-    /// A watcher whose queue was full has room again.
+    /// A watcher's queue was full, and can take changes again.
     WatcherHasRoom(Arc<WatcherOutbox>),
-    /// Tell a watcher how far it is, or forget it if its client has gone.
+    /// Send a watcher its position in the log, or drop the watcher if its client has gone.
     ReportWatchProgress(Arc<WatcherOutbox>),
     /// Answer the pending requests, then end.
     Stop,
@@ -72,12 +72,12 @@ pub(crate) enum ShardInput {
 /// A shard's answer to a backup.
 #[derive(Debug)]
 pub(crate) struct HeldWrites {
-    /// Writes have been waiting for this backup since it last asked.
+    /// The shard has held writes for this backup without a break since the backup last asked.
     pub(crate) held_since: bool,
     pub(crate) partitions: Vec<HeldPartition>,
 }
 
-/// How far a partition is that the shard serves.
+/// The position of a partition that the shard serves as primary.
 #[derive(Debug)]
 pub(crate) struct HeldPartition {
     pub(crate) partition: PartitionId,
@@ -86,7 +86,7 @@ pub(crate) struct HeldPartition {
     pub(crate) in_transaction: bool,
 }
 
-/// What a shard asked for and is done, and what the shard sends to itself.
+/// The result of work that a shard has started, or a message from the shard to itself.
 #[derive(Debug)]
 pub(crate) enum Completion {
     /// A submission to the write-ahead log is on disk.
@@ -94,14 +94,14 @@ pub(crate) enum Completion {
         /// The segment with its first record.
         segment: SegmentNumber,
         records: Vec<PersistedRecords>,
-        /// Since the submission.
+        /// The time from the submission until the records were on disk.
         took: Duration,
     },
     /// Messages between primaries that are both on this shard.
     TransactionMessages(Vec<(PartitionId, TransactionMessage)>),
-    /// The engine holds what it was given.
+    /// The engine has applied the changes that it was given.
     Applied(Vec<(Keyspace, EntryId)>),
-    /// The engine answers what a replica asked for, or found its data damaged.
+    /// The engine has finished a replica's request, or has found the replica's data damaged.
     ForReplica(PartitionId, Box<Event>),
     /// The records for some waiting requests are in memory.
     Prefetched,
@@ -114,9 +114,9 @@ pub(crate) enum Completion {
 pub(crate) struct PersistedRecords {
     pub(crate) partition: PartitionId,
     pub(crate) through: PersistIndex,
-    /// The highest log entry among them, if there is one.
+    /// The highest log entry among the records, if there is one.
     pub(crate) highest: Option<Seq>,
-    /// They begin a new generation: entries written earlier are not needed any more.
+    /// The records begin a new generation, so entries that were written earlier are not needed any more.
     pub(crate) reset: bool,
 }
 
@@ -137,7 +137,7 @@ impl ShardHandle {
         self.has_caught_up.store(true, Ordering::Release);
     }
 
-    /// Sends transaction messages if there is room. Their senders repeat what is lost.
+    /// Sends transaction messages, or drops them if the queue is full. Their senders repeat lost messages.
     pub(crate) fn offer(&self, messages: Vec<(PartitionId, TransactionMessage)>) {
         if !self.try_send(ShardInput::TransactionMessages(messages)) {
             metrics::counter!("storaged_transaction_messages_dropped_total").increment(1);
@@ -145,7 +145,7 @@ impl ShardHandle {
         }
     }
 
-    /// Sends an input if there is room, and returns whether there was.
+    /// Sends an input unless the queue is full. Returns whether the input was sent.
     #[must_use]
     pub(crate) fn try_send(&self, input: ShardInput) -> bool {
         self.inputs.try_send(input).is_ok()

@@ -10,7 +10,7 @@ use types::{Epoch, NodeId, View};
 #[derive(Debug, Default)]
 pub(crate) struct Voucher {
     out_of_service: AtomicUsize,
-    /// For the last view that a receipt has named.
+    /// The map digest of the last view that a receipt has named.
     digest: Mutex<Option<(Epoch, u64)>>,
 }
 
@@ -21,7 +21,7 @@ pub(crate) struct ViewOnArrival {
 }
 
 impl Voucher {
-    /// Call this before sending any message that depends on the change.
+    /// Counts a replica that goes out of service or returns. Call this before sending any message that depends on the change.
     pub(crate) fn replica_changed(&self, was_out_of_service: bool, is_out_of_service: bool) {
         if is_out_of_service && !was_out_of_service {
             self.out_of_service.fetch_add(1, Ordering::SeqCst);
@@ -31,7 +31,8 @@ impl Voucher {
     }
 
     pub(crate) fn take_view(&self, node: NodeId, views: &watch::Receiver<Arc<View>>) -> ViewOnArrival {
-        // In this order: a newer view ends the damage, and the node must not then vouch for the older one.
+        // Read the count before the view. A newer view puts a damaged replica back in service, and the node must not then vouch
+        // for the older view.
         let vouching_node = VouchingNode { node, has_damaged_replica: self.out_of_service.load(Ordering::SeqCst) > 0 };
         ViewOnArrival { view: views.borrow().clone(), vouching_node }
     }

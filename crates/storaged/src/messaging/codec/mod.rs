@@ -1,4 +1,4 @@
-//! Translates what replicas send to and from protobuf, and tells how large it is.
+//! Translates what replicas send to and from protobuf, and estimates its size.
 
 pub(crate) mod replication;
 pub(crate) mod transactions;

@@ -50,8 +50,8 @@ pub(crate) fn to_wire(partition: PartitionId, message: Message) -> v1::PeerMessa
     v1::PeerMessage { partition: partition.0, term: message.term.0, body: Some(body) }
 }
 
-/// Copies the payloads of entries: they stay in the log, and a slice would keep everything in memory that was received
-/// together.
+/// Decodes a message. The payloads of entries are copied: they stay in the log, and a slice would keep the whole receive buffer
+/// in memory.
 ///
 /// # Errors
 /// [`Malformed`] if a part is missing, or entries don't follow one another.
@@ -105,7 +105,7 @@ pub(crate) fn from_wire(message: v1::PeerMessage) -> Result<(PartitionId, Messag
     Ok((PartitionId(message.partition), Message { term: Term(message.term), body }))
 }
 
-/// The size of a message, about and at most.
+/// An upper estimate of a message's encoded size.
 pub(crate) fn wire_bytes(message: &v1::PeerMessage) -> usize {
     let entries = match &message.body {
         Some(Wire::Prepare(prepare)) => &prepare.entries,
@@ -163,7 +163,8 @@ fn chunk_from_wire(chunk: v1::Chunk) -> Result<Chunk, Malformed> {
     })
 }
 
-/// The log and its history count only the payloads, so these must not keep the buffer of a connection in memory.
+/// Copies the payloads. The memory budget counts only the payloads of the log and its history, so they must not keep the buffer
+/// of a connection in memory.
 fn copied(mut entries: Vec<v1::LogEntry>) -> Vec<v1::LogEntry> {
     for entry in &mut entries {
         entry.payload = Bytes::copy_from_slice(&entry.payload);

@@ -83,33 +83,33 @@ pub(crate) fn from_wire(message: v1::BetweenPartitions) -> Result<TransactionMes
     Ok(TransactionMessage { attempt, from: PartitionId(from), body })
 }
 
-/// The size of a message, about and at most.
+/// An upper estimate of a message's encoded size.
 pub(crate) fn wire_bytes(message: &v1::BetweenPartitions) -> usize {
-    /// Of each condition, step or result beside keys and values.
-    const EACH: usize = 24;
-    let step = |placed: &v1::PlacedStep| EACH + placed.step.as_ref().map_or(0, step_bytes);
+    /// The size of a condition, step or result without its keys and values.
+    const OVERHEAD_BYTES: usize = 24;
+    let step = |placed: &v1::PlacedStep| OVERHEAD_BYTES + placed.step.as_ref().map_or(0, step_bytes);
     let condition = |one: &v1::KeyCondition| {
         let value = match one.condition.as_ref().and_then(|condition| condition.condition.as_ref()) {
             Some(v1::condition::Condition::Value(value)) => value.len(),
             _ => 0,
         };
-        EACH + one.key.len() + value
+        OVERHEAD_BYTES + one.key.len() + value
     };
     let result = |placed: &v1::PlacedResult| match placed.result.as_ref().and_then(|result| result.result.as_ref()) {
-        Some(v1::step_result::Result::Found(found)) => EACH + found.value.len(),
-        Some(v1::step_result::Result::Inspected(found)) => 2 * EACH + found.value.as_ref().map_or(0, Bytes::len),
-        Some(v1::step_result::Result::Edited(edited)) => 2 * EACH + edited.sum.as_ref().map_or(0, Bytes::len),
-        _ => EACH,
+        Some(v1::step_result::Result::Found(found)) => OVERHEAD_BYTES + found.value.len(),
+        Some(v1::step_result::Result::Inspected(found)) => 2 * OVERHEAD_BYTES + found.value.as_ref().map_or(0, Bytes::len),
+        Some(v1::step_result::Result::Edited(edited)) => 2 * OVERHEAD_BYTES + edited.sum.as_ref().map_or(0, Bytes::len),
+        _ => OVERHEAD_BYTES,
     };
     match &message.body {
         Some(Wire::Prepare(prepare)) => {
             let steps = prepare.then.iter().chain(&prepare.otherwise).map(step).sum::<usize>();
-            EACH + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12)
+            OVERHEAD_BYTES + prepare.fence.as_ref().map_or(0, |fence| fence.name.len() + 12)
                 + steps
                 + prepare.conditions.iter().map(condition).sum::<usize>()
         }
-        Some(Wire::Yes(yes)) => EACH + yes.then.iter().chain(&yes.otherwise).map(result).sum::<usize>(),
-        _ => EACH,
+        Some(Wire::Yes(yes)) => OVERHEAD_BYTES + yes.then.iter().chain(&yes.otherwise).map(result).sum::<usize>(),
+        _ => OVERHEAD_BYTES,
     }
 }
 

@@ -1,15 +1,15 @@
 //! The answers that wait for one client's stream, and how many requests it has pending.
 //!
-//! Shards add answers as they get them. The stream takes everything that waits as one batch, when the transport has room.
-//! The node stops reading from a client with [`PENDING_MAX`] requests or [`PENDING_BYTES_MAX`] pending: a client that sends
+//! Shards add answers as they get them. The stream takes everything that waits as one batch, when the transport is ready. The
+//! node stops reading from a client with [`PENDING_MAX`] requests or [`PENDING_BYTES_MAX`] pending. So a client that sends
 //! without reading answers takes a bounded amount of memory.
 //!
 //! A small request can have a large answer, whose size is known only when the value is read. So there are two more rules for
 //! reads:
 //! - A shard reads no value for a client with [`ANSWER_BYTES_MAX`] waiting. It gives the request back, and the stream's task
 //!   repeats it when the client has read.
-//! - Where an answer can't be given back, because another thread or node makes it, the router reserves room for the largest
-//!   possible answer before.
+//! - If a request can't be given back, because another thread or node answers it, the stream's task first reserves memory for
+//!   the largest possible answer.
 
 use crate::messaging::client_request::ClientRequest;
 use dispatcher::Response;
@@ -23,14 +23,15 @@ use tokio::sync::Notify;
 use wire::v1;
 
 pub(crate) const PENDING_MAX: usize = 16_384;
-/// With many such clients it is less.
+/// Limit on the bytes of one client's pending requests. The limit is lower when many clients compete for the memory.
 const PENDING_BYTES_MAX: usize = 16 << 20;
-/// A client with this many bytes of answers waiting gets no more until it reads. With many such clients it is less.
+/// A client with this many bytes of answers waiting gets no more until it reads. The limit is lower when many clients compete for
+/// the memory.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// Requests that are repeated at a time.
+/// The most requests that are repeated at a time.
 const REPEATED_MAX: usize = 256;
-/// How often a client that waits for memory of others looks again.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// How often a waiting task checks whether other clients have freed memory.
+const RECHECK_EVERY: Duration = Duration::from_millis(10);
 /// A batch of answers ends once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -38,32 +39,33 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(crate) struct ClientOutbox {
     state: Mutex<State>,
     writer: AtomicWaker,
+    /// Notified when the client may be able to send more requests.
     room: Notify,
-    /// Requests may be repeated, or the stream is over.
+    /// Notified when requests can be repeated, or the stream is over.
     repeat: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Each with the number of its request.
+    /// The queued answers, each with the number of its request.
     answers: Vec<(u64, Response)>,
     answer_bytes: usize,
-    /// It leaves with the next answers, or without any if the client waits for it.
+    /// The receipt is sent with the next answers, or alone if the client waits for it.
     receipt: Option<v1::Receipt>,
     is_receipt_awaited: bool,
-    /// Of the batch that the transport is sending.
+    /// The bytes of the batch that the transport is sending.
     sending_bytes: usize,
-    /// Room for answers that others make, by request: how many answers, and bytes for each.
+    /// The bytes reserved for answers that another thread or node produces, by request number. Each reservation is one item.
     reserved: HashMap<u64, Vec<usize>>,
     reserved_bytes: usize,
     memory: Held,
-    /// Reads whose answers found no room.
+    /// Reads that a shard gave back, because the client had no capacity for their answers.
     given_back: Vec<(u64, ClientRequest)>,
-    /// Batches that have left.
+    /// The number of batches sent so far.
     batches: u64,
-    /// Requests whose answers have not left.
+    /// The number of requests whose answers have not been sent.
     pending: usize,
-    /// Their bytes, about: each answer that leaves subtracts the average size.
+    /// Approximate bytes of the pending requests. Each answer that is sent subtracts the average size.
     pending_bytes: usize,
     pending_memory: Option<Held>,
     /// The client sends no more requests.
@@ -104,6 +106,7 @@ impl State {
         self.gone || (self.finishing && self.pending == 0)
     }
 
+    /// Frees one reservation of this request, if it has any.
     fn release(&mut self, number: u64) {
         if self.reserved.is_empty() {
             return;
@@ -116,7 +119,8 @@ impl State {
         }
     }
 
-    fn answers_left(&mut self, count: usize) {
+    /// Counts `count` requests as no longer pending.
+    fn remove_pending(&mut self, count: usize) {
         let left = self.pending.saturating_sub(count);
         let left_bytes = if left == 0 { 0 } else { self.pending_bytes / self.pending * left };
         self.set_pending(left, left_bytes);
@@ -142,7 +146,7 @@ impl ClientOutbox {
         let mut state = self.lock();
         state.release(number);
         if state.gone {
-            state.answers_left(1);
+            state.remove_pending(1);
             return false;
         }
         state.answer_bytes += response.bytes();
@@ -151,7 +155,7 @@ impl ClientOutbox {
         state.answers.len() == 1
     }
 
-    /// Replaces the receipt for an earlier batch. If the client waits for it, somebody must [`ClientOutbox::wake`] the stream.
+    /// Replaces the receipt for an earlier batch. If the client waits for it, the caller must [`ClientOutbox::wake`] the stream.
     pub(crate) fn set_receipt(&self, receipt: v1::Receipt, is_awaited: bool) {
         let mut state = self.lock();
         state.receipt = Some(receipt);
@@ -168,22 +172,22 @@ impl ClientOutbox {
         state.receipt.take()
     }
 
-    /// Whether a shard may read a value for this client, after values of `more` bytes that it has just read.
+    /// Whether a shard may read another value for this client. `more` is the size of the values that it has read but not yet queued.
     pub(crate) fn has_room_for_answers(&self, more: usize) -> bool {
         self.lock().has_room_for_answers(more)
     }
 
-    /// Bytes of answers that have not left.
+    /// Bytes of answers that are queued, being sent or reserved.
     #[cfg(test)]
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.lock().held_bytes()
     }
 
-    /// A shard has read nothing for this request, because there was no room for the answer.
+    /// Takes back a read that a shard did not answer, because the client had no capacity for the answer. It is repeated later.
     pub(crate) fn give_back(&self, number: u64, request: ClientRequest) {
         let mut state = self.lock();
         if state.gone {
-            state.answers_left(1);
+            state.remove_pending(1);
             return;
         }
         state.given_back.push((number, request));
@@ -191,7 +195,7 @@ impl ClientOutbox {
         self.repeat.notify_one();
     }
 
-    /// The requests to repeat, once there is room for answers. `None` when the stream is over.
+    /// Returns the requests to repeat, once there is capacity for answers. `None` when the stream is over.
     pub(crate) async fn requests_to_repeat(&self) -> Option<Vec<(u64, ClientRequest)>> {
         loop {
             let waits = {
@@ -205,11 +209,11 @@ impl ClientOutbox {
                 }
                 !state.given_back.is_empty()
             };
-            look_again(&self.repeat, waits).await;
+            wait_for_change(&self.repeat, waits).await;
         }
     }
 
-    /// Reserves room for an answer of up to `bytes`. Returns false if there is none now.
+    /// Reserves memory for an answer of up to `bytes`. Returns false if there is not enough now.
     pub(crate) fn try_reserve(&self, number: u64, bytes: usize) -> bool {
         let mut state = self.lock();
         // A client that holds nothing may always have one answer.
@@ -222,14 +226,14 @@ impl ClientOutbox {
         true
     }
 
-    /// Like [`ClientOutbox::try_reserve`], but waits for room.
+    /// Like [`ClientOutbox::try_reserve`], but waits until there is enough memory.
     pub(crate) async fn reserve(&self, number: u64, bytes: usize) {
         while !self.try_reserve(number, bytes) {
-            look_again(&self.room, true).await;
+            wait_for_change(&self.room, true).await;
         }
     }
 
-    /// Resolves when answers have waited for `patience` and none has left.
+    /// Resolves when answers have waited for `patience` and none has been sent.
     pub(crate) async fn stalled(&self, patience: Duration) {
         let mut before = None;
         loop {
@@ -267,7 +271,7 @@ impl ClientOutbox {
         let mut state = self.lock();
         state.gone = true;
         let waiting = std::mem::take(&mut state.answers).len() + std::mem::take(&mut state.given_back).len();
-        state.answers_left(waiting);
+        state.remove_pending(waiting);
         (state.answer_bytes, state.sending_bytes) = (0, 0);
         state.count_memory();
         drop(state);
@@ -284,7 +288,7 @@ impl ClientOutbox {
                     return;
                 }
             }
-            look_again(&self.room, true).await;
+            wait_for_change(&self.room, true).await;
         }
     }
 
@@ -293,7 +297,7 @@ impl ClientOutbox {
         // Registered before the check, so that no answer is missed.
         self.writer.register(context.waker());
         let mut state = self.lock();
-        // The transport asks for the next batch when the one before it has left.
+        // The transport asks for the next batch when it has sent the previous one.
         state.sending_bytes = 0;
         if state.answers.is_empty() {
             state.count_memory();
@@ -320,7 +324,7 @@ impl ClientOutbox {
         state.answer_bytes -= state.sending_bytes;
         state.count_memory();
         state.batches += 1;
-        state.answers_left(count);
+        state.remove_pending(count);
         if was_full && !state.is_full() {
             self.room.notify_one();
         }
@@ -331,10 +335,11 @@ impl ClientOutbox {
     }
 }
 
-/// Waits for the next change. Somebody who waits for memory also looks again by himself: other clients may have freed some.
-async fn look_again(changed: &Notify, waits_for_memory: bool) {
+/// Waits for a notification. A task that waits for memory also returns after [`RECHECK_EVERY`], because other clients may have
+/// freed some.
+async fn wait_for_change(changed: &Notify, waits_for_memory: bool) {
     if waits_for_memory {
-        let _either = tokio::time::timeout(LOOK_AGAIN, changed.notified()).await;
+        let _either = tokio::time::timeout(RECHECK_EVERY, changed.notified()).await;
     } else {
         changed.notified().await;
     }
@@ -408,8 +413,7 @@ mod tests {
         connection.has_room().await;
         assert_eq!(poll_fn(|context| connection.poll_answers(context)).await, None);
     }
-    /// Guards against memory that a client holds forever by never reading, and against cutting off one that has nothing to
-    /// read.
+    /// Guards against memory that a client holds forever by never reading, and against cutting off a client that has nothing to read.
     #[tokio::test]
     async fn a_client_that_never_reads_is_noticed() {
         let (silent, idle) = (ClientOutbox::default(), ClientOutbox::default());

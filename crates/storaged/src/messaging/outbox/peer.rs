@@ -1,6 +1,7 @@
-//! The messages that wait for one peer. Every shard adds some, and the present stream sends all that wait as one batch.
+//! The messages that wait for one peer. Every shard adds messages, and the current stream sends all that wait as one batch.
 //!
-//! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat what is not answered. A new [`DeliveryPeriod`] tells them to do so at once.
+//! Messages are dropped while no stream is up, and when too many bytes wait. Replicas repeat messages that get no answer. A new
+//! [`DeliveryPeriod`] tells them to do so at once.
 
 use crate::messaging::codec::replication::wire_bytes;
 use crate::messaging::log_position::LogPosition;
@@ -15,12 +16,12 @@ use tokio::sync::Notify;
 use types::{Incarnation, NodeId};
 use wire::v1;
 
-/// One peer gets this part of the memory that is free.
-const SHARE: usize = 2;
+/// One peer's queue may take the free memory divided by this number.
+const FREE_MEMORY_DIVISOR: usize = 2;
 /// A batch ends once it has this many bytes.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// Within one period no message is lost. Messages of earlier periods may be.
+/// Numbers the periods within which no message is lost. Messages of earlier periods may have been lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct DeliveryPeriod(u64);
 
@@ -28,13 +29,13 @@ pub(crate) struct DeliveryPeriod(u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StreamNumber(u64);
 
-/// This node, as every batch names it, P6 (addressed messages).
+/// P6 (addressed messages): how this node identifies itself in every batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SenderIdentity {
     pub(crate) cluster: Bytes,
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// P32 (stale copies): how far its log is synced, and what the other nodes have said about theirs.
+    /// P32 (stale copies): how far this node's log is synced, and the marks that other nodes have reported for their logs.
     pub(crate) synced: LogPosition,
     pub(crate) marks: KnownMarks,
     pub(crate) redis_port: Option<u16>,
@@ -50,22 +51,23 @@ pub(crate) struct PeerOutbox {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The number of the current stream. Increasing it ends that stream.
     streams: u64,
     periods: u64,
     up: bool,
-    /// The peer's start at the other end of the present stream. 0: not known yet.
+    /// The incarnation of the peer at the other end of the current stream, or 0 if it is not known yet.
     incarnation: Incarnation,
-    /// From the peer's latest greeting.
+    /// What the peer has said about itself in its latest greeting.
     introduction: Option<dispatcher::Peer>,
     /// The next batch is the greeting.
     greet: bool,
-    /// The next batch asks the peer to answer, or answers it.
+    /// Whether the next batch carries a ping, and whether it answers the peer's ping.
     ping: bool,
     pong: bool,
-    /// P30 (agreed time): what the next batch asks and answers.
+    /// P30 (agreed time): the question for the peer's time, and the answer to its question, that the next batch carries.
     clock_question: u64,
     clock_answer: Option<v1::ClockAnswer>,
-    /// When the oldest ping was made that has no answer yet.
+    /// When the oldest unanswered ping was requested.
     pinged: Option<Instant>,
     /// Messages were sent since the last ping.
     was_used: bool,
@@ -76,9 +78,9 @@ struct State {
     messages: Vec<v1::PeerMessage>,
     bytes: usize,
     memory: Option<Held>,
-    /// Something was dropped since the outbox was last empty.
+    /// Messages were dropped since the outbox was last empty.
     overflowed: bool,
-    /// Wakes the present stream, which waits for messages.
+    /// Wakes the current stream, which waits for messages.
     writer: Option<Waker>,
 }
 
@@ -114,7 +116,7 @@ impl PeerOutbox {
             Some(dispatcher::Peer { node: self.peer, is_older: greeting.synced == 0, redis_port });
     }
 
-    /// Takes all `messages`, or drops them if they can't leave.
+    /// Takes all `messages`, or drops them if no stream is up or too many bytes wait.
     pub(crate) fn send(&self, messages: &mut Vec<v1::PeerMessage>) {
         let writer = {
             let mut state = self.lock();
@@ -124,7 +126,7 @@ impl PeerOutbox {
             }
             let bytes: usize = messages.iter().map(wire_bytes).sum();
             let bytes = state.bytes + bytes;
-            if state.bytes > 0 && bytes > PEERS.free() / SHARE {
+            if state.bytes > 0 && bytes > PEERS.free() / FREE_MEMORY_DIVISOR {
                 messages.clear();
                 state.overflowed = true;
                 return;
@@ -137,7 +139,7 @@ impl PeerOutbox {
         wake(writer);
     }
 
-    /// A new stream begins. It greets, and sends nothing else before [`PeerOutbox::open`].
+    /// Begins a new stream. It sends a greeting, and no messages before [`PeerOutbox::open`].
     pub(crate) fn attach(&self) -> StreamNumber {
         let mut state = self.lock();
         state.streams += 1;
@@ -149,14 +151,14 @@ impl PeerOutbox {
         state.set_bytes(0);
         state.overflowed = false;
         let number = StreamNumber(state.streams);
-        // The stream before this one notices that it is over.
+        // Wake the previous stream, so that it notices that it is over.
         let writer = state.writer.take();
         drop(state);
         wake(writer);
         number
     }
 
-    /// The stream is up, with this start of the peer at the other end. False if a newer stream has replaced it.
+    /// Marks the stream as up, with this incarnation of the peer at the other end. Returns false if a newer stream has replaced it.
     pub(crate) fn open(&self, stream: StreamNumber, incarnation: Incarnation) -> bool {
         let mut state = self.lock();
         if state.streams != stream.0 {
@@ -173,7 +175,7 @@ impl PeerOutbox {
         true
     }
 
-    /// The stream is over. False if a newer stream had replaced it.
+    /// Ends the stream. Returns false if a newer stream had replaced it.
     pub(crate) fn detach(&self, stream: StreamNumber) -> bool {
         let mut state = self.lock();
         if state.streams != stream.0 {
@@ -189,18 +191,18 @@ impl PeerOutbox {
         true
     }
 
-    /// Ends the present stream.
+    /// Ends the current stream.
     pub(crate) fn close(&self) {
         let stream = StreamNumber(self.lock().streams);
         self.detach(stream);
     }
 
-    /// The peer has sent this batch. A ping is answered at once.
+    /// Records a batch from the peer. A ping is answered at once.
     pub(crate) fn heard(&self, batch: &v1::PeerBatch) {
         let (mut state, now) = (self.lock(), Instant::now());
         state.heard = Some(now);
         if state.answered.is_some() || batch.pong {
-            // P19 (failover): a peer that sends, but hears nothing, is of no more use than a dead one.
+            // P19 (failover): a peer that sends, but receives nothing, is of no more use than a dead one.
             let heard_ago = Duration::from_millis(batch.heard_ago_ms.into());
             state.answered = state.answered.max(now.checked_sub(heard_ago));
         }
@@ -238,6 +240,7 @@ impl PeerOutbox {
         wake(writer);
     }
 
+    /// Answers the peer's question for the time.
     pub(crate) fn tell_clock(&self, answer: v1::ClockAnswer) {
         let mut state = self.lock();
         state.clock_answer = Some(answer);
@@ -256,7 +259,7 @@ impl PeerOutbox {
         }
     }
 
-    /// For how long a ping on the present stream has had no answer.
+    /// For how long a ping on the current stream has had no answer.
     pub(crate) fn awaits_pong_for(&self) -> Option<Duration> {
         let state = self.lock();
         state.pinged.filter(|_| state.up).map(|pinged| pinged.elapsed())
@@ -341,8 +344,8 @@ impl PeerOutbox {
         }
     }
 
-    /// P6 (addressed messages): checks that a batch is from the peer's start `from` and for this start of this node. A
-    /// greeting does not know the receiver's start yet.
+    /// P6 (addressed messages): checks that a batch is from the peer's incarnation `from`, and for this incarnation of this node.
+    /// A greeting does not name the receiver's incarnation, because its sender does not know it yet.
     ///
     /// # Errors
     /// One line that says what does not match.
@@ -423,7 +426,7 @@ mod tests {
         poll_fn(|context| outbox.poll_batch(stream, context)).await
     }
 
-    /// Guards P6 (addressed messages) against messages that leave before both ends know each other's start.
+    /// Guards P6 (addressed messages) against messages that leave before both ends know each other's incarnation.
     #[tokio::test]
     async fn a_stream_greets_before_anything_else() {
         let outbox = outbox();
@@ -459,7 +462,7 @@ mod tests {
     }
 
     /// Guards P19 (failover) against pings that wait for other messages, and against counting the silence of a version that
-    /// answers none.
+    /// answers no pings.
     #[tokio::test]
     async fn a_ping_is_answered_at_once() {
         let (one, other) = (outbox(), outbox());
@@ -516,7 +519,7 @@ mod tests {
         assert_ne!(outbox.delivery_period(), period);
     }
 
-    /// Guards P6 (addressed messages) against a batch for another cluster, node or start that reaches a replica.
+    /// Guards P6 (addressed messages) against a batch for another cluster, node or incarnation that reaches a replica.
     #[test]
     fn a_batch_for_someone_else_is_refused() {
         let outbox = outbox();

@@ -20,7 +20,7 @@ impl PeerBatch {
         self.0.push(transactions::to_wire(partition, message));
     }
 
-    /// Returns how many messages there were.
+    /// Moves the messages to the peer's outbox, and returns how many there were.
     pub(crate) fn send(&mut self, outbox: &PeerOutbox) -> usize {
         let count = self.0.len();
         if count > 0 {

@@ -1,4 +1,4 @@
-//! Translates responses to clients. Those of other nodes are read again, because requests are forwarded.
+//! Translates responses for clients to protobuf. It also decodes the responses of other nodes to forwarded requests.
 
 use dispatcher::{Failure, Response};
 use replcore::{Answer, KeyVersion};
@@ -8,7 +8,7 @@ use wire::v1;
 use wire::v1::collected_key::Found as WireKey;
 use wire::v1::response::Result as Wire;
 
-/// P28 (request IDs).
+/// P28 (request IDs): the error message for a request whose ID another request has used.
 pub(crate) const REUSED_ID: &str =
     "another request has used this request ID; nothing was done, give each write an ID of its own, also after a fork";
 

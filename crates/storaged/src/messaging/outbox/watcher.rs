@@ -1,7 +1,7 @@
 //! The changes that wait for one watching client, and which keys it watches.
 //!
-//! A full queue takes no more changes. It does take the ends of subscriptions, so a client with a full queue can't
-//! subscribe to anything more: that would be a way around the limit.
+//! A full queue takes no more changes, but it always takes the end of a subscription. A client could get around the limit with
+//! subscriptions that end at once, so it can't subscribe while its queue is full.
 
 use bytes::Bytes;
 use dispatcher::memory::{Held, STREAMS};
@@ -19,9 +19,9 @@ use wire::v1::watch_part::End;
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// A batch ends once it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Of a change, beside its key and value.
+/// The size of a change without its key and value.
 const OVERHEAD_BYTES: usize = 32;
-/// More subscriptions than this at a time are those of a client that does not work as it should.
+/// Limit on a client's open subscriptions. Only a faulty client has more.
 const SUBSCRIPTIONS_MAX: usize = 2 * PARTITIONS_MAX as usize;
 
 /// Which keys are watched.
@@ -42,11 +42,11 @@ pub(crate) struct Subscription {
     pub(crate) after: Seq,
 }
 
-/// What happened to a part.
+/// The result of adding a part to the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Push {
     Taken,
-    /// There is no room. [`WatcherOutbox::has_room`] tells when there is.
+    /// The queue is full. [`WatcherOutbox::has_room`] waits until it takes parts again.
     Full,
     Gone,
 }
@@ -70,7 +70,7 @@ struct State {
     subscriptions: usize,
     /// A part was refused because the queue was full.
     refused: bool,
-    /// The next batch leaves even if it is empty.
+    /// The next batch is sent even if it is empty.
     show_alive: bool,
     /// No more parts come.
     finished: bool,
@@ -119,7 +119,7 @@ impl WatcherOutbox {
         state.subscriptions <= SUBSCRIPTIONS_MAX
     }
 
-    /// Whether the client may subscribe to more now. If not, [`WatcherOutbox::has_room`] tells when.
+    /// Whether the client may subscribe to more now. If not, [`WatcherOutbox::has_room`] waits until it may.
     pub(crate) fn takes_subscriptions(&self) -> bool {
         let mut state = self.lock();
         let full = state.is_full();
@@ -127,7 +127,7 @@ impl WatcherOutbox {
         !full
     }
 
-    /// Adds the changes that follow `subscription.after`, if there is room.
+    /// Adds the changes that follow `subscription.after`, unless the queue is full.
     pub(crate) fn tell<'a>(
         &self,
         subscription: Subscription,
@@ -169,7 +169,7 @@ impl WatcherOutbox {
         let _gone = self.push(v1::WatchPart { end: Some(end), ..empty_part(subscription) });
     }
 
-    /// The end of a subscription always finds room.
+    /// Adds a part. Even a full queue takes the end of a subscription.
     fn push(&self, part: v1::WatchPart) -> Push {
         let mut state = self.lock();
         if state.gone {
@@ -213,7 +213,7 @@ impl WatcherOutbox {
         self.lock().gone
     }
 
-    /// Waits until there is room again after a part was refused, or the client has gone.
+    /// Waits until the queue takes parts again after it has refused one, or until the client has gone.
     pub(crate) async fn has_room(&self) {
         self.room.notified().await;
     }
@@ -223,7 +223,7 @@ impl WatcherOutbox {
         // Registered before the check, so that no part is missed.
         self.writer.register(context.waker());
         let mut state = self.lock();
-        // The transport asks for the next batch when the one before it has left.
+        // The transport asks for the next batch when it has sent the previous one.
         state.sending_bytes = 0;
         state.count_memory();
         if state.parts.is_empty() && !std::mem::take(&mut state.show_alive) {
@@ -316,8 +316,7 @@ mod tests {
         assert_eq!(poll_fn(|context| watcher.poll_parts(context)).await, None);
     }
 
-    /// Guards against a client that fills the node's memory by watching partitions that don't exist: refusals always find
-    /// room in the queue.
+    /// Guards against a client that fills the node's memory by watching partitions that don't exist: even a full queue takes refusals.
     #[tokio::test]
     async fn a_client_that_does_not_read_refusals_can_not_subscribe() {
         let watcher = WatcherOutbox::new(Filter::Prefix(Bytes::new()));

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The most that a heartbeat describes.
+/// The most transactions that a heartbeat describes.
 pub(crate) const DOUBTS_MAX: usize = 8;
 
-/// By shard.
+/// The descriptions, by the index of their shard.
 #[derive(Debug, Default)]
 pub(crate) struct Doubts(Mutex<BTreeMap<usize, Vec<String>>>);
 
@@ -15,6 +15,7 @@ impl Doubts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, lines);
     }
 
+    /// At most [`DOUBTS_MAX`] descriptions.
     pub(crate) fn some(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().take(DOUBTS_MAX).cloned().collect()
     }

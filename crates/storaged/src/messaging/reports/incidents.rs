@@ -1,4 +1,4 @@
-//! What the viewleader must act on. Each is a message of its own, and leaves at once.
+//! Incidents that the viewleader must act on. Each is sent at once, as a message of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,7 +81,7 @@ impl Incidents {
         state.unsent_suspects = state.suspects.clone();
     }
 
-    /// At most `count` that were not sent, the most urgent first.
+    /// Removes and returns at most `count` unsent incidents, the most urgent first.
     pub(crate) fn take(&self, count: usize) -> Vec<Message> {
         let mut state = self.lock();
         let mut messages = Vec::new();

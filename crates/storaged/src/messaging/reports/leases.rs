@@ -29,7 +29,7 @@ impl Leases {
         let shards = state.shards.entry(lease).or_default();
         if begins {
             shards.insert(shard);
-            // Also if another shard has keys of it: the lease may have ended, and that shard was told already.
+            // Send the lease even if another shard has keys of it. The lease may have ended, and only that other shard would know.
             state.unsent.insert(lease);
             return;
         }
@@ -56,7 +56,7 @@ impl Leases {
 mod tests {
     use super::*;
 
-    /// Guards against keys that outlive their lease because a new viewleader, or a second shard, never heard of it.
+    /// Guards against keys that outlive their lease because a new viewleader, or a second shard, never learned of the lease.
     #[test]
     fn leases_are_reported_to_each_session_and_for_each_shard() {
         let (leases, lease) = (Leases::default(), LeaseId(7));

@@ -1,4 +1,4 @@
-//! What the node has to tell the viewleader, until the session sends it. Each kind of report keeps its own state.
+//! Holds the node's reports for the viewleader until the session sends them. Each kind of report keeps its own state.
 //!
 //! These are not queues: a repeated report replaces the earlier one. So the memory is bounded by the number of partitions and
 //! nodes, and no report is lost, however long no viewleader can be reached.
@@ -17,7 +17,7 @@ use types::NodeId;
 
 #[derive(Debug)]
 pub(crate) struct Reports {
-    /// Makes the next heartbeat leave at once. Its answer brings the newest view.
+    /// Makes the session send the next heartbeat at once. Its answer brings the newest view.
     pub(crate) hurry: Arc<Notify>,
     pub(crate) serving: serving::Serving,
     pub(crate) incidents: incidents::Incidents,
@@ -48,7 +48,7 @@ impl Reports {
         }
     }
 
-    /// The viewleader of a new session knows nothing yet.
+    /// Marks the reports as unsent, because the viewleader of a new session has none of them yet.
     pub(crate) fn send_again(&self) {
         self.serving.send_again();
         self.incidents.send_again();
@@ -65,7 +65,7 @@ mod tests {
     use wire::v1;
     use wire::v1::node_message::Message;
 
-    /// Guards against a new viewleader that never hears what this node serves, or which peers it suspects.
+    /// Guards against a new viewleader that never learns what this node serves, or which peers it suspects.
     #[test]
     fn a_new_session_gets_all_reports_again() {
         let reports = Reports::new();

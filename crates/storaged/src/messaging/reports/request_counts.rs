@@ -11,7 +11,7 @@ use wire::v1;
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// A latency is off by less than a hundredth.
+/// The precision of the histogram: a recorded latency is off by less than 1%.
 const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// A request that was answered.
@@ -36,7 +36,7 @@ impl Answered {
         Answered { began: Instant::now(), changes: operation.changes(), partition, kind }
     }
 
-    /// In one word.
+    /// The kind of request, as one word for logs and traces.
     pub(crate) fn operation(&self) -> &'static str {
         match self.kind {
             Kind::Read => "read",
@@ -72,7 +72,7 @@ struct Counts {
     since: Instant,
     reads: u32,
     writes: u32,
-    /// Since the node has started.
+    /// The writes since the node has started.
     all_writes: u64,
     latencies_us: Histogram<u32>,
 }
@@ -90,7 +90,7 @@ impl Default for RequestCounts {
 }
 
 impl RequestCounts {
-    /// The answers are about to leave. Shards call this once for many requests.
+    /// Counts requests whose answers are about to be sent, and empties `answered`. Shards call this once for many requests.
     pub(crate) fn count(&self, answered: &mut Vec<Answered>) {
         let now = Instant::now();
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,7 +109,7 @@ impl RequestCounts {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).all_writes
     }
 
-    /// What happened since the last report, as if it had been exactly one second; `None` if that was less than a second ago.
+    /// The traffic since the last report, with reads and writes per second. `None` if the last report was less than a second ago.
     pub(crate) fn take(&self) -> Option<v1::Traffic> {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let elapsed = counts.since.elapsed();

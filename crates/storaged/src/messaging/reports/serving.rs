@@ -21,7 +21,7 @@ pub(crate) struct Serving {
 #[derive(Debug, Default)]
 struct State {
     served: BTreeMap<PartitionId, Served>,
-    /// Partitions that this session has not sent. Those that are missing in `served` are not served any more.
+    /// Partitions whose latest state this session has not sent. If one is missing in `served`, the node does not serve it any more.
     changed: BTreeSet<PartitionId>,
     /// When this node last began to serve a partition.
     began: Option<Instant>,
@@ -31,9 +31,9 @@ struct State {
 struct Served {
     term: Term,
     behind: Vec<NodeId>,
-    /// Since when there has always been a follower that is behind.
+    /// Since when at least one follower has been behind without a break.
     behind_since: Option<Instant>,
-    /// [`Followers::confirmed`], and since when.
+    /// [`Followers::confirmed`], with the time since which each position has not changed.
     confirmed: Vec<(NodeId, Seq, Instant)>,
     filled: Option<NodeId>,
     is_blocked: bool,
@@ -43,11 +43,11 @@ struct Served {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Followers {
     pub(crate) behind: Vec<NodeId>,
-    /// Those of them that vote, and how far each has confirmed the log.
+    /// The followers in `behind` that vote, and how far each has confirmed the log.
     pub(crate) confirmed: Vec<(NodeId, Seq)>,
     /// The learner that has caught up.
     pub(crate) filled: Option<NodeId>,
-    /// Too few of them confirm entries.
+    /// Writes have to wait, because too few followers confirm entries.
     pub(crate) is_blocked: bool,
     /// What keeps the learner from catching up.
     pub(crate) hindrance: Option<Hindrance>,
@@ -108,6 +108,7 @@ impl Serving {
         (followers, since.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
+    /// The followers that are behind and have confirmed nothing new for [`STUCK_AFTER`].
     pub(crate) fn stuck_followers(&self, now: Instant) -> BTreeSet<NodeId> {
         let state = self.lock();
         let confirmed = state.served.values().flat_map(|served| &served.confirmed);
