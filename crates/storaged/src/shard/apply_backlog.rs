@@ -1,8 +1,8 @@
-//! When a shard hands committed changes to the engine.
+//! Decides when a shard hands committed changes to the engine.
 //!
-//! Rarely, because a put costs the engine more than everything before it, and rewrites of one key merge while they wait.
-//! But often enough that memory does not fill: after a number of bytes, or after some time. And at once when somebody asks
-//! for it, to trim the log or to count keys.
+//! Hand-overs are rare, because a put costs more in the engine than in all earlier steps, and rewrites of one key merge while
+//! they wait. To keep the memory from filling, a hand-over is due after a number of bytes, or after some time. It is due at once
+//! when another task asks for it, to trim the log or to count keys.
 
 use crate::basics::clock::Moment;
 use crate::messaging::apply_scope::ApplyScope;
@@ -10,23 +10,24 @@ use crate::messaging::apply_scope::ApplyScope;
 /// Changes wait no longer than this.
 const AGE_MAX_MS: u64 = 5_000;
 
-/// With this many times the bytes at which the engine gets them, the engine can't keep up, and new changes are refused.
-const OVERLOADED_TIMES: usize = 8;
+/// When the backlog reaches this multiple of `bytes_max`, the engine can't keep up, and new changes are refused.
+const OVERLOAD_FACTOR: usize = 8;
 
-/// The committed changes of a shard that the engine does not have yet. `W` is who waits for the engine to have them.
+/// The committed changes of a shard that the engine does not have yet. A `W` is a waiter, which is answered once the engine has them.
 #[derive(Debug)]
 pub(crate) struct ApplyBacklog<W> {
     /// Slots of the replicas that have such changes.
     pub(crate) slots: Vec<usize>,
     bytes: usize,
     bytes_max: usize,
+    /// When the last hand-over happened, or when the backlog ceased to be empty after that.
     since: Moment,
-    /// The engine works on the last batch. It gets one at a time.
+    /// The engine is applying the last batch. It gets one batch at a time.
     applying: bool,
-    /// Each with the submission to the write-ahead log that must be durable first. P9 (commit by majority): a primary may
-    /// acknowledge an entry before it is on its own disk, but must not apply it earlier.
+    /// The waiters, each with its partitions and with the submission to the write-ahead log that must be durable first.
+    /// P9 (commit by majority): a primary may acknowledge an entry before it is on its own disk, but must not apply it earlier.
     asked: Vec<(u64, ApplyScope, W)>,
-    /// These wait for the batch that the engine works on.
+    /// The waiters for the batch that the engine is applying.
     handed_over: Vec<W>,
 }
 
@@ -56,14 +57,14 @@ impl<W> ApplyBacklog<W> {
         self.bytes
     }
 
-    /// Whether there are enough changes for a hand-over. They shrink without any new entry.
+    /// Whether there are enough changes for a hand-over. Such a backlog shrinks even if no new entry arrives.
     pub(crate) fn is_large(&self) -> bool {
         self.bytes >= self.bytes_max
     }
 
     /// Whether the engine can't keep up.
     pub(crate) fn is_overloaded(&self) -> bool {
-        self.bytes / OVERLOADED_TIMES >= self.bytes_max
+        self.bytes / OVERLOAD_FACTOR >= self.bytes_max
     }
 
     /// `waiter` wants the engine to have everything that these partitions have committed so far, all of which is durable after
@@ -72,13 +73,13 @@ impl<W> ApplyBacklog<W> {
         self.asked.push((submission, scope, waiter));
     }
 
-    /// The partitions for which somebody waits, if they can be handed over now.
+    /// The partitions that waiters have asked for, counting only waiters whose submissions are durable.
     pub(crate) fn asked_for(&self, durable_submissions: u64) -> Option<ApplyScope> {
         let ready = self.asked.iter().filter(|(submission, ..)| *submission <= durable_submissions);
         ready.map(|(_, scope, _)| *scope).reduce(ApplyScope::with)
     }
 
-    /// Whether there is anything to hand over, and the engine has time.
+    /// Whether there is anything to hand over, and the engine is not applying a batch.
     pub(crate) fn is_ready(&self) -> bool {
         self.bytes > 0 && !self.applying
     }
@@ -104,7 +105,7 @@ impl<W> ApplyBacklog<W> {
         ready
     }
 
-    /// The engine has the last batch. Returns those who waited for it.
+    /// The engine has applied the last batch. Returns the waiters for that batch.
     pub(crate) fn applied(&mut self) -> Vec<W> {
         self.applying = false;
         std::mem::take(&mut self.handed_over)

@@ -20,14 +20,14 @@ use wal::Records;
 #[derive(Default)]
 pub(crate) struct BurstOutput {
     log_records: Records,
-    /// What the records are, for the completion.
+    /// Describes `log_records` by partition, for [`Completion::Persisted`].
     persisted: Vec<PersistedRecords>,
     peers: BTreeMap<NodeId, PeerMessages>,
     clients_to_wake: Vec<Arc<ClientOutbox>>,
     /// Messages for primaries on this node, by shard.
     pub(super) for_shards: BTreeMap<usize, Vec<(PartitionId, TransactionMessage)>>,
     pub(super) answered: Vec<Answered>,
-    /// Of the keys and values that the burst has taken in, about.
+    /// Approximate bytes of the keys and values that the burst has taken in.
     pub(super) bytes: usize,
 }
 
@@ -99,7 +99,7 @@ impl BurstOutput {
     /// Sends everything out. If there are records, the shard gets one [`Completion::Persisted`] for them.
     pub(crate) fn send_out(&mut self, log: &dyn SharedLog, completions: &UnboundedSender<Completion>) -> BurstCounts {
         let mut counts = BurstCounts { log_records: 0, peer_messages: 0 };
-        // The log first: its sync takes longest.
+        // Submit to the log first, because its sync takes longest.
         if self.has_records() {
             counts.log_records = self.log_records.len();
             // The next burst is likely of the same size.

@@ -1,4 +1,4 @@
-//! Keeps data away from disks with little room. [`disk_space`](crate::store::disk_space) explains what goes on and why.
+//! Keeps new data away from disks that are nearly full. [`disk_space`](crate::store::disk_space) explains the policy.
 
 use super::hosted_replica::HostedReplica;
 use super::withheld_data::{without_chunk, without_entries};
@@ -10,40 +10,41 @@ use wire::requests::ClientOperation;
 
 pub(super) struct DiskRoom {
     own: NodeId,
-    news: watch::Receiver<DiskSpace>,
+    updates: watch::Receiver<DiskSpace>,
     space: DiskSpace,
 }
 
 impl DiskRoom {
-    pub(super) fn new(own: NodeId, news: watch::Receiver<DiskSpace>) -> DiskRoom {
-        let space = news.borrow().clone();
-        DiskRoom { own, news, space }
+    pub(super) fn new(own: NodeId, updates: watch::Receiver<DiskSpace>) -> DiskRoom {
+        let space = updates.borrow().clone();
+        DiskRoom { own, updates, space }
     }
 
-    /// Waits for news, and takes them.
+    /// Waits until the disk space changes, and updates the shard's copy of it.
     pub(super) async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
-        self.news.changed().await?;
-        self.space = self.news.borrow().clone();
+        self.updates.changed().await?;
+        self.space = self.updates.borrow().clone();
         Ok(())
     }
 
-    /// Takes the news, which costs nothing if there are none.
-    pub(super) fn look(&mut self) {
-        if self.news.has_changed().unwrap_or(false) {
-            self.space = self.news.borrow_and_update().clone();
+    /// Updates the shard's copy of the disk space. This is cheap if nothing has changed.
+    pub(super) fn refresh(&mut self) {
+        if self.updates.has_changed().unwrap_or(false) {
+            self.space = self.updates.borrow_and_update().clone();
         }
     }
 
-    /// On this node's own disk.
+    /// How much space is left on this node's own disk.
     pub(super) fn here(&self) -> Room {
         self.space.here
     }
 
-    /// Whether no room is left for the log, but the store has some on a volume of its own.
+    /// Whether the log's volume is full, but the store has space on a volume of its own.
     pub(super) fn is_only_log_full(&self) -> bool {
         self.space.is_only_log_full && !self.space.is_lost
     }
 
+    /// Whether the data directory was deleted, moved or unmounted.
     pub(super) fn is_lost(&self) -> bool {
         self.space.is_lost
     }
@@ -53,7 +54,7 @@ impl DiskRoom {
         is_alive && !self.space.is_low(node, self.own)
     }
 
-    /// Why there is no room for this request, if there is none.
+    /// The error for this request, if it must be refused for lack of disk space.
     pub(super) fn refusal(
         &self,
         view: &View,
@@ -70,7 +71,7 @@ impl DiskRoom {
             return None;
         }
         if self.space.here == Room::NoneLeft {
-            // Another node takes over from a sick one.
+            // A node that has lost its directory is sick, and another node takes over.
             return Some(if self.space.is_lost { ErrorCode::Unavailable } else { ErrorCode::DiskFull });
         }
         let partitions = policy::stores_values_in(operation, view).into_iter();
@@ -81,7 +82,7 @@ impl DiskRoom {
         Some(if refusals.any(|code| code == ErrorCode::DiskFull) { ErrorCode::DiskFull } else { first })
     }
 
-    /// What a peer gets of a message. A node with little room gets no data that the partition can commit without it.
+    /// Filters an outgoing message. A peer whose disk is nearly full gets no data if the partition can commit without that peer.
     pub(super) fn to_send(&self, view: &View, partition: PartitionId, to: NodeId, message: Message) -> Option<Message> {
         if self.space.low_elsewhere.contains(&to)
             && let Some(configuration) = view.configuration(partition)
@@ -92,7 +93,7 @@ impl DiskRoom {
         Some(message)
     }
 
-    /// What this node takes of a peer's message.
+    /// Filters an incoming message: removes the data for which this node has no disk space.
     pub(super) fn to_take(&self, message: Message) -> Option<Message> {
         match self.space.here {
             Room::Enough => Some(message),

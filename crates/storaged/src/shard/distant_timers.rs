@@ -1,7 +1,8 @@
-//! Timers for which a shard has no memory. They wait in a file, until their turn is near.
+//! Timers that don't fit into a shard's memory. They wait in a file until they are due.
 //!
-//! The file consists of blocks with a few hundred timers that end at about the same time. Only each block's first end stays in
-//! memory. The file has no name and is never synced, because a new primary reads all lifetimes from the store anyway.
+//! The file consists of blocks with a few hundred timers that end at about the same time. Only the earliest end time of each
+//! block stays in memory. The file has no name and is never synced, because a new primary reads all lifetimes from the store
+//! anyway.
 
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use types::Seq;
 const BLOCK_BYTES: usize = 16 << 10;
 /// A block is a checksum, the number of its timers, and the timers.
 const HEADER_BYTES: usize = 8;
-/// Of a timer, without its key.
+/// The encoded size of a timer without its key.
 const TIMER_BYTES: usize = 26;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,12 +24,12 @@ pub(super) struct DistantTimer {
     pub(super) end_ms: u64,
     pub(super) version: Seq,
     pub(super) slot: usize,
-    /// How often the slot's replica had ceased to serve before.
+    /// How often the slot's replica had ceased to serve when the timer was written. A timer of an earlier tenure is dropped.
     pub(super) tenure: u32,
     pub(super) key: Bytes,
 }
 
-/// A block's first end, and its offset in the file.
+/// The earliest end time in a block, and the block's offset in the file.
 type Block = (u64, u64);
 
 #[derive(Debug, Default)]
@@ -75,12 +76,12 @@ impl DistantTimers {
         Ok(timers)
     }
 
-    /// Removes the block that ends first.
+    /// Removes the block with the earliest end time, and returns its timers.
     pub(super) fn take_first(&mut self) -> io::Result<Vec<DistantTimer>> {
         self.take(self.blocks.first().copied())
     }
 
-    /// Removes another block each time, going through all of them.
+    /// Removes a block and returns its timers. Successive calls cycle through all blocks.
     pub(super) fn take_next(&mut self) -> io::Result<Vec<DistantTimer>> {
         let mut later = self.blocks.range((Bound::Excluded(self.last_taken), Bound::Unbounded));
         let block = later.next().or(self.blocks.first()).copied();

@@ -91,7 +91,7 @@ impl Shard {
             self.settle(slot);
         }
         self.replicas.end_burst();
-        if self.catch_up.take_news() {
+        if self.catch_up.take_finished() {
             self.context.shards.at(self.context.index).set_caught_up();
         }
         let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
@@ -115,7 +115,7 @@ impl Shard {
         }
         let counts = self.output.send_out(self.context.log.as_ref(), &self.completions);
         if !self.output.answered.is_empty() {
-            self.slow_requests.look_at(&self.output.answered);
+            self.slow_requests.report_slowest(&self.output.answered);
             self.context.reports.requests.count(&mut self.output.answered);
         }
         if counts.log_records > 0 {
@@ -130,18 +130,19 @@ impl Shard {
         self.answer_trimming();
     }
 
-    /// Updates what the shard remembers of a replica, after its flush.
+    /// Updates the shard's bookkeeping for a replica after its flush, and sends new changes to its watchers.
     fn settle(&mut self, slot: usize) {
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
         let reader = LogReader { clock: &self.context.clock, offset: self.context.session_state.version_offset() };
         self.feeds.feed(slot, &hosted.replica, reader);
-        self.catch_up.look_at(slot, &hosted.replica);
-        self.ticker.look_at(slot, hosted);
-        // The viewleader waits for a learner to catch up, so this is reported at once. Ticks report the rest, if there are any.
+        self.catch_up.on_flushed(slot, &hosted.replica);
+        self.ticker.add_if_needed(slot, hosted);
+        // The viewleader waits for a learner to catch up, so this is reported at once. Other changes are reported with the ticks,
+        // or at once if the replica gets no ticks.
         let report = hosted.serving.is_some()
             && (!hosted.ticking || hosted.reported.filled != hosted.replica.caught_up_learner());
         self.memory.count(hosted);
-        self.checkpoints.look_at(slot, hosted, self.now);
+        self.checkpoints.count_unapplied(slot, hosted, self.now);
         if report {
             self.report_followers(slot);
         }

@@ -1,20 +1,23 @@
 //! Decides when a shard deletes expired keys. No client waits for that: a request that meets such a key deletes it itself.
 //!
-//! Deletions take memory until the engine has them, and a million keys may end together. So they wait while the engine is busy.
-//! But they must not fall behind for good under a steady load. Each lifetime that begins pays for two deletions.
+//! Deletions take memory until the engine has them, and a million keys may expire together. So deletions wait while the engine is
+//! busy. But they must not fall behind for good under a steady load. So each lifetime that begins earns credit for two deletions
+//! that need not wait.
 //!
-//! An exact count of the keys waits until the engine has all deletions. So it gets those that nothing has paid for in small batches.
-//! They also wait while a count reads pages: with thousands of partitions, it would queue behind them thousands of times.
+//! An exact count of the keys waits until the engine has all deletions. So the engine gets the deletions beyond the credit in
+//! small batches. These deletions also wait while a count reads pages: with thousands of partitions, the count would queue behind
+//! them thousands of times.
 
 use crate::basics::clock::Moment;
 
-/// How often a shard that waits looks again.
-const LOOK_EVERY_MS: u64 = 5;
+/// How often a shard checks again while its deletions wait.
+const RECHECK_EVERY_MS: u64 = 5;
 /// A busy shard still deletes one batch after this time.
 const WAIT_MAX_MS: u64 = 250;
-/// A count is taken to go on for this long after it has asked for a page.
+/// A count of the keys is assumed to be running for this long after it has asked for a page.
 const COUNT_PAUSE_MAX_MS: u64 = 200;
 const CREDIT_MAX: usize = 4096;
+/// After this many deletions beyond the credit, the engine should get them.
 const BATCH_KEYS: usize = 2048;
 
 #[derive(Debug, Default)]
@@ -37,8 +40,8 @@ impl ExpiryPace {
         self.counts_until = now.after_ms(COUNT_PAUSE_MAX_MS);
     }
 
-    /// When the shard should look at timers that are `due`.
-    pub(super) fn next_look(&self, due: Moment) -> Moment {
+    /// When the shard should next check timers that fire at `due`.
+    pub(super) fn next_check(&self, due: Moment) -> Moment {
         due.max(self.waits_until)
     }
 
@@ -46,7 +49,7 @@ impl ExpiryPace {
     pub(super) fn allows(&mut self, now: Moment, is_busy: bool) -> bool {
         let must_wait = is_busy || self.has_full_batch() || now < self.counts_until;
         let allows = !must_wait || self.credit > 0 || now >= self.last_batch.after_ms(WAIT_MAX_MS);
-        self.waits_until = if allows { now } else { now.after_ms(LOOK_EVERY_MS) };
+        self.waits_until = if allows { now } else { now.after_ms(RECHECK_EVERY_MS) };
         allows
     }
 
@@ -69,7 +72,7 @@ impl ExpiryPace {
 mod tests {
     use super::*;
 
-    /// Deletions in a busy second, in batches of 100, while so many lifetimes begin in each millisecond.
+    /// The deletions in one second, in batches of 100, if `beginning` lifetimes begin in each millisecond.
     fn deleted(beginning: usize, is_busy: bool) -> usize {
         let mut pace = ExpiryPace::default();
         let batch = |now: &Moment| {

@@ -1,12 +1,12 @@
-//! When keys expire: one timer for each version with a lifetime.
+//! Tracks when keys expire: one timer for each version with a lifetime.
 //!
-//! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so
-//! those timers follow the wall clock when it jumps. If there are too many, those that end last move to a
-//! [file](super::distant_timers). One that is replaced meanwhile still fires, and its replica ignores it.
+//! Timers are ordered by when they are due, so that the shard sleeps until the first one. A TTL ends at a time of day, so those
+//! timers follow the wall clock when it jumps. If there are too many timers, those that end last move to a
+//! [file](super::distant_timers). A timer in the file still fires if its key was written again meanwhile, and the replica ignores
+//! it.
 //!
-//! A timer stays until its replica says that it is over, and until then it fires again and again: a refused proposal to
-//! delete a key costs nothing but time. A key that is bound to a lease expires when the viewleaders report that the lease
-//! has ended, and not before.
+//! A timer stays until its replica stops it, and fires repeatedly until then. So a refused proposal to delete a key costs nothing
+//! but time. A key that is bound to a lease expires when the viewleaders report that the lease has ended, and not before.
 
 use super::distant_timers::{DistantTimer, DistantTimers};
 use crate::basics::clock::{Clock, Moment};
@@ -17,11 +17,12 @@ use std::io;
 use std::path::PathBuf;
 use types::{Expiry, LeaseId, Lifetime, Seq, Time};
 
-/// Most keys that one burst proposes to delete. Each costs a read of the engine.
+/// The most keys that one burst proposes to delete. Each costs a read of the engine.
 const KEYS_MAX: usize = 256;
-/// A key whose deletion was proposed, but not settled, is proposed again after this.
-const AGAIN_MS: u64 = 5_000;
-/// The wall clock may jump, so the shard looks at it this often while a TTL runs.
+/// A timer that has fired fires again after this time, unless its replica stops it. A failed write to the file is retried after
+/// the same time.
+const RETRY_MS: u64 = 5_000;
+/// The wall clock may jump, so the shard reads it at least this often while a TTL runs.
 const SLEEP_MAX_MS: u64 = 1_000;
 /// The memory of a timer, without its key.
 const TIMER_BYTES: usize = 224;
@@ -29,6 +30,7 @@ const TIMER_BYTES: usize = 224;
 /// The timers of a shard. A key is named by its replica's slot and its bytes.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryTimers {
+    /// Timers that wait for a moment of the steady clock. These include all timers that have fired.
     due: BTreeSet<(Moment, usize, Bytes)>,
     /// Timers that wait for a time of day, in milliseconds since 1970.
     ends: BTreeSet<(u64, usize, Bytes)>,
@@ -36,14 +38,14 @@ pub(crate) struct ExpiryTimers {
     leases: BTreeMap<LeaseId, LeaseKeys>,
     /// Leases that began (true) or ceased (false) to have keys here.
     lease_changes: Vec<(LeaseId, bool)>,
-    /// What the timers of TTLs take here, and may take.
+    /// The memory that the timers of TTLs take, and its limit.
     bytes: usize,
     bytes_max: usize,
     distant: DistantTimers,
     /// By slot: how often its replica has ceased to serve.
     tenures: FxHashMap<usize, u32>,
-    /// How many distant timers are to be looked at, because most of them are replaced.
-    to_sift: usize,
+    /// How many timers in the file are still to be checked, because most timers there belong to replaced versions.
+    to_prune: usize,
     /// The file could not be written, and is left alone until then.
     paused_until: Option<Moment>,
 }
@@ -51,7 +53,7 @@ pub(crate) struct ExpiryTimers {
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     version: Seq,
-    /// `None`: when its lifetime ends.
+    /// When the timer fires next. `None` while it waits for its time of day, or for the end of its lease.
     due: Option<Moment>,
     lifetime: Lifetime,
 }
@@ -62,7 +64,7 @@ impl Timer {
     }
 }
 
-/// The timers of one replica, as it may ask about them.
+/// The timers of one replica, for its queries during a step.
 pub(crate) struct SlotTimers<'a> {
     timers: &'a ExpiryTimers,
     slot: usize,
@@ -74,7 +76,7 @@ impl SlotTimers<'_> {
         self.clock.time()
     }
 
-    /// P31 (expired keys).
+    /// P31 (expired keys): whether the key's TTL may have ended. This is true for every key if a timer in the file may be due.
     pub(crate) fn may_have_expired(&self, key: &Bytes) -> bool {
         let timer = self.timers.keys.get(&self.slot).and_then(|timers| timers.get(key));
         matches!(timer, Some(Timer { lifetime: Lifetime::Until(end_ms), .. }) if *end_ms <= self.time().latest_ms)
@@ -139,7 +141,7 @@ impl ExpiryTimers {
         bound.has_ended
     }
 
-    /// Removes a timer from the order of timers, and the key from its lease unless it stays bound to that.
+    /// Removes a timer from `due` and `ends`. Also unbinds the key from its lease, unless that lease is `stays_on`.
     fn unschedule(&mut self, slot: usize, key: Bytes, timer: Timer, stays_on: Option<LeaseId>) {
         if let Some(due) = timer.due {
             self.due.remove(&(due, slot, key.clone()));
@@ -196,7 +198,7 @@ impl ExpiryTimers {
         }
     }
 
-    /// The replica at this slot serves no more.
+    /// Drops the timers of a replica that has ceased to serve.
     pub(crate) fn end(&mut self, slot: usize) {
         *self.tenures.entry(slot).or_default() += 1;
         for (key, timer) in self.keys.remove(&slot).into_iter().flatten() {
@@ -204,7 +206,7 @@ impl ExpiryTimers {
         }
     }
 
-    /// When to look at the timers again. `passed_ms` gives the time of day that has certainly come.
+    /// When to check the timers again. `passed_ms` gives the latest time of day that has certainly passed.
     pub(crate) fn next(&self, now: Moment, passed_ms: impl FnOnce() -> u64) -> Option<Moment> {
         let first_ms = self.ends.first().map(|(end_ms, ..)| *end_ms).into_iter().chain(self.next_distant_ms()).min();
         let left_ms = first_ms.map(|end_ms| end_ms.saturating_add(1).saturating_sub(passed_ms()));
@@ -212,7 +214,7 @@ impl ExpiryTimers {
         self.due.first().map(|(due, ..)| *due).into_iter().chain(end).min()
     }
 
-    /// Those that are due, by slot, as many as fit a burst. `passed_ms` is as in [`ExpiryTimers::next`].
+    /// The keys whose timers are due, by slot, and at most [`KEYS_MAX`] in all. `passed_ms` is as in [`ExpiryTimers::next`].
     pub(crate) fn take_due(&mut self, now: Moment, passed_ms: u64) -> BTreeMap<usize, Vec<(Bytes, Seq)>> {
         let mut taken: BTreeMap<usize, Vec<(Bytes, Seq)>> = BTreeMap::new();
         for _ in 0..KEYS_MAX {
@@ -232,7 +234,7 @@ impl ExpiryTimers {
                     self.ends.insert((end_ms, slot, key));
                 }
                 _ => {
-                    let again = now.after_ms(AGAIN_MS);
+                    let again = now.after_ms(RETRY_MS);
                     timer.due = Some(again);
                     self.due.insert((again, slot, key.clone()));
                     taken.entry(slot).or_default().push((key, timer.version));
@@ -242,7 +244,7 @@ impl ExpiryTimers {
         taken
     }
 
-    /// How many there are.
+    /// The number of timers, in memory and in the file.
     pub(crate) fn len(&self) -> usize {
         self.keys.values().map(FxHashMap::len).sum::<usize>() + self.distant.len()
     }
@@ -253,7 +255,7 @@ impl ExpiryTimers {
         self.tenures.get(&slot).copied().unwrap_or(0)
     }
 
-    /// If the memory is full, moves the half that ends last to the file. `stored_keys` counts the node's keys.
+    /// If the memory is full, moves the half of the TTL timers that ends last to the file. `stored_keys` counts the node's keys.
     pub(crate) fn make_room(&mut self, now: Moment, stored_keys: impl FnOnce() -> usize) {
         if self.bytes <= self.bytes_max || self.ends.len() < KEYS_MAX || self.paused_until > Some(now) {
             return;
@@ -271,35 +273,35 @@ impl ExpiryTimers {
                 Ok(moved) => moved.into_iter().for_each(|timer| self.over(timer.slot, &[(timer.key, timer.version)])),
                 Err(error) => {
                     tracing::warn!(%error, "cannot move the timers of TTLs to the disk; they take memory instead");
-                    self.paused_until = Some(now.after_ms(AGAIN_MS));
+                    self.paused_until = Some(now.after_ms(RETRY_MS));
                     return;
                 }
             }
         }
         let is_mostly_replaced = before > 2 * stored_keys();
-        self.to_sift =
-            if is_mostly_replaced { before.min(self.to_sift + 2 * (self.distant.len() - before)) } else { 0 };
+        self.to_prune =
+            if is_mostly_replaced { before.min(self.to_prune + 2 * (self.distant.len() - before)) } else { 0 };
     }
 
-    /// Drops some timers from the file, so that it doesn't grow while TTLs are renewed.
-    pub(crate) fn sift(&mut self, now: Moment, is_replaced: impl Fn(usize, &Bytes, Seq) -> bool) -> io::Result<()> {
-        if self.to_sift > 0 {
+    /// Drops the outdated timers of one block of the file, so that the file doesn't grow while TTLs are renewed.
+    pub(crate) fn prune_file(&mut self, now: Moment, is_replaced: impl Fn(usize, &Bytes, Seq) -> bool) -> io::Result<()> {
+        if self.to_prune > 0 {
             let mut timers = self.distant.take_next()?;
-            let looked_at = timers.len();
+            let checked = timers.len();
             timers.retain(|it| it.tenure == self.tenure(it.slot) && !is_replaced(it.slot, &it.key, it.version));
-            // Those that stay count again when they return to the file.
-            self.to_sift = self.to_sift.saturating_sub(looked_at.max(1) + 2 * timers.len());
+            // Timers that are still valid add to `to_prune` again when they return to the file.
+            self.to_prune = self.to_prune.saturating_sub(checked.max(1) + 2 * timers.len());
             self.bring_back(timers, now);
         }
         Ok(())
     }
 
-    /// The first end in the file, unless the memory is full of timers that have fired.
+    /// The earliest end time in the file, unless the memory is full of timers that have fired.
     fn next_distant_ms(&self) -> Option<u64> {
         self.distant.first_end_ms().filter(|_| self.due.len() * TIMER_BYTES <= self.bytes_max)
     }
 
-    /// Fetches timers from the file if it is their turn.
+    /// Loads a block from the file if it has a timer that is due, and that ends before those in memory.
     pub(crate) fn fetch_due(&mut self, now: Moment, passed_ms: u64) -> io::Result<()> {
         let first_ms = self.ends.first().map_or(u64::MAX, |(end_ms, ..)| *end_ms);
         if self.next_distant_ms().is_some_and(|end_ms| end_ms < passed_ms.min(first_ms)) {
@@ -335,7 +337,7 @@ mod tests {
         assert_eq!(timers.take_due(Moment(50), WALL_CLOCK_MS)[&3], [(Bytes::from("b"), Seq(7))]);
         assert_eq!(timers.next(Moment(50), || WALL_CLOCK_MS), Some(Moment(351)));
         assert_eq!(timers.take_due(Moment(51), WALL_CLOCK_MS + 301)[&3], [(Bytes::from("a"), Seq(7))]);
-        let corrected = timers.take_due(Moment(51 + AGAIN_MS), WALL_CLOCK_MS);
+        let corrected = timers.take_due(Moment(51 + RETRY_MS), WALL_CLOCK_MS);
         assert_eq!(corrected[&3], [(Bytes::from("b"), Seq(7))]);
     }
 
@@ -401,7 +403,7 @@ mod tests {
         assert!(timers.take_due(Moment(49), WALL_CLOCK_MS).is_empty());
         assert_eq!(timers.take_due(Moment(50), WALL_CLOCK_MS), BTreeMap::from([(3, vec![(b.clone(), Seq(8))])]));
         assert!(timers.take_due(Moment(50), WALL_CLOCK_MS).is_empty(), "it does not fire again at once");
-        let later = timers.take_due(Moment(50 + AGAIN_MS), WALL_CLOCK_MS);
+        let later = timers.take_due(Moment(50 + RETRY_MS), WALL_CLOCK_MS);
         assert_eq!(later[&3], [(a.clone(), Seq(9)), (b.clone(), Seq(8))]);
         timers.over(3, &[(b.clone(), Seq(7)), (a.clone(), Seq(9))]);
         assert_eq!(timers.len(), 1, "the end of another version changes nothing");
@@ -433,7 +435,7 @@ mod tests {
         fired
     }
 
-    /// Guards against timers that the file loses or delays, and against those of an earlier term.
+    /// Guards against timers that the file loses or delays, and against timers of an earlier term that still fire.
     #[test]
     fn timers_beyond_the_memory_fire_on_time() {
         let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
@@ -453,7 +455,7 @@ mod tests {
         let mut timers = ExpiryTimers::new(400_000, std::env::temp_dir());
         for version in 0..60_000 {
             begin_bounded(&mut timers, 0, version % 5_000, version, version);
-            timers.sift(Moment(0), |_, _, old| old.0 + 5_000 <= version).unwrap();
+            timers.prune_file(Moment(0), |_, _, old| old.0 + 5_000 <= version).unwrap();
             assert!(timers.len() < 25_000);
         }
         assert!(fire(&mut timers, WALL_CLOCK_MS + 60_000).is_superset(&(55_000..60_000).collect()));

@@ -10,13 +10,13 @@ use wire::requests::ClientOperation;
 #[derive(Debug)]
 pub(crate) struct HostedReplica {
     pub(crate) replica: Replica,
-    /// It is in the shard's list of replicas that get ticks.
+    /// The replica is in the shard's list of replicas that get ticks.
     pub(crate) ticking: bool,
-    /// It is in the apply backlog.
+    /// The replica is in the apply backlog.
     pub(crate) in_backlog: bool,
-    /// Its bytes as the apply backlog counts them.
+    /// The bytes of its changes that the apply backlog has counted.
     pub(crate) unapplied_bytes: usize,
-    /// What it keeps in memory, as the shard counts it.
+    /// Its memory use when the shard last counted it.
     pub(crate) memory: MemoryUse,
     /// Where the write-ahead log holds its entries.
     pub(crate) segments: SegmentIndex,
@@ -52,14 +52,14 @@ impl HostedReplica {
         let Some(stamp) = operation.stamp() else { return Ok(Stamp(0)) };
         let time = clock.time();
         let window = self.stamp_window(time, now);
-        let unbegun = (!time.is_settled).then(|| operation.clone());
+        let original = (!time.is_settled).then(|| operation.clone());
         match operation {
             ClientOperation::Transact(transaction, ..) => transaction.begin_lifetimes(time.latest_ms),
             ClientOperation::Mutate(mutation, ..) => mutation.kind.begin_lifetime(time.latest_ms),
             ClientOperation::Get(_) | ClientOperation::Scan(..) | ClientOperation::Collect(_) => {}
         }
         // P30 (agreed time): a TTL can't begin while the time is in doubt.
-        if unbegun.is_some_and(|unbegun| unbegun != *operation) {
+        if original.is_some_and(|original| original != *operation) {
             return Err(ErrorCode::Unavailable);
         }
         // P28 (request IDs): a request with a stamp far in the future would be remembered for too long.

@@ -1,4 +1,4 @@
-//! Keeps what a shard's replicas have in memory within the node's budget. [`MemoryBudget`](replcore::MemoryBudget) decides.
+//! Keeps the memory of a shard's replicas within the node's budget. [`MemoryBudget`](replcore::MemoryBudget) decides the limits.
 
 use super::hosted_replica::HostedReplica;
 use super::replicas::Replicas;
@@ -6,8 +6,8 @@ use crate::store::memory_account::MemoryAccount;
 use replcore::{MemoryUse, even_limit};
 use std::sync::Arc;
 
-/// The replicas' memory is divided again when the use of the node has changed by this part of it.
-const CHANGED_PART: usize = 32;
+/// The replicas' memory is divided again when the node's use has changed by their budget divided by this number.
+const CHANGE_DIVISOR: usize = 32;
 
 pub(super) struct ShardMemory {
     account: Arc<MemoryAccount>,
@@ -31,14 +31,13 @@ impl ShardMemory {
         self.used.replace(std::mem::replace(&mut hosted.memory, memory), memory);
     }
 
-    /// Reports what the replicas use after a burst. If the node uses much more or less than before, the partitions learn
-    /// what they may use now.
+    /// Reports what the replicas use after a burst. If the node uses much more or less than before, the partitions get new limits.
     pub(super) fn report(&mut self, replicas: &mut Replicas) {
         if self.used != self.reported {
             self.account.change(self.reported, self.used);
             self.reported = self.used;
         }
-        if self.account.used().needed().abs_diff(self.divided) > self.account.budget().replicas() / CHANGED_PART {
+        if self.account.used().needed().abs_diff(self.divided) > self.account.budget().replicas() / CHANGE_DIVISOR {
             self.divide(replicas);
         }
     }

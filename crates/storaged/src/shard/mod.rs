@@ -10,19 +10,19 @@
 //! A burst takes what is in the queue, up to a bound, and steps the replica of each event. Then it flushes every replica
 //! that had events, so that one fsync, one message and one wake-up serve everything that arrived together.
 //!
-//! [`worker`] has the shard and its loop. Seven modules say what it does. The fields in a module's `state.rs` are private to it.
+//! [`worker`] has the shard and its loop. Seven modules implement its work. The fields in a module's `state.rs` are private to it.
 //!
 //! | | |
 //! | --- | --- |
 //! | [`requests`] | checks a client's request, passes it to its replica, and sends the answer |
 //! | [`messages`] | passes messages between replicas and peers |
 //! | [`effects`] | carries out what replicas ask for, and ends the burst |
-//! | [`views`] | tells replicas of new views |
+//! | [`views`] | passes new views to the replicas |
 //! | [`checkpoints`] | hands committed changes to the engine, and trims the log |
-//! | [`expiry`] | ends keys whose TTL or lease is over |
-//! | [`ticks`] | deadlines and reports |
+//! | [`expiry`] | deletes keys whose TTL or lease has ended |
+//! | [`ticks`] | sends ticks to replicas, checks deadlines, and reports to the viewleader |
 //!
-//! Every other file is a part with its own state, which knows nothing of the shard.
+//! Every other file is a component that has its own state and does not depend on `Shard`.
 //!
 //! Invariants:
 //! - Only the shard's own task touches its replicas.

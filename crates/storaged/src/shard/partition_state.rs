@@ -12,12 +12,12 @@ use types::{Generation, PartitionId, Record, RecordKey, RecordKind, Seq, Time};
 const PAGE_RECORDS: usize = 1024;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// P3 (damage): the replica handles damage of its partition. Any other failure is the whole engine's: the replica is told
-/// "damaged", because it must be told something, and the shard drops the step's effects and ends the node.
+/// P3 (damage): the replica handles damage of its partition. Any other failure concerns the whole engine. The replica gets
+/// [`StateDamaged`] then too, because its reads have no other error, and the shard drops the step's effects and ends the node.
 pub(crate) struct PartitionState<'a> {
     engine: &'a dyn Engine,
     partition: PartitionId,
-    /// The clients that wait for answers.
+    /// The requests that wait for answers.
     pending: &'a PendingRequests,
     timers: SlotTimers<'a>,
     /// Bytes of values that this step has read. Its answers have not reached their clients' queues yet.

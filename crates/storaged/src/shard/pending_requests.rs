@@ -1,7 +1,7 @@
 //! Clients' requests that wait for their replica's answer.
 //!
-//! A handle names a place in a vector and how often that place was used. So a second answer to the same request finds
-//! nothing, even if another request has the place by now.
+//! A request handle consists of an index into a vector and the number of times that this place was used. So a second answer to
+//! the same request finds nothing, even if another request has taken the place.
 
 use crate::basics::clock::Moment;
 use crate::messaging::client_request::ClientRequest;
@@ -21,9 +21,9 @@ pub(crate) struct PendingRequest {
     pub(crate) deadline: Moment,
     /// For the counts of answered requests.
     pub(crate) arrived: Answered,
-    /// What is read, if the request can be given back.
+    /// The keys to read, if the request is a read that can be given back to its client's stream.
     pub(crate) reads: Option<ReadKeys>,
-    /// The client has no room for the answer, so nothing was read.
+    /// The client had no capacity for the answer, so nothing was read.
     pub(crate) no_room: Cell<bool>,
 }
 
@@ -44,10 +44,10 @@ impl ReadKeys {
 }
 
 impl PendingRequest {
-    /// Gives a read back to its client's stream if there was no room for the answer. Returns any other request.
+    /// Gives a read back to its client's stream if the client has no capacity for the answer. Otherwise returns the request.
     pub(crate) fn give_back(mut self) -> Option<PendingRequest> {
         let ReplyTo::Stream(outbox, number) = &self.reply_to else { return Some(self) };
-        // Values that are still in the log are read without asking, so this looks again.
+        // The replica reads values that are still in the log without checking the capacity, so check it again here.
         let operation = match self.reads.take().filter(|_| self.no_room.get() || !outbox.has_room_for_answers(0)) {
             Some(ReadKeys::One(key)) => ClientOperation::Get(key),
             Some(ReadKeys::Several(keys)) => ClientOperation::Collect(keys),
@@ -118,14 +118,14 @@ impl PendingRequests {
         self.places.len() - self.free.len()
     }
 
-    /// Moves every deadline that is later than `latest` there.
+    /// Shortens every deadline to `latest` at most.
     pub(crate) fn expire_by(&mut self, latest: Moment) {
         for request in self.places.iter_mut().filter_map(|place| place.request.as_mut()) {
             request.deadline = request.deadline.min(latest);
         }
     }
 
-    /// Requests whose deadline has passed. They wait on until their replica answers, but are returned only once.
+    /// Requests whose deadline has passed. They stay pending until their replica answers, but are returned only once.
     pub(crate) fn expired(&mut self, now: Moment) -> BTreeMap<PartitionId, Vec<RequestHandle>> {
         let mut expired: BTreeMap<PartitionId, Vec<RequestHandle>> = BTreeMap::new();
         for (index, place) in self.places.iter_mut().enumerate() {

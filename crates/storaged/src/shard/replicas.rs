@@ -7,11 +7,11 @@ use std::ops::Range;
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     slots: Vec<Option<Box<Slot>>>,
-    /// Those that had an event in this burst.
+    /// Slots of the replicas that had an event in this burst.
     touched: Vec<usize>,
-    /// Those that need the next view even if it does not change their configuration: new and damaged ones.
+    /// Slots of the replicas that need the next view even if it does not change their configuration: new and damaged ones.
     pub(super) awaiting_view: BTreeSet<usize>,
-    /// Those that want to know which grants of locks have ended.
+    /// Slots of the replicas that want to know which grants of locks have ended.
     pub(super) awaiting_grants: BTreeSet<usize>,
 }
 
@@ -39,7 +39,7 @@ impl Replicas {
         Some(&mut self.slots.get_mut(slot)?.as_mut()?.hosted)
     }
 
-    /// Some of them may be empty.
+    /// All slots, including those without a replica.
     pub(super) fn slots(&self) -> Range<usize> {
         0..self.slots.len()
     }

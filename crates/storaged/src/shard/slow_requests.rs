@@ -4,10 +4,10 @@
 use crate::messaging::reports::request_counts::Answered;
 use std::time::{Duration, Instant};
 
-/// There is at most one line in this time. It says how many others there were.
+/// At most one line is logged in this time. It says how many other requests were slow.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// What is remembered about the disk and the shard is forgotten after this time.
-const REMEMBERED: Duration = Duration::from_secs(10);
+/// After this time, a shorter sync or burst replaces the longest one.
+const LONGEST_KEPT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct SlowRequests {
@@ -19,18 +19,18 @@ pub(super) struct SlowRequests {
     unreported: usize,
 }
 
-/// The longest time that something took lately.
+/// The longest recent sync or burst: when it ended, and how long it took.
 #[derive(Debug, Default)]
 struct Longest(Option<(Instant, Duration)>);
 
 impl Longest {
     fn note(&mut self, ended: Instant, took: Duration) {
-        if self.0.is_none_or(|(before, longest)| took >= longest || ended.duration_since(before) > REMEMBERED) {
+        if self.0.is_none_or(|(before, longest)| took >= longest || ended.duration_since(before) > LONGEST_KEPT_FOR) {
             self.0 = Some((ended, took));
         }
     }
 
-    /// How much of it lies after this moment.
+    /// How much of that duration lies after `began`.
     fn since(&self, began: Instant) -> Duration {
         self.0.map_or(Duration::ZERO, |(ended, took)| took.min(ended.saturating_duration_since(began)))
     }
@@ -41,7 +41,7 @@ impl SlowRequests {
         SlowRequests { limit, sync: Longest::default(), burst: Longest::default(), reported: None, unreported: 0 }
     }
 
-    /// The log is on disk, after this time.
+    /// Records how long a submission to the write-ahead log took to reach the disk.
     pub(super) fn synced(&mut self, took: Duration) {
         self.sync.note(Instant::now(), took);
     }
@@ -52,8 +52,8 @@ impl SlowRequests {
         self.burst.note(now, now.duration_since(began));
     }
 
-    /// These requests are about to be answered.
-    pub(super) fn look_at(&mut self, answered: &[Answered]) {
+    /// Logs the slowest of the requests that are about to be answered, if it is slow.
+    pub(super) fn report_slowest(&mut self, answered: &[Answered]) {
         if self.limit.is_zero() || answered.is_empty() {
             return;
         }

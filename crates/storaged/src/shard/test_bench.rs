@@ -123,7 +123,7 @@ impl Bench {
         bench
     }
 
-    /// Calls of the engine hang for at most ten seconds, and no longer than the result lives. If the shard itself
+    /// Limits hanging calls of the engine to ten seconds, and ends them when the returned sender is dropped. If the shard itself
     /// hangs, so does the test's task, and only another thread can let the test fail.
     pub(super) fn limit_hanging(&self) -> mpsc::Sender<()> {
         let (engine, (running, ended)) = (self.engine.clone(), mpsc::channel());
@@ -136,7 +136,7 @@ impl Bench {
         running
     }
 
-    /// A shard whose four partitions have these replicas. The test has to speak for the others.
+    /// A shard whose four partitions have these replicas. The test sends the messages of the other replicas.
     pub(super) fn start(budget: MemoryBudget, replicas: Vec<NodeId>) -> Bench {
         let mut view = View::new(ClusterId(1), PartitionCount::new(4).unwrap(), 1);
         view.epoch = Epoch(5);
@@ -190,7 +190,7 @@ impl Bench {
         Bench { shard, log, engine, applier, memory, reports, failure, task, outbox, disk_space }
     }
 
-    /// Both followers of the first partition say the same.
+    /// Delivers the same message from both followers of the first partition.
     pub(super) async fn followers_say(&self, body: Body) {
         for from in [NodeId(2), NodeId(3)] {
             let messages = vec![(PartitionId(0), Message { term: Term(5), body: body.clone() })];
@@ -223,7 +223,7 @@ impl Bench {
         self.answers_of(&self.outbox).await.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// Repeats reads that found no room for their answers, as a stream does.
+    /// Returns the next answers. Meanwhile it repeats the reads that the shard gave back, as a stream does.
     pub(super) async fn answers_of(&self, outbox: &Arc<ClientOutbox>) -> Vec<(u64, Answer)> {
         loop {
             tokio::select! {

@@ -92,8 +92,8 @@ async fn writes_wait_while_they_outrun_a_trim() {
     assert!(matches!(bench.answers().await[0], Answer::Written { .. }));
 }
 
-/// Guards against a client that fills the node's memory: a small request can have a large answer, and thousands of them
-/// arrive in one batch. Nothing is lost, and others are served meanwhile.
+/// Guards against a client that fills the node's memory: a small request can have a large answer, and thousands of them arrive in
+/// one batch. No request is lost, and other clients are served meanwhile.
 #[tokio::test]
 async fn values_are_read_only_for_clients_that_take_them() {
     const COUNT: u64 = 200;
@@ -317,7 +317,7 @@ async fn a_nearly_full_disk_takes_no_values() {
     assert!(matches!(bench.ask(put(7, 1, "d", "value")).await, Answer::Written { .. }));
 }
 
-/// P61 (large partitions). Guards against one call of the engine that has the whole backlog of a partition.
+/// P61 (large partitions). Guards against giving the engine a partition's whole backlog in one call.
 #[tokio::test]
 async fn a_large_backlog_reaches_the_engine_in_several_calls() {
     let bench = Bench::serving().await;
@@ -391,7 +391,7 @@ async fn a_slow_watcher_reads_the_log_later() {
     }
     let mut told = Vec::new();
     while told.is_empty() {
-        // Parts without changes come before.
+        // Parts without changes may arrive first.
         told.extend(
             poll_fn(|context| quick.poll_parts(context)).await.unwrap().into_iter().flat_map(|part| part.changes),
         );

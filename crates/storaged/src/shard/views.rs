@@ -1,4 +1,4 @@
-//! Tells replicas what a new view says of their partition, and creates replicas that it names.
+//! Passes each new view to the replicas, and creates the replicas that the view assigns to this node.
 
 use super::worker::Shard;
 use crate::basics::identity::AcceptedIdentity;
@@ -11,25 +11,26 @@ use std::sync::Arc;
 use types::{PartitionId, View};
 
 impl Shard {
-    /// The shard begins with the node's view: all of it is news.
+    /// Passes the node's view to all replicas when the shard starts.
     pub(super) fn begin_with_view(&mut self) {
         let view = self.context.view.clone();
         self.output.set_peers(self.context.peers.all());
         let slots = view.configurations.len().saturating_sub(self.context.index).div_ceil(self.context.count);
-        self.tell_replicas(&view, 0..slots);
+        self.pass_view_to_replicas(&view, 0..slots);
         let node = self.context.identity.node;
         let votes = |slot: &usize| view.configuration(self.partition_at(*slot)).is_some_and(|it| it.votes(node));
         self.catch_up = CatchUp::begin((0..slots).filter(votes), view.replication);
     }
 
-    /// Idle replicas whose configuration has not changed hear nothing, so most views of a large cluster cost next to nothing.
+    /// Passes on a new view. Idle replicas whose configuration has not changed get no event, so most views of a large cluster
+    /// cost next to nothing.
     pub(super) fn change_view(&mut self, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.context.view, view.clone());
         let changed = view.changes_since(&before).map(|change| change.partition);
         let own = changed.filter(|partition| partition.0 as usize % self.context.count == self.context.index);
         let mut slots: BTreeSet<usize> = own.map(|partition| self.slot_of(partition)).collect();
         slots.extend(&self.replicas.awaiting_view);
-        self.tell_replicas(view, slots);
+        self.pass_view_to_replicas(view, slots);
         if let Some(event) = Event::new_primaries(&before, view) {
             // P59 (known cures): a replica with an unfinished transaction gets ticks, or will from the end of this burst.
             let waiting: BTreeSet<usize> = self.ticker.slots().iter().chain(self.replicas.touched()).copied().collect();
@@ -39,7 +40,7 @@ impl Shard {
         }
     }
 
-    fn tell_replicas(&mut self, view: &View, slots: impl IntoIterator<Item = usize>) {
+    fn pass_view_to_replicas(&mut self, view: &View, slots: impl IntoIterator<Item = usize>) {
         for slot in slots {
             let partition = self.partition_at(slot);
             let Some(configuration) = view.configuration(partition) else { continue };
@@ -49,7 +50,7 @@ impl Shard {
             }
             let event = Event::View { epoch: view.epoch, configuration: configuration.clone() };
             self.step(slot, event);
-            // P3 (damage): a replica out of service waits for a later view, whatever that says.
+            // P3 (damage): a replica out of service waits for a later view, even if that view does not change its configuration.
             if self.replicas.get(slot).is_some_and(|hosted| !hosted.replica.is_out_of_service()) {
                 self.replicas.awaiting_view.remove(&slot);
             }

@@ -10,8 +10,8 @@ use crate::store::engine_threads::prefetcher::{Prefetch, Prefetcher};
 use std::collections::BTreeMap;
 use wire::timing::HOLD_MAX_MS;
 
-/// The shard looks this often while requests wait for the disk. Otherwise a slow read would delay those behind it.
-const LOOK_EVERY_MS: u64 = 1;
+/// The shard checks this often while requests wait for the disk. Otherwise a slow read would delay the reads behind it.
+const RECHECK_EVERY_MS: u64 = 1;
 
 /// What a request waits for, in the order of the checks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,7 +31,7 @@ pub(super) enum Reason {
 struct Limits {
     wait_ms: u64,
     requests: usize,
-    /// Of keys and values.
+    /// Limit on the bytes of keys and values.
     bytes: usize,
 }
 
@@ -40,12 +40,12 @@ impl Reason {
 
     fn limits(self) -> Limits {
         match self {
-            // Then the write continues, and is refused if the memory is full.
+            // After the wait, the write continues, and is refused if the memory is full.
             Reason::Engine => Limits { wait_ms: 500, requests: usize::MAX, bytes: usize::MAX },
-            // Then the shard reads by itself, perhaps for all of them without a break. That slows down clients that send too
-            // much, and a disk that hangs stops the shard, so that other nodes take over.
+            // Beyond these limits, the shard reads from the disk itself, perhaps for all requests without a break. That slows
+            // down clients that send too much, and a disk that hangs stops the shard, so that other nodes take over.
             Reason::Disk => Limits { wait_ms: 500, requests: 1024, bytes: usize::MAX },
-            // Beyond these limits, and those for tokens, writes are refused. Clients repeat them.
+            // Beyond these limits, and those for fencing tokens, writes are refused. Clients repeat them.
             Reason::Backup => Limits { wait_ms: HOLD_MAX_MS, requests: 8192, bytes: 16 << 20 },
             Reason::FencingToken => Limits { wait_ms: 1_000, requests: 1024, bytes: 16 << 20 },
         }
@@ -72,8 +72,8 @@ struct Queue {
     bytes: usize,
 }
 
-/// What lets requests leave.
-pub(super) struct News<F> {
+/// The conditions that end the waits of requests.
+pub(super) struct WaitConditions<F> {
     pub(super) is_stopping: bool,
     pub(super) engine_has_room: bool,
     pub(super) is_fence_settled: F,
@@ -97,7 +97,7 @@ impl WaitingRoom {
         !Reason::ALL.into_iter().any(|reason| self.has_any(reason))
     }
 
-    /// A thread may still read for a request that was overdue.
+    /// Whether no request waits and no thread reads. A thread may still read for a request that was overdue.
     pub(super) fn is_idle(&self) -> bool {
         self.is_empty() && !self.prefetcher.is_reading()
     }
@@ -116,7 +116,7 @@ impl WaitingRoom {
         self.hold.filter(|(_, until)| now < *until).map(|(backup, _)| backup)
     }
 
-    /// `None` ends the hold.
+    /// Holds writes for this backup, for at most [`HOLD_MAX_MS`]. `None` ends the hold.
     pub(super) fn hold_for(&mut self, backup: Option<u64>, now: Moment) {
         self.hold = backup.map(|backup| (backup, now.after_ms(HOLD_MAX_MS)));
     }
@@ -136,30 +136,30 @@ impl WaitingRoom {
 
     /// When the shard has to call [`WaitingRoom::take_ready`], if that is before its next tick.
     pub(super) fn next_due(&self, now: Moment) -> Option<Moment> {
-        self.has_any(Reason::Disk).then(|| now.after_ms(LOOK_EVERY_MS))
+        self.has_any(Reason::Disk).then(|| now.after_ms(RECHECK_EVERY_MS))
     }
 
     /// The requests whose wait is over, or has lasted too long. Each queue gives about `bytes_max` at most.
     pub(super) fn take_ready(
         &mut self,
         now: Moment,
-        news: &News<impl Fn(&ClientRequest) -> bool>,
+        conditions: &WaitConditions<impl Fn(&ClientRequest) -> bool>,
         bytes_max: usize,
     ) -> Vec<Parked> {
         let mut ready = Vec::new();
-        // These two kinds leave in any order.
+        // Requests that wait for the disk or for a fencing token may leave out of order.
         for number in self.prefetcher.take_done() {
             ready.extend(self.queues[Reason::Disk as usize].parked.remove(&number));
         }
-        let is_settled = |parked: &Parked| (news.is_fence_settled)(&parked.request);
+        let is_settled = |parked: &Parked| (conditions.is_fence_settled)(&parked.request);
         let fencing_tokens = &mut self.queues[Reason::FencingToken as usize].parked;
         ready.extend(
             fencing_tokens.extract_if(.., |_, it| is_settled(it) || it.is_overdue(now)).map(|(_, parked)| parked),
         );
         for reason in Reason::ALL {
-            let is_over = news.is_stopping
+            let is_over = conditions.is_stopping
                 || match reason {
-                    Reason::Engine => news.engine_has_room,
+                    Reason::Engine => conditions.engine_has_room,
                     Reason::Backup => self.holder(now).is_none(),
                     Reason::Disk | Reason::FencingToken => false,
                 };
@@ -183,7 +183,7 @@ impl WaitingRoom {
     /// Call this in each burst, after its last new request.
     pub(super) fn start_prefetching(&self, now: Moment) {
         if let Some((_, oldest)) = self.queues[Reason::Disk as usize].parked.first_key_value() {
-            self.prefetcher.start_threads(oldest.since.after_ms(LOOK_EVERY_MS) < now);
+            self.prefetcher.start_threads(oldest.since.after_ms(RECHECK_EVERY_MS) < now);
         }
     }
 }

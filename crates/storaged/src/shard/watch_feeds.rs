@@ -1,8 +1,9 @@
-//! The watched partitions of a shard: who watches them, and how far each watcher is.
+//! Sends committed changes to the watchers of a shard's partitions, and tracks each watcher's position in the log.
 //!
-//! A partition's log is read once for all its watchers: what was committed since the last burst is decoded, and each change
-//! goes to those who watch its key or a prefix of it. A watcher whose queue is full is left behind. Once its client has
-//! read, it reads the log from its own place until it has caught up, or hears that the log does not reach back that far.
+//! A partition's log is read once for all its watchers. The entries committed since the last burst are decoded, and each change
+//! goes to the watchers of its key or of a prefix of it. A watcher whose queue is full falls behind. Once its client has emptied
+//! part of the queue, the shard reads the log from that watcher's position until the watcher has caught up. If the log does not
+//! reach back that far, the subscription ends.
 //!
 //! Invariants: each part begins where the one before it ended; a part holds the changes of whole entries; a subscription
 //! ends with a reason.
@@ -16,16 +17,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{ErrorCode, PartitionId, Seq};
 
-/// Most bytes of a log that are read at a time.
+/// The most bytes of a log that are read at a time.
 const READ_BYTES: usize = 256 << 10;
-/// A watcher whose keys don't change is told how far it is after this many bytes of other changes.
+/// A watcher whose keys don't change is sent its position after this many bytes of other changes.
 const SILENT_BYTES_MAX: usize = 64 << 10;
 
 /// The watched partitions of a shard, by slot.
 #[derive(Debug, Default)]
 pub(crate) struct WatchFeeds {
     slots: BTreeMap<usize, Feed>,
-    /// Slots with a watcher that is behind and has room.
+    /// Slots with a watcher that is behind and whose queue is not full.
     behind: Vec<usize>,
     /// The shard was asked to call [`WatchFeeds::catch_up`] again.
     waking: bool,
@@ -35,15 +36,15 @@ pub(crate) struct WatchFeeds {
 #[derive(Debug)]
 struct Feed {
     partition: PartitionId,
-    /// Subscribers that are up to date have every change of theirs through here.
+    /// Subscribers that are up to date have all changes of their keys through this seq.
     fed: Seq,
-    /// Bytes of changes since all subscribers were told how far they are.
+    /// Bytes of changes since all subscribers were last sent their position.
     silent_bytes: usize,
     /// Subscribers that are up to date and watch one key, by that key.
     keys: FxHashMap<Bytes, Vec<Subscriber>>,
     /// Subscribers that are up to date and watch a prefix.
     prefixes: Vec<Subscriber>,
-    /// Subscribers that read the log by themselves.
+    /// Subscribers that are behind. The log is read separately for each of them.
     lagging: Vec<Subscriber>,
 }
 
@@ -51,7 +52,7 @@ struct Feed {
 struct Subscriber {
     watcher: Arc<WatcherOutbox>,
     number: u64,
-    /// It has every change of its keys through here.
+    /// The subscriber has been sent all changes of its keys through this seq.
     told: Seq,
     /// Its queue is full.
     full: bool,
@@ -70,7 +71,7 @@ impl Subscriber {
         push
     }
 
-    fn not_fed(&self, partition: PartitionId, why: FeedError) {
+    fn end(&self, partition: PartitionId, why: FeedError) {
         self.watcher.end(self.subscription(partition), why);
     }
 }
@@ -102,7 +103,7 @@ impl WatchFeeds {
         self.behind.push(slot);
     }
 
-    /// This watcher's queue has room again.
+    /// Lets a watcher catch up, because its queue can take changes again.
     pub(crate) fn has_room(&mut self, watcher: &Arc<WatcherOutbox>) {
         let behind = &mut self.behind;
         self.slots.retain(|slot, feed| {
@@ -115,11 +116,11 @@ impl WatchFeeds {
         });
     }
 
-    /// Tells this watcher how far it is, and forgets watchers whose clients have gone.
+    /// Sends this watcher its position, and drops watchers whose clients have gone.
     pub(crate) fn report_progress(&mut self, watcher: &Arc<WatcherOutbox>) {
         self.slots.retain(|_, feed| {
             let chosen = |subscriber: &Subscriber| Arc::ptr_eq(&subscriber.watcher, watcher);
-            feed.tell_all(chosen);
+            feed.send_progress(chosen);
             !feed.is_empty()
         });
     }
@@ -144,18 +145,18 @@ impl WatchFeeds {
         while reader.offset.serves_through(replica).is_some_and(|committed| committed > feed.fed) {
             match reader.read(replica, feed.fed) {
                 Ok(fed) => feed.give(&fed),
-                Err(not_fed) => {
+                Err(why) => {
                     // The log was trimmed within this burst, or the replica is not the primary any more.
                     let feed = self.slots.remove(&slot);
                     feed.into_iter()
-                        .for_each(|feed| feed.subscribers().for_each(|s| s.not_fed(feed.partition, not_fed)));
+                        .for_each(|feed| feed.subscribers().for_each(|s| s.end(feed.partition, why)));
                     return;
                 }
             }
         }
     }
 
-    /// Gives each subscriber that is behind and has room a piece of the log. `replica_of` finds a slot's replica.
+    /// Sends a piece of the log to each subscriber that is behind and whose queue is not full. `replica_of` finds a slot's replica.
     pub(crate) fn catch_up<'a>(&mut self, reader: LogReader<'_>, replica_of: impl Fn(usize) -> Option<&'a Replica>) {
         let mut behind = std::mem::take(&mut self.behind);
         behind.sort_unstable();
@@ -182,7 +183,7 @@ impl Feed {
     }
 
     fn end_all(&self, code: ErrorCode) {
-        self.subscribers().for_each(|subscriber| subscriber.not_fed(self.partition, FeedError::Refused(code)));
+        self.subscribers().for_each(|subscriber| subscriber.end(self.partition, FeedError::Refused(code)));
     }
 
     /// Gives new changes to the subscribers that are up to date.
@@ -209,18 +210,18 @@ impl Feed {
         self.silent_bytes += fed.changes.iter().map(bytes_of).sum::<usize>();
         if self.silent_bytes > SILENT_BYTES_MAX {
             self.silent_bytes = 0;
-            self.tell_all(|_| true);
+            self.send_progress(|_| true);
         }
     }
 
-    /// Tells the chosen subscribers that are up to date how far they are.
-    fn tell_all(&mut self, chosen: impl Fn(&Subscriber) -> bool) {
+    /// Sends their position to the chosen subscribers that are up to date, and drops subscribers whose clients have gone.
+    fn send_progress(&mut self, chosen: impl Fn(&Subscriber) -> bool) {
         let Feed { partition, fed, keys, prefixes, lagging, .. } = self;
         let told = |subscriber: &mut Subscriber| {
             if subscriber.watcher.is_gone() {
                 return false;
             }
-            // A subscriber without room is told later.
+            // A subscriber whose queue is full gets its position later.
             if subscriber.told < *fed && chosen(subscriber) {
                 let _full = subscriber.tell(*partition, Vec::new(), *fed);
             }
@@ -234,7 +235,7 @@ impl Feed {
         });
     }
 
-    /// Gives each subscriber that is behind and has room a piece of the log. Returns whether there is more to read.
+    /// Sends a piece of the log to each subscriber that is behind and whose queue is not full. Returns whether there is more to read.
     fn catch_up(&mut self, replica: &Replica, reader: LogReader<'_>) -> bool {
         let mut again = false;
         for mut subscriber in std::mem::take(&mut self.lagging) {
@@ -244,14 +245,14 @@ impl Feed {
             }
             let fed = match reader.read(replica, subscriber.told) {
                 Ok(fed) => fed,
-                Err(not_fed) => {
-                    subscriber.not_fed(self.partition, not_fed);
+                Err(why) => {
+                    subscriber.end(self.partition, why);
                     continue;
                 }
             };
             let wanted = fed.changes.iter().filter(|change| subscriber.watcher.wants(&change.key));
             let changes: Vec<_> = wanted.collect();
-            // Also without changes: then the client knows that it is watching.
+            // Send a part even if it has no changes, so that the client knows that the watch has begun.
             match subscriber.tell(self.partition, changes, fed.through) {
                 Push::Gone => {}
                 Push::Full => {
@@ -270,7 +271,8 @@ impl Feed {
         again
     }
 
-    /// The subscriber has read everything committed. So have the others, because [`WatchFeeds::feed`] comes first.
+    /// Marks a subscriber that has all committed changes as up to date. The other subscribers that are up to date have them too,
+    /// because [`WatchFeeds::feed`] runs first.
     fn up_to_date(&mut self, subscriber: Subscriber) {
         self.fed = subscriber.told;
         match subscriber.watcher.filter() {
@@ -295,7 +297,8 @@ impl LogReader<'_> {
     }
 }
 
-/// Gives each subscriber the changes that it `wanted`. One without room is moved to `lagging`, one that has gone is dropped.
+/// Gives each subscriber the changes that it `wanted`. A subscriber whose queue is full moves to `lagging`. A subscriber whose
+/// client has gone is dropped.
 fn tell<'a>(
     partition: PartitionId,
     subscribers: &mut Vec<Subscriber>,

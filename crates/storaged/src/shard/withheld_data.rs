@@ -1,11 +1,11 @@
-//! Messages between replicas, without the data that a node can't take at the moment. To their receivers it looks as if the
-//! data had been lost on the way, so the sender repeats it.
+//! Removes the data that a node can't take at the moment from messages between replicas. To the replicas it looks as if the data
+//! had been lost on the way, so the sender repeats it.
 
 use replcore::{Body, Message};
 use types::Batch;
 
-/// Without new entries, except the empty ones that begin a term: a new primary serves no reads before. The commit index stays,
-/// because only committed changes can be given to the engine.
+/// Removes the entries of an `Append`, except empty ones at its start. An empty entry begins a term, and a new primary serves no
+/// reads until that entry is committed. The commit index stays, because only committed changes can be given to the engine.
 pub(super) fn without_entries(message: Message) -> Message {
     match message.body {
         Body::Append { prev, mut entries, committed, held_by_all } => {
@@ -17,7 +17,7 @@ pub(super) fn without_entries(message: Message) -> Message {
     }
 }
 
-/// Without parts of snapshots.
+/// Drops the message if it is a chunk of a snapshot.
 pub(super) fn without_chunk(message: Message) -> Option<Message> {
     (!matches!(message.body, Body::Chunk(_))).then_some(message)
 }

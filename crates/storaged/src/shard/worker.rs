@@ -45,14 +45,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use types::{ErrorCode, PartitionId, View};
 
-/// A burst ends after this many inputs, so that its answers leave.
+/// A burst ends after this many inputs, so that its answers are sent.
 const BURST_INPUTS_MAX: usize = 256;
-/// Or after events with about this many bytes: they become one submission to the log.
+/// A burst also ends after events with about this many bytes, because they become one submission to the log.
 pub(super) const BURST_BYTES_MAX: usize = 4 << 20;
 /// How often old requests are forgotten, and the memory for them is divided again.
 const FORGET_EVERY: Duration = Duration::from_secs(5);
 
-/// What a shard uses of its node.
+/// The parts of the node that a shard uses.
 pub(crate) struct ShardContext {
     pub(crate) identity: AcceptedIdentity,
     /// This shard's number, and how many there are.
@@ -88,7 +88,7 @@ pub(crate) struct ShardContext {
 pub(crate) struct RecoveredReplica {
     pub(crate) replica: Replica,
     pub(crate) segments: SegmentIndex,
-    /// P3 (damage): it goes out of service at once.
+    /// P3 (damage): a damaged replica goes out of service at once.
     pub(crate) damaged: bool,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct Shard {
     pub(super) output: BurstOutput,
     pub(super) completions: mpsc::UnboundedSender<Completion>,
 
-    // The parts. Each keeps its state to itself.
+    // The components. Each keeps its state to itself.
     pub(super) requests: Requests,
     pub(super) peers: Peers,
     pub(super) checkpoints: Checkpoints,
@@ -116,7 +116,7 @@ pub(crate) struct Shard {
     pub(super) slow_requests: SlowRequests,
 
     completed: mpsc::UnboundedReceiver<Completion>,
-    /// Empty between steps.
+    /// A buffer for the effects of one step. It is empty between steps.
     effects: Vec<Effect>,
     failed: bool,
 }
@@ -192,7 +192,7 @@ impl Shard {
                     self.forget_requests();
                 }
             }
-            // Tasks that are about to send more do so first: larger bursts, fewer fsyncs and messages.
+            // Let other tasks send their inputs first. That makes bursts larger, with fewer fsyncs and messages.
             tokio::task::yield_now().await;
             let began = Instant::now();
             self.drain_queues(&mut inputs);
@@ -205,7 +205,7 @@ impl Shard {
         tracing::debug!(shard = self.context.index, "the shard has ended");
     }
 
-    /// Takes what else is there, until the burst is large enough.
+    /// Handles the other queued completions and inputs, until the burst is large enough.
     fn drain_queues(&mut self, inputs: &mut mpsc::Receiver<ShardInput>) {
         for _ in 0..BURST_INPUTS_MAX {
             if self.output.bytes > BURST_BYTES_MAX {
@@ -222,7 +222,7 @@ impl Shard {
     }
 
     fn on_input(&mut self, input: ShardInput) {
-        self.disk.look();
+        self.disk.refresh();
         match input {
             ShardInput::ClientRequests { outbox, requests } => {
                 self.metrics.requests(requests.len());
@@ -251,7 +251,7 @@ impl Shard {
                     self.step(slot, Event::GrantsEnded { ended: ended.clone() });
                 }
             }
-            // Each burst looks for the writes that wait for them.
+            // The input only wakes the shard. Each burst checks the writes that wait for fencing tokens.
             ShardInput::FencingTokensIssued => {}
             ShardInput::ApplyCommitted(scope, done) => self.apply_committed(scope, done),
             ShardInput::TrimLog { checkpointed, room_before, done } => self.trim(&checkpointed, room_before, done),
@@ -287,7 +287,7 @@ impl Shard {
                 }
                 self.step(self.slot_of(partition), *event);
             }
-            // Each burst looks for them.
+            // The completion only wakes the shard. Each burst checks the requests that wait for the disk.
             Completion::Prefetched => {}
             Completion::CatchUpWatchers => self.feeds.woken(),
         }
@@ -347,7 +347,7 @@ impl Shard {
         self.failed
     }
 
-    /// Ends the node. Nothing that this burst has collected leaves any more.
+    /// Ends the node. The output that this burst has collected is not sent.
     pub(super) fn fail(&mut self, error: crate::Error) {
         self.failed = true;
         self.effects.clear();

@@ -20,7 +20,7 @@ const RECORDS_PER_RUN: usize = 4 * engine::CHANGES_PER_CALL;
 
 impl Shard {
     pub(super) fn apply_committed(&mut self, scope: ApplyScope, done: Waiter) {
-        // Records that wait belong to the next submission, and their entries may be committed already.
+        // Records that are not submitted yet belong to the next submission, and their entries may be committed already.
         let submission = self.checkpoints.submitted + u64::from(self.output.has_records());
         self.checkpoints.backlog.ask(submission, scope, done);
     }
@@ -55,7 +55,8 @@ impl Shard {
         let is_due = self.checkpoints.backlog.is_due(self.now, self.checkpoints.durable);
         match self.disk.here() {
             Room::Enough => is_due || (self.expiry.pace.has_full_batch() && self.checkpoints.backlog.is_ready()),
-            // At once: what waits here can't be measured, and even deletes make the engine's file longer at first.
+            // Hand over at once. The disk space that waiting changes need can't be measured, and even deletes make the engine's
+            // file longer at first.
             Room::Low => is_due || self.checkpoints.backlog.is_ready(),
             // P63 (honest repairs): the log can be trimmed only after a hand-over.
             Room::NoneLeft => self.disk.is_only_log_full() && (is_due || self.checkpoints.backlog.is_ready()),
@@ -98,7 +99,7 @@ impl Shard {
         self.answer_applied(waiters);
     }
 
-    /// Answers those who waited for the engine to have everything.
+    /// Sends each waiter the applied positions of all replicas.
     fn answer_applied(&self, waiters: Vec<Waiter>) {
         for waiter in waiters {
             let positions = self.replicas.iter().map(|hosted| {
@@ -126,7 +127,7 @@ impl Shard {
         for slot in self.replicas.slots() {
             self.step(slot, Event::WriteMeta);
         }
-        // The metadata leaves with this burst. A shard without replicas has written none.
+        // The metadata is submitted with this burst. A shard without replicas has written none.
         let awaited = if self.replicas.iter().next().is_some() { self.checkpoints.submitted + 1 } else { 0 };
         self.checkpoints.trimming = Some((awaited, done));
     }
@@ -137,6 +138,7 @@ impl Shard {
         }
     }
 
+    /// Answers the log trimmer, once the replicas' metadata is durable.
     pub(super) fn answer_trimming(&mut self) {
         let Checkpoints { trimming, durable, .. } = &mut self.checkpoints;
         let Some((_, trimmer)) = trimming.take_if(|(awaited, _)| awaited <= durable) else { return };
@@ -144,7 +146,7 @@ impl Shard {
             let first_kept = hosted.replica.first_kept();
             hosted.segments.oldest_needed(first_kept)
         });
-        // The log trimmer goes only when the node ends.
+        // The log trimmer ends only when the node ends.
         let _ended = trimmer.send(oldest.min());
     }
 }

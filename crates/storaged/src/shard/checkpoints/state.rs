@@ -1,4 +1,4 @@
-//! How far a shard's changes are in the log and in the engine.
+//! Tracks which of a shard's changes have reached the write-ahead log and the engine.
 
 use crate::basics::clock::Moment;
 use crate::messaging::shard_inbox::AppliedPositions;
@@ -14,7 +14,7 @@ pub(in crate::shard) type Waiter = oneshot::Sender<AppliedPositions>;
 
 pub(in crate::shard) struct Checkpoints {
     pub(super) backlog: ApplyBacklog<Waiter>,
-    /// Submissions to the write-ahead log. They become durable in order.
+    /// How many submissions to the write-ahead log were made, and how many of them are durable. They become durable in order.
     pub(super) submitted: u64,
     pub(super) durable: u64,
     /// The log trimmer waits until this submission, which holds the replicas' metadata, is durable.
@@ -35,7 +35,7 @@ impl Checkpoints {
     }
 
     /// Counts the replica's changes that the engine lacks.
-    pub(in crate::shard) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica, now: Moment) {
+    pub(in crate::shard) fn count_unapplied(&mut self, slot: usize, hosted: &mut HostedReplica, now: Moment) {
         let bytes = hosted.replica.unapplied_bytes();
         if bytes != hosted.unapplied_bytes {
             self.backlog.count(hosted.unapplied_bytes, bytes, now);

@@ -1,4 +1,4 @@
-//! Keeps the timers of keys, and proposes to delete those whose time is over.
+//! Keeps the timers of keys, and proposes to delete the keys that have expired.
 
 pub(super) mod state;
 
@@ -17,13 +17,13 @@ impl Shard {
         self.make_room_for_timers();
     }
 
-    /// P30 (agreed time): only a time that has certainly come ends a TTL.
+    /// P30 (agreed time): a TTL ends only when its end time has certainly passed.
     pub(super) fn next_expiry(&self) -> Option<Moment> {
         let due = self.expiry.timers.next(self.now, || self.context.clock.time().earliest_ms);
-        due.map(|due| self.expiry.pace.next_look(due))
+        due.map(|due| self.expiry.pace.next_check(due))
     }
 
-    /// Proposes to delete keys whose time is over. Their replicas decide.
+    /// Proposes to delete the keys whose timers have fired. Their replicas decide.
     pub(super) fn propose_expired(&mut self) {
         if let Err(source) = self.read_distant_timers() {
             let path = self.context.data_dir.clone();
@@ -46,6 +46,7 @@ impl Shard {
         self.expiry.timers.make_room(self.now, keys);
     }
 
+    /// Drops replaced timers from the file, and loads the timers that are due.
     fn read_distant_timers(&mut self) -> std::io::Result<()> {
         let is_replaced = |slot, key: &Bytes, version| {
             let Some(replica) = self.replicas.get(slot).map(|hosted| &hosted.replica) else { return true };
@@ -54,7 +55,7 @@ impl Shard {
             let is_other = |stored: Option<Seq>| stored.is_none_or(|stored| stored > version);
             replica.applied().seq >= version && self.context.engine.version(keyspace, &hidden).is_ok_and(is_other)
         };
-        self.expiry.timers.sift(self.now, is_replaced)?;
+        self.expiry.timers.prune_file(self.now, is_replaced)?;
         self.make_room_for_timers();
         if self.next_expiry().is_some_and(|due| due <= self.now) {
             self.expiry.timers.fetch_due(self.now, self.context.clock.time().earliest_ms)?;

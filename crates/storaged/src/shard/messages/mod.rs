@@ -1,4 +1,4 @@
-//! Messages from peers, and between the primaries of partitions.
+//! Passes messages between this shard's replicas and their peers, and between the primaries of partitions.
 
 pub(super) mod state;
 
@@ -35,7 +35,8 @@ impl Shard {
             Body::Chunk(chunk) => chunk.bytes(),
             _ => 0,
         };
-        // The primary may have a faster engine, or more memory.
+        // A follower that is short of memory drops new entries. The primary may have a faster engine or more memory, and not slow
+        // down by itself.
         let backlog = self.checkpoints.backlog();
         let is_full = backlog.is_overloaded() || (backlog.is_large() && self.context.memory.is_overdrawn());
         let message = if is_full { without_entries(message) } else { message };
@@ -65,7 +66,7 @@ impl Shard {
 
     /// P17 (confirmed reads): asks each peer once for all reads of this burst.
     pub(super) fn ask_for_confirmations(&mut self) {
-        // The answer comes back to this shard.
+        // The question names a partition of this shard, so that the answer comes back to this shard.
         let own_partition = self.partition_at(0);
         for (peer, question) in self.peers.rounds.begin() {
             self.output.send(peer, own_partition, question);
@@ -119,7 +120,7 @@ impl Shard {
         }
     }
 
-    /// Tells the replicas that a peer can be reached, can't, or may have missed messages.
+    /// Notifies the replicas that a peer has become reachable or unreachable, or may have missed messages.
     pub(super) fn on_peer_stream_changed(&mut self, peer: NodeId) {
         self.output.set_peers(self.context.peers.all());
         let period = self.output.peer(peer).and_then(|outbox| outbox.delivery_period());

@@ -7,7 +7,7 @@ use types::NodeId;
 
 #[derive(Default)]
 pub(in crate::shard) struct Peers {
-    /// As the replicas know them; `None`: down.
+    /// Each peer's delivery period when the replicas were last notified. `None` if the peer is down.
     pub(super) periods: BTreeMap<NodeId, Option<DeliveryPeriod>>,
     pub(super) rounds: NodeRounds,
 }

@@ -4,7 +4,7 @@ mod admission;
 pub(super) mod state;
 
 use super::pending_requests::{PendingRequest, ReadKeys};
-use super::waiting_room::{News, Parked, Reason};
+use super::waiting_room::{Parked, Reason, WaitConditions};
 use super::worker::{BURST_BYTES_MAX, Shard};
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::responses::REUSED_ID;
@@ -23,7 +23,7 @@ impl Shard {
         if self.requests.waiting.is_empty() {
             return;
         }
-        let news = News {
+        let conditions = WaitConditions {
             is_stopping: self.requests.is_stopping(),
             engine_has_room: self.requests.waiting.has_any(Reason::Engine) && !self.context.memory.fills_too_fast(),
             is_fence_settled: |request: &ClientRequest| {
@@ -32,7 +32,7 @@ impl Shard {
             },
         };
         for Parked { reply_to, request, reason, .. } in
-            self.requests.waiting.take_ready(self.now, &news, BURST_BYTES_MAX)
+            self.requests.waiting.take_ready(self.now, &conditions, BURST_BYTES_MAX)
         {
             self.admit(reply_to, request, Some(reason));
         }
@@ -45,7 +45,7 @@ impl Shard {
         }
     }
 
-    /// A backup begins, continues or ends its hold, and learns how far each partition is that this shard serves.
+    /// A backup begins, continues or ends its hold, and gets the position of each partition that this shard serves.
     pub(super) fn hold_writes(&mut self, backup: u64, release: bool) -> HeldWrites {
         let held_since = self.requests.waiting.holder(self.now) == Some(backup);
         let offset = self.context.session_state.version_offset();
@@ -57,7 +57,7 @@ impl Shard {
         let reply = HeldWrites { held_since, partitions: partitions.collect() };
         let begins = !release && !held_since && !self.requests.is_stopping();
         if begins || release && held_since {
-            // If another backup has held the writes, it finds out, and begins again.
+            // If another backup has held the writes, that backup finds out with its next call, and begins again.
             self.requests.waiting.hold_for(None, self.now);
             self.continue_waiting_requests();
             self.requests.waiting.hold_for(begins.then_some(backup), self.now);
@@ -106,7 +106,7 @@ impl Shard {
         self.step(self.slot_of(partition), event);
     }
 
-    /// A replica answers.
+    /// Sends a replica's answer to the client.
     pub(super) fn reply(&mut self, handle: RequestHandle, mut answer: Answer) {
         // A request that was answered already is gone.
         let Some(request) = self.requests.pending.take(handle).and_then(PendingRequest::give_back) else { return };
@@ -134,7 +134,7 @@ impl Shard {
     fn refuse(&mut self, reply_to: ReplyTo, partition: PartitionId, code: ErrorCode, detail: Option<&str>) {
         self.metrics.error(code);
         let mut response = refusal(self.context.identity.node, Some(&self.context.view), Some(partition), code, detail);
-        // P28 (request IDs): a client whose stamp is refused gets one that the partition accepts.
+        // P28 (request IDs): a client whose stamp is refused gets a stamp that the partition accepts.
         if let (ErrorCode::StampTooOld, Err(failure)) = (code, &mut response.result)
             && let Some(hosted) = self.replicas.get_mut(self.slot_of(partition))
         {

@@ -10,9 +10,9 @@ use crate::store::engine_threads::prefetcher::Prefetcher;
 const STOP_MAX_MS: u64 = 500;
 
 pub(in crate::shard) struct Requests {
-    /// Those that no replica has seen yet.
+    /// The requests that no replica has seen yet.
     pub(super) waiting: WaitingRoom,
-    /// Those that wait for their replica's answer.
+    /// The requests that wait for their replica's answer.
     pub(super) pending: PendingRequests,
     /// When the shard ends, once the node is told to stop.
     pub(super) stops_at: Option<Moment>,
@@ -31,7 +31,7 @@ impl Requests {
         !self.pending.is_empty() || !self.waiting.is_empty() || self.is_stopping()
     }
 
-    /// When the waiting room needs a look.
+    /// When the shard has to check the waiting room, if that is before its next tick.
     pub(in crate::shard) fn next_due(&self, now: Moment) -> Option<Moment> {
         self.waiting.next_due(now)
     }

@@ -1,4 +1,4 @@
-//! What happens by the clock: ticks, deadlines, reports, and requests that need not be remembered any more.
+//! A shard's periodic work: it sends ticks, checks deadlines, makes reports, and forgets old request IDs.
 //!
 //! The ticker runs only while something needs it, so an idle shard sleeps.
 
@@ -11,7 +11,7 @@ use replcore::{DoubtStage, Event, InDoubt};
 use state::TICK_MS;
 use types::PartitionId;
 
-/// Followers that are behind are reported every so many ticks.
+/// The number of ticks between two reports of followers that are behind, and of transactions in doubt.
 const REPORT_EVERY_TICKS: u64 = 25;
 /// A transaction that is not over after so many ticks is in doubt.
 const DOUBT_TICKS: u64 = 50;
@@ -77,7 +77,7 @@ impl Shard {
         self.context.reports.doubts.replace(self.context.index, lines);
     }
 
-    /// One line for people.
+    /// Describes a transaction in doubt in one line, for `dhtctl status`.
     fn describe_doubt(&self, partition: PartitionId, doubt: &InDoubt) -> String {
         let place = |of: &PartitionId| match self.context.view.configuration(*of).and_then(|it| it.primary()) {
             Some(primary) => format!("{of} on {primary}"),
@@ -97,7 +97,7 @@ impl Shard {
         )
     }
 
-    /// Tells the viewleader which followers are behind, and which learner has caught up.
+    /// Reports to the viewleader which followers are behind, and which learner has caught up.
     pub(super) fn report_followers(&mut self, slot: usize) {
         let Some(hosted) = self.replicas.get_mut(slot) else { return };
         if hosted.serving.is_none() {

@@ -19,7 +19,7 @@ impl Ticker {
         &self.slots
     }
 
-    pub(in crate::shard) fn look_at(&mut self, slot: usize, hosted: &mut HostedReplica) {
+    pub(in crate::shard) fn add_if_needed(&mut self, slot: usize, hosted: &mut HostedReplica) {
         if !hosted.ticking && hosted.replica.needs_tick() {
             hosted.ticking = true;
             self.slots.push(slot);
