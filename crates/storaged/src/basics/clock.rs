@@ -1,5 +1,5 @@
-//! The two clocks of a node. One only moves forward, and serves deadlines. The agreed time may jump, and serves TTLs and the
-//! stamps of requests: P30 (agreed time).
+//! The two clocks of a node. The steady clock only moves forward, and is used for deadlines. The agreed time may jump, and is
+//! used for TTLs and the timestamps of requests: P30 (agreed time).
 
 use daemon::{AgreedClock, Environment};
 use std::time::Instant;

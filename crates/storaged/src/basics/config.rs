@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 use wire::connection;
 
 const SHARDS_MAX: usize = 256;
-/// With less, a few large values would fill it.
+/// With less memory, a few large values would fill it.
 const MEMORY_BYTES_MIN: u64 = 32 << 20;
-/// With less, the pause after one step would take minutes.
+/// At a lower rate, the pause after one step of the scrub would take minutes.
 pub(crate) const VERIFY_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Debug)]
@@ -34,9 +34,9 @@ pub struct Config {
     pub redis: Option<String>,
     /// Whether `FLUSHALL` deletes all keys of the cluster.
     pub redis_flushall: bool,
-    /// Whether the node goes around partial network cuts.
+    /// Whether the node connects through a third server when it can't reach another one directly.
     pub detours: bool,
-    /// Names under which people ask for HTTP, besides IP addresses, `localhost` and the names above.
+    /// Host names that HTTP requests may use, besides IP addresses, `localhost` and the names in the addresses above.
     pub http_allow_hosts: Vec<String>,
     /// The replicas of a partition are placed in different zones where possible.
     pub zone: String,
@@ -44,15 +44,15 @@ pub struct Config {
     pub weight: u32,
     /// Whether the node should be the primary of all partitions that it stores.
     pub preferred_primary: bool,
-    /// Tasks that share the node's partitions.
+    /// The number of tasks that share the node's partitions.
     pub shards: usize,
     /// Memory for everything that grows with the load.
     pub memory_bytes: u64,
-    /// Committed changes that may wait in memory for the state store.
+    /// The most bytes of committed changes that may wait in memory for the engine.
     pub unapplied_bytes_max: u64,
     /// Requests that take longer are reported in the log; 0 reports none.
     pub slow_request: Duration,
-    /// Of the write-ahead log.
+    /// The size of a segment of the write-ahead log.
     pub segment_bytes: u64,
     /// With less free disk space, the node takes no new values. `None`: depends on the disk.
     pub disk_reserve_bytes: Option<u64>,
@@ -60,16 +60,16 @@ pub struct Config {
     pub engine_kind: Option<EngineKind>,
     /// How often the node reads all of its data to find damage. 0: only on request.
     pub verify_every: Duration,
-    /// How fast it reads then.
+    /// How fast the node reads during that verification.
     pub verify_bytes_per_second: u64,
     /// The node cancels this when it wants to rebuild a damaged store, which it does while it stops. The caller of
     /// [`run`](crate::run) should then stop the node and start it again.
     pub restart: CancellationToken,
-    /// Doesn't encrypt, even if other machines can reach the node.
+    /// Whether the node works without TLS even if other machines can reach it.
     pub insecure: bool,
-    /// The machine around the node.
+    /// The node's access to its machine: clocks, files and credentials.
     pub environment: Environment,
-    /// Where the applied state is kept. `None`: on disk, in the data directory. Tests give an engine that fails.
+    /// Replaces the engine in the data directory. Tests use this to inject an engine that fails.
     pub engine: Option<Arc<dyn Engine>>,
 }
 
@@ -110,13 +110,13 @@ impl Config {
         MemoryBudget::new(usize::try_from(self.memory_bytes).unwrap_or(usize::MAX))
     }
 
-    /// The names under which this node is asked for HTTP.
+    /// The host names that HTTP requests to this node may use.
     pub(crate) fn host_names(&self) -> HostNames {
         let configured = [&self.listen, &self.http].into_iter().chain(&self.advertise);
         HostNames::new(configured.chain(&self.http_allow_hosts))
     }
 
-    /// Where others reach HTTP. If it listens on all addresses of the machine, `advertise` names one.
+    /// Where others reach the HTTP port. If that port listens on all addresses of the machine, the host is taken from `advertise`.
     pub(crate) fn advertised_http(&self, listening: SocketAddr) -> String {
         let host = self.advertise.as_ref().and_then(|address| Some(address.rsplit_once(':')?.0));
         match host.filter(|_| listening.ip().is_unspecified()) {
@@ -157,7 +157,7 @@ impl Config {
     }
 }
 
-/// Half of the machine's cores. The other half is for the log, the state store and other processes.
+/// Half of the machine's cores. The other half is for the log, the engine and other processes.
 pub(crate) fn default_shards() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (cores / 2).clamp(1, SHARDS_MAX)

@@ -16,7 +16,7 @@ pub enum Error {
     BadAddress { flag: &'static str, address: String },
     #[error("{0}")]
     BadSetting(String),
-    /// The identity file is damaged.
+    /// The identity file or the file `first-numbers` is damaged.
     #[error("cannot use {}: {reason}; start with an empty --data-dir to join as a new node", path.display())]
     Identity { path: PathBuf, reason: String },
     /// The file with the cluster's users is damaged.
@@ -25,7 +25,7 @@ pub enum Error {
     /// The data directory holds parts of different nodes, or of different times.
     #[error("cannot use the data directory {}: {reason}; keep it for inspection, and start with an empty --data-dir to join as a new node", path.display())]
     MixedDirectory { path: PathBuf, reason: String },
-    /// Somebody wants to read the directory of a node that is not running.
+    /// The directory of a stopped node can't be read.
     #[error("cannot read {}: {reason}; nothing was changed; leave this directory out", path.display())]
     Unreadable { path: PathBuf, reason: String },
     /// The viewleaders refuse this node for good.

@@ -24,7 +24,7 @@ pub(crate) struct Identity {
     pub(crate) key: DirectoryKey,
 }
 
-/// This start of the node, once the viewleaders have accepted it.
+/// The identity of this start of the node, once the viewleaders have accepted it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AcceptedIdentity {
     pub(crate) cluster: ClusterId,

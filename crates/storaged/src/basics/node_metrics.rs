@@ -7,7 +7,7 @@ use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gau
 use replcore::{MemoryBudget, MemoryUse};
 use types::ErrorCode;
 
-/// Shows all metrics of a node from now on, with their help texts.
+/// Registers the node's metrics with their help texts.
 pub(crate) fn show_all(config: &Config) {
     show_memory(config.memory(), MemoryUse::default());
     (0..config.shards).for_each(|index| drop(ShardMetrics::new(index)));
@@ -90,7 +90,7 @@ pub(crate) fn show_session(is_open: bool) {
     }
 }
 
-/// What a burst of a shard sent out.
+/// How many log records and messages a shard sent out in one burst.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct BurstCounts {
     pub(crate) log_records: usize,
@@ -108,7 +108,7 @@ pub(crate) struct ShardMetrics {
     applied_changes: Counter,
     unapplied_bytes: Gauge,
     transactions_in_doubt: Gauge,
-    /// Under its name, and under that of version 0.1. So is the histogram.
+    /// This gauge and the histogram each have two names: the current one, and that of version 0.1.
     pending_requests: [Gauge; 2],
     expiring_keys: Gauge,
     log_records_per_burst: [Histogram; 2],
@@ -153,12 +153,12 @@ impl ShardMetrics {
         self.transactions_in_doubt.set(transactions as f64);
     }
 
-    /// Changes went to the engine.
+    /// Counts changes that the shard has handed to the engine.
     pub(crate) fn handed_over(&self, changes: usize) {
         self.applied_changes.increment(changes as u64);
     }
 
-    /// A burst is over.
+    /// Updates the metrics at the end of a burst.
     pub(crate) fn burst(&self, sent: BurstCounts, unapplied_bytes: usize, pending: usize, expiring: usize) {
         self.messages_sent.increment(sent.peer_messages as u64);
         if sent.log_records > 0 {

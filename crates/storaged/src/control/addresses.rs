@@ -7,19 +7,20 @@ use wire::connection;
 
 /// A viewleader that did not answer is skipped for this long.
 const SKIP_SILENT: Duration = Duration::from_secs(3);
-/// If others still call it the leader after this time, they would have elected another one, had it failed.
+/// A silent viewleader is tried again after this time if others still name it as the leader. Had it failed, they would have
+/// elected a new leader by then.
 const TRUST_HINT_AFTER: Duration = Duration::from_secs(1);
-/// Most addresses kept beside those given at the start.
+/// The most addresses that are kept besides those given at the start.
 const LEARNED_MAX: usize = 16;
 
 pub(crate) struct ViewleaderAddresses {
     /// The addresses given at the start stay, whichever viewleaders join or leave.
     given: Vec<String>,
-    /// The ones that the viewleaders last named, perhaps before this start.
+    /// The members' addresses as the viewleaders last reported them, perhaps before this start.
     members: watch::Sender<Vec<String>>,
-    /// Both together.
+    /// `given` and `members` together.
     known: watch::Sender<Vec<String>>,
-    /// Where the leader was last said to be.
+    /// The address at which the leader was last reported.
     leader_hint: Option<String>,
     /// Addresses that accepted a connection and then did not answer, and when.
     silent: BTreeMap<String, Instant>,
@@ -42,12 +43,12 @@ impl ViewleaderAddresses {
         }
     }
 
-    /// All that are known, and any change of them.
+    /// Subscribes to all known addresses.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<String>> {
         self.known.subscribe()
     }
 
-    /// The ones that the viewleaders last named, and any change of them.
+    /// Subscribes to the members' addresses, as the viewleaders last reported them.
     pub(crate) fn subscribe_to_members(&self) -> watch::Receiver<Vec<String>> {
         self.members.subscribe()
     }
@@ -56,10 +57,10 @@ impl ViewleaderAddresses {
         &self.given
     }
 
-    /// P39 (an address is no identity): notes a foreign server. Returns whether most of the given addresses have one, and most of
-    /// the members' addresses too. The addresses of members that were replaced may have been given away.
+    /// P39 (an address is no identity): notes a foreign server. Returns whether a majority of the given addresses have a
+    /// foreign server, and a majority of the members' addresses too. The addresses of replaced members may have been reused.
     pub(super) fn note_foreign_server(&mut self, address: &str) -> bool {
-        self.is_silent(address);
+        self.note_silent(address);
         if self.known.borrow().iter().any(|known| known == address) && self.foreign.insert(address.to_owned()) {
             tracing::warn!(address, "a server of another cluster answers at the address of a viewleader");
         }
@@ -74,15 +75,15 @@ impl ViewleaderAddresses {
         self.known.borrow().len()
     }
 
-    /// The viewleaders have told where they are.
+    /// Takes the members' addresses that the viewleaders have reported.
     pub(crate) fn learn(&mut self, told: &[String]) {
         if told.is_empty() {
             return;
         }
         let valid = told.iter().filter(|address| connection::check_address(address).is_ok());
         let members: Vec<String> = valid.take(LEARNED_MAX).cloned().collect();
-        let news = members.iter().filter(|address| !self.given.contains(address));
-        let known: Vec<String> = self.given.iter().chain(news).cloned().collect();
+        let added = members.iter().filter(|address| !self.given.contains(address));
+        let known: Vec<String> = self.given.iter().chain(added).cloned().collect();
         self.members.send_replace(members);
         if known != *self.known.borrow() {
             tracing::info!(viewleaders = ?known, "the viewleaders have changed");
@@ -96,16 +97,16 @@ impl ViewleaderAddresses {
         }
     }
 
-    pub(super) fn is_silent(&mut self, address: &str) {
+    pub(super) fn note_silent(&mut self, address: &str) {
         self.silent.insert(address.to_owned(), Instant::now());
     }
 
-    /// These viewleaders may answer now, because they are reached another way.
+    /// Stops skipping the silent viewleaders that the node can now reach through a relay.
     pub(super) fn forget_silence(&mut self, has_detour: impl Fn(&str) -> bool) {
         self.silent.retain(|address, _| !has_detour(address));
     }
 
-    /// Where the leader was said to be, else the next of the list. Silent ones come last.
+    /// The address to try: the reported leader's, or else the next in the list. Silent viewleaders come last.
     pub(super) fn next(&mut self) -> String {
         self.silent.retain(|_, since| since.elapsed() < SKIP_SILENT);
         let hint = self.leader_hint.take();

@@ -7,7 +7,7 @@ use wire::v1;
 pub(crate) struct ClockExchange {
     agreed_clock: AgreedClock,
     last_question: u64,
-    /// For the next heartbeat.
+    /// The answer to the leader's last question. The next heartbeat carries it.
     answer: Option<v1::ClockAnswer>,
 }
 
@@ -16,7 +16,7 @@ impl ClockExchange {
         ClockExchange { agreed_clock, last_question: 0, answer: None }
     }
 
-    /// The question for a registration.
+    /// The clock question to send with a registration.
     pub(super) fn ask(&self) -> u64 {
         self.agreed_clock.ask()
     }
@@ -26,13 +26,13 @@ impl ClockExchange {
         heartbeat.clock_answer = self.answer.take();
     }
 
-    /// Takes the leader's question, which may be 0, and its answer.
-    pub(super) fn hear(&mut self, question: u64, answer: Option<v1::ClockAnswer>) {
+    /// Takes the leader's clock question (0 if it asks none), and the leader's answer to this node's question.
+    pub(super) fn receive(&mut self, question: u64, answer: Option<v1::ClockAnswer>) {
         self.answer = self.agreed_clock.answer(question, &[]).or(self.answer.take());
         answer.into_iter().for_each(|answer| self.agreed_clock.hear_of_others(answer));
     }
 
-    /// The agreed clock must know the other nodes before this one serves anything.
+    /// Gives the agreed clock the nodes of the view. It must know them before this node serves anything.
     pub(super) fn follow(&self, own: NodeId, view: &View) {
         self.agreed_clock.follow_view(own, view);
     }

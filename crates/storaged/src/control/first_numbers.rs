@@ -41,7 +41,7 @@ impl FirstNumbersFile {
         Ok(FirstNumbersFile { known: FirstNumbers::read(&directory)?, directory, failure })
     }
 
-    /// Takes those of the numbers that are greater than the known ones.
+    /// Raises each known number to the reported one, if that is greater, and saves any change.
     pub(crate) async fn learn(&mut self, told: FirstNumbers) {
         let version_offset = self.known.version_offset.max(told.version_offset);
         let now = FirstNumbers { version_offset, tokens_retired: self.known.tokens_retired.max(told.tokens_retired) };

@@ -1,10 +1,10 @@
-//! P32 (stale copies): before a node registers, it asks every server that it reaches what it has confirmed there.
+//! P32 (stale copies): before a node registers, it asks every reachable server how much of its log it had confirmed to that server.
 //!
-//! Asking first matters: a copy that had registered would vote, and would make the newest directory look stale. A server that
-//! is not reached now tells its mark later: a viewleader when a session begins, a storage node in its greeting.
+//! The node asks first, because a copy that had registered would vote, and would make the newest directory look stale. A server
+//! that can't be reached now sends its mark later: a viewleader when a session begins, a storage node in its greeting.
 //!
-//! P39 (an address is no identity): the viewleader says whom to ask. The view on the disk may name the servers of a cluster that
-//! this one was copied from.
+//! P39 (an address is no identity): the viewleader names the servers to ask. The view on the disk may name the servers of a
+//! cluster that this one was copied from.
 
 use crate::basics::identity::Identity;
 use crate::store::disk::own_history::OwnHistory;
@@ -34,8 +34,9 @@ pub(super) enum Hindrance {
 
 pub(crate) struct Inquiry {
     pub(super) history: Arc<OwnHistory>,
-    /// By address: whether the server has answered. Its answer stays true, because this node is the one that changes it.
+    /// By address: whether the server has answered. One answer is enough, because only this node can advance its mark there.
     servers: BTreeMap<String, bool>,
+    /// When the node last asked all servers that had not answered.
     asked_all: Option<Instant>,
     is_registered: bool,
     /// Whether a viewleader has named the servers. Earlier versions don't.
@@ -56,7 +57,7 @@ impl Inquiry {
         self.is_registered
     }
 
-    /// Before the first registration of this start: asks the viewleader that will get it, and then all other servers.
+    /// Before the first registration of this start: asks the viewleader at which the node will register, and then all other servers.
     pub(super) async fn ask(
         &mut self,
         connector: &Connector,
@@ -72,9 +73,9 @@ impl Inquiry {
                 Err(status) if status.code() == Code::Unavailable => {
                     return Err(Hindrance::Unanswered(status_text(&status)));
                 }
-                // It will refuse the registration, and say why.
+                // This viewleader belongs to another cluster. It will refuse the registration, and say why.
                 Ok(reply) if cluster_of(&reply) != identity.cluster => return Ok(()),
-                reply => self.hear(identity, viewleader, reply.ok())?,
+                reply => self.take_reply(identity, viewleader, reply.ok())?,
             }
         }
         if self.asked_all.is_some_and(|asked| asked.elapsed() < ANSWER_MAX) {
@@ -88,10 +89,10 @@ impl Inquiry {
             self.servers.iter().filter(|(_, has)| !**has).map(|(address, _)| address.clone()).collect();
         let replies = join_all(open.iter().map(|address| ask_one(connector, identity.node, address))).await;
         self.asked_all = Some(Instant::now());
-        open.iter().zip(replies).try_for_each(|(address, reply)| self.hear(identity, address, reply.ok()))
+        open.iter().zip(replies).try_for_each(|(address, reply)| self.take_reply(identity, address, reply.ok()))
     }
 
-    fn hear(&mut self, identity: Identity, address: &str, reply: Option<v1::LastMarkReply>) -> Result<(), Hindrance> {
+    fn take_reply(&mut self, identity: Identity, address: &str, reply: Option<v1::LastMarkReply>) -> Result<(), Hindrance> {
         let Some(reply) = reply.filter(|reply| cluster_of(reply) == identity.cluster) else {
             return Ok(());
         };
@@ -114,7 +115,7 @@ fn cluster_of(reply: &v1::LastMarkReply) -> ClusterId {
     cluster_from_wire(&reply.cluster).unwrap_or_default()
 }
 
-/// A server that can't be reached is unavailable.
+/// Asks one server for the node's last mark. Fails with `Unavailable` if the server can't be reached.
 async fn ask_one(connector: &Connector, node: NodeId, address: &str) -> Result<v1::LastMarkReply, Status> {
     let asking = async {
         let endpoint = connection::endpoint(address).map_err(Status::unavailable)?;

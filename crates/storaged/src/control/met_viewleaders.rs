@@ -1,5 +1,5 @@
-//! P62 (lasting knowledge): the viewleaders that the node has met, kept across its restarts. All that `--leaders` names may have been
-//! replaced since.
+//! P62 (lasting knowledge): keeps the viewleaders' addresses across restarts of the node. All viewleaders that `--leaders`
+//! names may have been replaced in the meantime.
 //!
 //! P39 (an address is no identity): a copy of the data directory must not find the original's viewleaders here. A copy has another
 //! address and other `--leaders`. So the file counts only for a start with the same address and the same `--leaders`.
@@ -14,9 +14,9 @@ const FILE: &str = "viewleaders";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Content {
-    /// What the node advertised.
+    /// The address that the node advertised.
     address: String,
-    /// Its `--leaders`.
+    /// The node's `--leaders`.
     given: BTreeSet<String>,
     members: Vec<String>,
 }
@@ -27,7 +27,7 @@ pub(crate) struct MetViewleaders {
 }
 
 impl MetViewleaders {
-    /// Reads the file. The node can do without it, so a damaged one is ignored.
+    /// Reads the file. A damaged file is ignored, because the node can do without it.
     pub(crate) fn open(directory: Arc<DataDirectory>, address: &str, given: &[String]) -> MetViewleaders {
         let fresh =
             Content { address: address.to_owned(), given: given.iter().cloned().collect(), members: Vec::new() };
@@ -45,7 +45,7 @@ impl MetViewleaders {
         &self.content.members
     }
 
-    /// Writes each change, until the session ends. A task of its own, so that no heartbeat waits for the disk.
+    /// Saves each change of the members, until the session ends. Runs as a task of its own, so that no heartbeat waits for the disk.
     pub(crate) async fn keep(mut self, mut members: watch::Receiver<Vec<String>>) {
         while members.changed().await.is_ok() {
             let now = members.borrow_and_update().clone();

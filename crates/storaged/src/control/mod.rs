@@ -4,10 +4,10 @@
 //! - [`session`] keeps the session: registration, heartbeats and reports up, views and answers down.
 //! - [`inquiry`] finds out before the registration whether the data directory is a stale copy.
 //! - [`clock_exchange`] compares the clocks.
-//! - [`silence`] measures for how long the viewleader has said nothing.
-//! - [`user_table`], [`node_certificate`] and [`first_numbers`] keep what else the viewleader sends.
+//! - [`silence`] measures for how long the viewleader has sent nothing.
+//! - [`user_table`], [`node_certificate`] and [`first_numbers`] store the other data that the viewleader sends.
 //! - [`storage_report`] counts the data on this node for the heartbeats.
-//! - [`view_installer`] brings views to the disk, then to the shards.
+//! - [`view_installer`] writes each view to disk, then passes it to the shards.
 
 pub(crate) mod addresses;
 pub(crate) mod clock_exchange;
@@ -25,10 +25,10 @@ use replcore::Event;
 use std::sync::Arc;
 use types::{ClusterId, EndedGrants, Epoch, LeaseId, NodeId, PartitionId, View};
 
-/// What the viewleaders tell this node.
+/// A message from the viewleaders, as the session passes it on to the rest of the node.
 #[derive(Debug)]
 pub(crate) enum ViewleaderEvent {
-    /// This start of the node is accepted. Comes at the beginning of each session.
+    /// The viewleaders have accepted this start of the node. Each session begins with this event.
     Accepted {
         cluster: ClusterId,
         node: NodeId,
@@ -45,6 +45,6 @@ pub(crate) enum ViewleaderEvent {
     GrantsEnded(EndedGrants),
     /// The viewleaders have issued more fencing tokens: see [`crate::messaging::fencing_tokens`].
     FencingTokensIssued,
-    /// The cluster does not want this node: it must end.
+    /// The viewleaders refuse this node for good, so it must end.
     Refused(String),
 }

@@ -1,6 +1,6 @@
 //! The node's certificate. The viewleaders send it during the session, and again whenever it has to be replaced.
 //!
-//! Every node has a key, also in a cluster without encryption: it can be moved to TLS at any time.
+//! Every node has a key, even in a cluster without encryption, because the cluster can switch to TLS at any time.
 
 use crate::basics::error::Error;
 use daemon::identity_directory::{Holder, IdentityDirectory};
@@ -26,7 +26,7 @@ impl NodeCertificate {
         let generate = || {
             PrivateKey::generate().map_err(|error| Error::System { action: "create a key", reason: error.to_string() })
         };
-        // The key of the host stays with the host.
+        // Only a node's own key is reused, never the host's.
         let identity = connector.credentials.certificate().and_then(|certificate| certificate.identity);
         let key = connector.credentials.key().filter(|_| matches!(identity, Some(Identity::Node(_))));
         let key = key.map_or_else(generate, Ok)?;
@@ -62,8 +62,8 @@ impl NodeCertificate {
     }
 }
 
-/// Continues with the host's certificate whenever the node's has expired, as a node does when it starts. With that, it gets a new
-/// one. This happens when all clocks are set forward by days.
+/// Falls back to the host's certificate whenever the node's has expired, as a node does when it starts. With the host's
+/// certificate, the node can get a new one of its own. This happens when all clocks are set forward by days.
 pub(crate) async fn replace_when_expired(environment: Environment) {
     let Some(directory) = IdentityDirectory::new(environment.host_identity.directory.clone()) else { return };
     loop {

@@ -1,22 +1,23 @@
-//! For how long the viewleader has said nothing.
+//! Measures for how long the viewleader has sent nothing.
 //!
-//! A pause of this process is no silence: the viewleader's messages may be waiting, perhaps with a view that replaces this node.
+//! A pause of this process doesn't count as silence: the viewleader's messages may be waiting, perhaps with a view that replaces this node.
 
 use std::time::{Duration, Instant};
 use types::limits::HEARTBEAT_EVERY;
 
-/// The session asks at least once per heartbeat. A longer gap means that the process did not run.
+/// The session calls `Silence::length` at least once per heartbeat. A longer gap between two calls means that the process did not run.
 const GAP_MAX: Duration = HEARTBEAT_EVERY.saturating_mul(3);
 
 pub(super) struct Silence {
     since: Instant,
+    /// When `length` was last called.
     asked: Instant,
     /// Only one pause is excused. Otherwise a starved node would keep a dead session for ever.
     has_paused: bool,
 }
 
 impl Silence {
-    /// The viewleader was heard just now.
+    /// Starts to measure. The session calls this whenever a message from the viewleader arrives.
     pub(super) fn begin(now: Instant) -> Silence {
         Silence { since: now, asked: now, has_paused: false }
     }

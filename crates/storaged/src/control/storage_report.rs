@@ -1,4 +1,4 @@
-//! What heartbeats tell of the data on this node, brought up to date by a task.
+//! The figures about this node's data that heartbeats report, and the task that updates them.
 
 use crate::basics::node_metrics;
 use crate::messaging::reports::Reports;
@@ -19,7 +19,7 @@ use types::limits::HEARTBEAT_EVERY;
 use types::{Epoch, NodeId, PartitionId, View};
 use wire::v1;
 
-/// How often sizes and metrics are updated: people look at them.
+/// How often sizes and metrics are updated. They are only for display.
 const SIZES_EVERY: Duration = Duration::from_secs(1);
 /// How often to look for data that no view assigns to this node, while there may be some.
 const SURPLUS_EVERY: Duration = Duration::from_millis(200);
@@ -34,13 +34,13 @@ pub(crate) struct StorageReport {
 pub(crate) struct Figures {
     /// Bytes read here to fill other nodes.
     pub(crate) sent_bytes: u64,
-    /// Keyspaces on disk that should not be here, by the view of this epoch.
+    /// The number of keyspaces on disk that the view of epoch `surplus_at` doesn't assign to this node.
     pub(crate) surplus: u32,
     pub(crate) surplus_at: Epoch,
-    /// When the last verification ended, and whether it has left damage.
+    /// When the last verification ended, and whether any damage is still unrepaired.
     pub(crate) verified_at_ms: u64,
     pub(crate) is_damaged: bool,
-    /// Since the start, all replicas have.
+    /// Whether all replicas have caught up since the node's start.
     pub(crate) has_caught_up: bool,
     /// Sizes of the partitions that this node serves. Each is reported once.
     pub(crate) sizes: Vec<v1::PartitionSize>,
@@ -51,7 +51,7 @@ impl StorageReport {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the next heartbeat should tell.
+    /// The figures for the next heartbeat.
     pub(crate) fn take(&self) -> Figures {
         let mut figures = self.lock();
         let sizes = std::mem::take(&mut figures.sizes);
@@ -94,7 +94,7 @@ impl StorageCounter {
         loop {
             tokio::select! {
                 _ = sizes.tick() => log_before = self.count(log_before),
-                _ = surplus.tick() => self.look_for_surplus(),
+                _ = surplus.tick() => self.update_figures(),
                 _ = disk.tick() => {
                     let write_ms = self.log.writer().write_time().as_millis();
                     self.reports.write_ms.store(write_ms.try_into().unwrap_or(u32::MAX), Relaxed);
@@ -121,8 +121,9 @@ impl StorageCounter {
         log
     }
 
-    /// Most of the time there is no surplus, and then this costs nothing until the next view.
-    fn look_for_surplus(&self) {
+    /// Updates the figures, and counts the surplus keyspaces. Usually there are none, and then the engine is not asked again
+    /// until the next view.
+    fn update_figures(&self) {
         let view = self.view.borrow().clone();
         let mut figures = self.report.lock();
         figures.sent_bytes = self.snapshot_reader.sent_bytes();

@@ -1,7 +1,7 @@
-//! The cluster's users, as the viewleaders last told this node.
+//! The cluster's users, as the viewleaders last sent them to this node.
 //!
-//! A copy is on disk. So this node knows its clients also while no viewleader runs, and after a restart it does not open
-//! itself to everyone. A node that the viewleaders can't reach keeps the users that it has: see docs/users.md.
+//! A copy is on disk. So the node can authenticate clients while no viewleader runs, and does not let everyone in after a
+//! restart. A node that the viewleaders can't reach keeps the users that it has: see docs/users.md.
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
@@ -41,13 +41,13 @@ impl UserTable {
         Ok(UserTable { directory, failure, users: watch::Sender::new(Arc::new(users)) })
     }
 
-    /// The newest users, and each change.
+    /// Subscribes to the newest users.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Users>> {
         self.users.subscribe()
     }
 
-    /// Takes users from a viewleader, unless these are older than the known ones. They count at once, before they are on
-    /// disk: whoever was removed should not get in for another moment.
+    /// Takes users from a viewleader, if they are newer than the known ones. They take effect before they are on disk, so that
+    /// a removed user is locked out at once.
     pub(crate) async fn learn(&self, users: Users) {
         if users.changed_at() <= self.users.borrow().changed_at() {
             return;

@@ -1,5 +1,5 @@
-//! Brings views to the disk, then to the shards and services. P5 (views move forward): a view is durable before anything
-//! acts on it.
+//! Writes each view to disk, then passes it to the shards and services. P5 (views move forward): a view is durable before
+//! anything acts on it.
 //!
 //! While one view is being written, newer ones replace each other: only the newest is written next. Usually only what has
 //! changed is written. The whole view follows when the log begins a new segment ([`LogTrimmer`](crate::store::log_trimmer)).
@@ -28,6 +28,7 @@ pub(crate) struct ViewInstaller {
     pub(crate) durable: watch::Sender<Arc<View>>,
 }
 
+/// A write in progress. It yields the view, its segment, and the log trimmer's request if there is one. `None`: the log has failed.
 type Writing = BoxFuture<'static, Option<(Arc<View>, SegmentNumber, Option<RewriteView>)>>;
 
 impl ViewInstaller {
@@ -68,7 +69,7 @@ impl ViewInstaller {
                 written = &mut writing, if !writing.is_terminated() => match written {
                     Some((view, _, None)) => self.install(view).await,
                     Some((_, segment, Some(rewrite))) => {
-                        // The log trimmer goes only when the node ends.
+                        // The log trimmer ends only when the node ends.
                         let _ended = rewrite.send(segment);
                     }
                     // The log failed, which ends the node.
@@ -78,7 +79,7 @@ impl ViewInstaller {
         }
     }
 
-    /// Writes what has changed since the view on disk, or everything where the old segment with the whole view has to go.
+    /// Writes what has changed since the view on disk. For a `rewrite`, writes the whole view, so that the old segment can be deleted.
     fn write(&self, view: Arc<View>, rewrite: Option<RewriteView>) -> Writing {
         let log = self.log.clone();
         let before = rewrite.is_none().then(|| self.durable.borrow().clone());
@@ -89,7 +90,7 @@ impl ViewInstaller {
         .boxed()
     }
 
-    /// The view is on disk: everything may act on it.
+    /// Passes a view that is on disk to the services and the shards.
     async fn install(&self, view: Arc<View>) {
         tracing::info!(epoch = %view.epoch, nodes = view.nodes.len(), has_map = view.has_map(), "a new view");
         metrics::gauge!("storaged_epoch").set(view.epoch.0 as f64);

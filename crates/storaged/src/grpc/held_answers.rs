@@ -1,6 +1,6 @@
-//! Counts the memory of single answers until they have left, and cuts off clients that don't take them.
+//! Counts the memory of unary responses until they are sent, and disconnects clients that don't read them.
 //!
-//! A handler is done when it returns its answer. The transport then keeps the answer for as long as the client likes.
+//! A handler is done when it returns its response. The transport then keeps the response until the client reads it.
 
 use daemon::connections::ConnectionHandle;
 use dispatcher::HeldBody;
@@ -15,10 +15,10 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 
-/// How long an answer may take to leave.
+/// How long a client may take to read a response.
 const SENDING_MAX: Duration = Duration::from_secs(15);
 
-/// A service whose handlers put the memory of their answers into the extensions, as an `Arc<Held>`.
+/// Wraps a service whose handlers put the memory reservation of a response into its extensions, as an `Arc<Held>`.
 #[derive(Clone)]
 pub(crate) struct HeldAnswers<S>(pub(crate) S);
 
@@ -45,14 +45,14 @@ where
         Box::pin(async move {
             let mut response = answering.await?;
             let Some(memory) = response.extensions_mut().remove::<Arc<Held>>() else { return Ok(response) };
-            let patience = connection.map(|connection| {
+            let timer = connection.map(|connection| {
                 AbortOnDropHandle::new(tokio::spawn(async move {
                     tokio::time::sleep(SENDING_MAX).await;
                     tracing::warn!("a client does not take an answer; its connection is closed");
                     connection.close();
                 }))
             });
-            Ok(response.map(|body| Body::new(HeldBody::new(body, (memory, patience)))))
+            Ok(response.map(|body| Body::new(HeldBody::new(body, (memory, timer)))))
         })
     }
 }

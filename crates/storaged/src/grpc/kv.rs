@@ -1,4 +1,4 @@
-//! The `Kv` service: one stream per client, and single calls for other people's clients.
+//! The `Kv` service: one stream for each client that uses our library, and unary calls for third-party clients.
 
 use crate::grpc::{requests, watch};
 use crate::messaging::outbox::client::ClientOutbox;
@@ -104,7 +104,7 @@ impl Kv for KvService {
     }
 }
 
-/// Takes a client's batches until it sends no more, and repeats reads that found no room for their answers.
+/// Reads a client's batches until it sends no more, and retries reads for whose answers there was no memory.
 async fn read(
     mut batches: Streaming<v1::RequestBatch>,
     mut principal: Principal,

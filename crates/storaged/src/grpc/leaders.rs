@@ -1,8 +1,8 @@
 //! The part of the viewleaders' service that a storage node can answer: the view.
 //!
-//! So clients can start while no viewleader runs, and may be given the address of any node. The view is the newest one on
-//! this node's disk, also before the viewleaders have accepted this start of the node. It may be old, which is safe: nodes
-//! refuse requests that are not theirs, and name a newer view. For everything else the answer names the viewleaders.
+//! This lets clients start while no viewleader runs, and from the address of any node. The node serves the newest view on its
+//! disk, even before the viewleaders have accepted this start. That view may be old, which is safe: nodes refuse requests that
+//! are not theirs, and name a newer view. Calls that only a viewleader can answer are refused with the viewleaders' addresses.
 
 use daemon::gate::Principal;
 use daemon::{Environment, KnownMarks};
@@ -21,17 +21,18 @@ use wire::v1::leaders_server::Leaders;
 /// What this node knows of the cluster.
 #[derive(Clone)]
 pub(crate) struct KnownView {
-    /// The newest view on disk. It belongs to no cluster as long as there is none.
+    /// The newest view on disk. Until there is one, this is a placeholder that belongs to no cluster.
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) viewleaders: watch::Receiver<Vec<String>>,
     pub(crate) environment: Environment,
     pub(crate) marks: KnownMarks,
-    /// What this start advertises.
+    /// The address that the node advertises in this start.
     pub(crate) address: String,
 }
 
 impl KnownView {
-    /// P39 (an address is no identity): a view that doesn't have this node's address is from before a move, or this is a copy.
+    /// P39 (an address is no identity): whether the view has this node's address. If not, the node has moved since that view,
+    /// or runs on a copy of a data directory.
     fn fits(address: &str, view: &View) -> bool {
         view.nodes.values().any(|node| node.address == address)
     }
@@ -88,7 +89,7 @@ impl Leaders for KnownView {
         Ok(Response::new(v1::LastMarkReply { cluster, mark, server_addresses: Vec::new() }))
     }
 
-    /// The view if it is newer than the caller's, then every change.
+    /// Streams the view if it is newer than the caller's, and then every change.
     async fn watch_view(
         &self,
         request: Request<v1::WatchViewRequest>,
@@ -98,9 +99,9 @@ impl Leaders for KnownView {
         let start = (self.view.clone(), self.address.clone(), principal, None::<Arc<View>>);
         let updates = stream::unfold(start, move |(mut views, address, mut principal, sent)| async move {
             let sent_epoch = sent.as_ref().map_or(have_epoch, |sent| sent.epoch.0);
-            let is_news = |view: &Arc<View>| view.epoch.0 > sent_epoch && KnownView::fits(&address, view);
+            let is_newer = |view: &Arc<View>| view.epoch.0 > sent_epoch && KnownView::fits(&address, view);
             // An error means that the node is ending.
-            let view = views.wait_for(is_news).await.ok()?.clone();
+            let view = views.wait_for(is_newer).await.ok()?.clone();
             principal.check_user().ok()?;
             let update = update(sent.as_deref(), &view);
             Some((Ok(update), (views, address, principal, Some(view))))
@@ -108,9 +109,9 @@ impl Leaders for KnownView {
         Ok(Response::new(Box::pin(updates)))
     }
 
-    /// Sends a storage node that wants to register on to a viewleader.
+    /// Redirects a storage node that wants to register to a viewleader.
     async fn session(&self, _: Request<Streaming<v1::NodeMessage>>) -> Result<Response<Self::SessionStream>, Status> {
-        // Another one each time, because some may be down.
+        // The choice varies from call to call, because some viewleaders may be down.
         let viewleaders = self.viewleaders.borrow().clone();
         let index = self.environment.wall_clock_ms() as usize;
         let leader_address = viewleaders.get(index % viewleaders.len().max(1)).cloned().unwrap_or_default();

@@ -1,11 +1,11 @@
 //! The gRPC services of a storage node.
 //!
-//! - [`kv`]: what clients ask; [`requests`] decodes it and hands it out.
-//! - [`held_answers`]: counts the memory of single answers until they have left.
+//! - [`kv`]: clients' requests; [`requests`] decodes them and hands them to the shards.
+//! - [`held_answers`]: counts the memory of unary responses until they are sent.
 //! - [`watch`]: the stream of changes that a client watches.
 //! - [`peer`]: the streams that peers open.
-//! - [`scratch`]: a memory of this node alone.
-//! - [`verification`]: makes the node check its disk.
+//! - [`scratch`]: names and values that only this process keeps, in memory.
+//! - [`verification`]: starts a verification or a compaction of the node's data.
 //! - [`leaders`]: the view, for clients that reach no viewleader.
 
 pub(crate) mod held_answers;

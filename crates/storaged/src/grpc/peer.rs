@@ -50,7 +50,7 @@ impl Peer for PeerService {
             let why = peers.run(&outbox, number, from, inbound).await;
             if outbox.detach(number) {
                 tracing::info!(%peer, why, "the stream from a peer ended");
-                peers.tell_shards(peer).await;
+                peers.notify_shards(peer).await;
                 peers.probe(&outbox).await;
             }
         });

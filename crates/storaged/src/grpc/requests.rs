@@ -1,4 +1,4 @@
-//! Decodes clients' requests, and hands them out: in batches from a stream, or one at a time.
+//! Decodes clients' requests, and routes them: in batches from a stream, or one at a time.
 
 use crate::messaging::client_request::ClientRequest;
 use crate::messaging::outbox::client::{ClientOutbox, PENDING_MAX};
@@ -27,7 +27,7 @@ const TIMEOUT_MAX_MS: u32 = 300_000;
 /// Requests with their numbers, by shard.
 type ByShard = Vec<Vec<(u64, ClientRequest)>>;
 
-/// Hands out the requests of one client's batch. Waits while a shard's queue is full, which delays only this client.
+/// Routes the requests of one client's batch. Waits while a shard's queue is full, which delays only this client.
 pub(super) async fn dispatch(
     admission: &Admission,
     outbox: &Arc<ClientOutbox>,
@@ -69,10 +69,11 @@ pub(super) async fn dispatch(
         let (answer_bytes, is_repeatable) =
             (answer_bytes_max(&request.operation), is_repeatable_read(&request.operation));
         let route = route(node, &arrival, principal, request, now);
-        // A shard gives a read back if there is no room for its answer. Another node can't.
+        // A repeatable read needs no reservation, because a local shard returns it for a retry if there is no memory for the answer.
+        // Another node can't do that.
         let reserves = matches!(route, Route::Elsewhere(_)) || matches!(route, Route::Here(_)) && !is_repeatable;
         if reserves && answer_bytes > 0 && !outbox.try_reserve(number, answer_bytes) {
-            // Room comes with the answers to earlier requests, so those must be on their way.
+            // Memory is freed when earlier requests are answered, so those must go to their shards before this one waits.
             send(node, outbox, &mut by_shard).await;
             outbox.reserve(number, answer_bytes).await;
         }
@@ -89,9 +90,9 @@ pub(super) async fn dispatch(
     send(node, outbox, &mut by_shard).await;
 }
 
-/// Hands out reads again that a shard gave back because there was no room for their answers.
+/// Retries the reads that a shard returned because there was no memory for their answers.
 pub(super) async fn repeat(admission: &Admission, outbox: &Arc<ClientOutbox>, requests: Vec<(u64, ClientRequest)>) {
-    // Without a node there was no shard that could give requests back.
+    // Until the node is accepted, it has no shard that could have returned a request.
     let Some(node) = admission.node() else { return };
     let mut by_shard: ByShard = (0..node.shards.count()).map(|_| Vec::new()).collect();
     for (number, request) in requests {
@@ -107,7 +108,7 @@ async fn send(node: &AcceptedNode, outbox: &Arc<ClientOutbox>, by_shard: &mut By
     }
 }
 
-/// A single request, without a stream. The caller keeps the memory until the answer has left.
+/// Serves a unary call. The caller must keep the returned memory reservation until the response is sent.
 pub(super) async fn call(admission: &Admission, principal: &Principal, request: v1::Request) -> (v1::Response, Held) {
     let (number, _request_memory) = (request.number, REQUESTS.take(request_bytes(&request)));
     let (response, memory) = match decode(request) {
@@ -123,7 +124,7 @@ pub(super) async fn call(admission: &Admission, principal: &Principal, request: 
     (v1::Response { epoch, ..responses::to_wire(number, response) }, memory)
 }
 
-/// The memory that a pending request takes, about. Reads count for nothing, so that a flood of writes doesn't hold them up.
+/// Approximate bytes of memory that a pending request takes. Reads count as 0, so that a flood of writes doesn't hold them up.
 fn request_bytes(request: &v1::Request) -> usize {
     use v1::request::Operation::{Put, Transact, TransactAllOrNothing};
     match &request.operation {

@@ -9,7 +9,7 @@ use types::access::Action;
 use wire::v1;
 use wire::v1::scratch_server::Scratch;
 
-/// All names and values together, in bytes.
+/// The limit for all names and values together, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 /// What an entry needs besides its name and value, roughly.
 const ENTRY_BYTES: usize = 64;
@@ -26,7 +26,7 @@ struct Entries {
 }
 
 impl Entries {
-    /// Returns `false`, and changes nothing, if there is no room.
+    /// Returns `false`, and changes nothing, if the entry would exceed [`BYTES_MAX`].
     fn set(&mut self, name: String, value: String) -> bool {
         let size = |name: &str, value: &str| name.len() + value.len() + ENTRY_BYTES;
         let replaced = self.values.get(&name).map_or(0, |old| size(&name, old));
@@ -46,7 +46,7 @@ impl ScratchMemory {
     }
 }
 
-/// Names are treated like keys, although they have nothing to do with them.
+/// Checks the caller's permissions. Those for keys apply to scratch names too, although the two are unrelated.
 fn check<T>(request: &Request<T>, action: impl FnOnce(&T) -> Action<'_>) -> Result<(), Status> {
     let checked = Principal::of(request)?.check(&action(request.get_ref()));
     checked.map_err(|denied| Status::permission_denied(denied.to_string()))

@@ -1,4 +1,4 @@
-//! Begins a pass of the scrub for `dhtctl verify`, or a compaction for `dhtctl node compact`, and tells the progress.
+//! Begins a pass of the scrub for `dhtctl verify`, or a compaction for `dhtctl node compact`, and reports the progress.
 
 use crate::routing::admission::{AcceptedNode, Admission};
 use crate::store::scrub::record::{Repair, ScrubRecord};
@@ -10,7 +10,7 @@ use types::NodeId;
 use wire::v1;
 use wire::v1::verification_server::Verification;
 
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) struct VerificationService(pub(crate) Arc<Admission>);
 
@@ -41,8 +41,8 @@ impl Verification for VerificationService {
         let is_known = pass != 0 && pass <= scrub.record().begun_pass;
         let pass = if is_known { pass } else { scrub.request((bytes_per_second != 0).then_some(bytes_per_second)) };
         let total_bytes = scrub.total_bytes();
-        let ticks = stream::iter([()]).chain(stream::repeat(()).then(|()| tokio::time::sleep(TELL_EVERY)));
-        // The caller should hear how a rebuild has ended only when the node is back.
+        let ticks = stream::iter([()]).chain(stream::repeat(()).then(|()| tokio::time::sleep(REPORT_EVERY)));
+        // The stream ends when the node stops, so that the caller learns the outcome of a rebuild only after the restart.
         let admission = self.0.clone();
         let ticks = ticks.take_while(move |()| std::future::ready(!admission.is_stopping()));
         Ok(Response::new(ticks.map(move |()| Ok(progress(&scrub.record(), pass, total_bytes))).boxed()))

@@ -41,7 +41,7 @@ pub(crate) async fn begin(
     if cluster != ClusterId::NONE && cluster != node.identity.cluster {
         return Err(Status::failed_precondition(format!("this node belongs to cluster {}", node.identity.cluster)));
     }
-    // Copies: a slice would keep the whole message in memory for as long as the client watches.
+    // The bytes are copied, because a slice would keep the whole message in memory for as long as the client watches.
     let filter = match &first.filter {
         Some(v1::watch_request::Filter::Key(key)) => {
             wire::requests::check_key(key).map_err(malformed)?;
@@ -64,7 +64,8 @@ pub(crate) async fn begin(
     Ok(WatchStream { watcher, node: node.clone() })
 }
 
-/// Passes subscriptions on to the shards, and tells them when the client has read, until the client has gone.
+/// Passes subscriptions on to the shards, and notifies the shards when the client has read enough to take more. Runs until the
+/// client has gone.
 async fn serve(
     node: Arc<AcceptedNode>,
     watcher: Arc<WatcherOutbox>,

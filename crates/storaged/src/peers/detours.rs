@@ -7,10 +7,10 @@
 //! 2. The node pings that server. If no answer comes at once, it also asks some other servers to ping it.
 //! 3. If the server answers a relay several times in a row, but not the node, all connections to it end. They are opened again
 //!    through the relay.
-//! 4. When direct pings succeed again, they return to the direct way.
+//! 4. When direct pings succeed again, the connections return to the direct route.
 //!
 //! A wrong decision never loses data, but new connections would make an overload worse. An overloaded server is late on every
-//! way. So step 3 counts answers instead of measuring time, and the pings share their connections ([`Pinger`]).
+//! route. So step 3 counts answers instead of measuring time, and the pings share their connections ([`Pinger`]).
 
 use futures::future::{BoxFuture, select_ok};
 use futures::{FutureExt, TryFutureExt};
@@ -26,22 +26,22 @@ use wire::pinger::{PingFailure, Pinger};
 use wire::routes::{Relay, Routes};
 use wire::{Backoff, Connector, connection};
 
-/// Each kind of way starts this much later than the one that is preferred to it.
+/// The delay between the kinds of route in a search: first the direct one, then each kind of relay in the order of preference.
 const HEAD_START: Duration = Duration::from_millis(15);
-/// A new relay has to get so many answers, one after the other, while the direct way gets none. That is twice as many round trips
-/// as a direct ping needs on a new connection.
-const ANSWERS_TO_LEAVE: u32 = 8;
+/// A new relay is chosen if this many pings in a row succeed through it while no direct ping does. That is twice as many round
+/// trips as a direct ping needs on a new connection.
+const PINGS_TO_DETOUR: u32 = 8;
 const SEARCH_MAX: Duration = Duration::from_secs(1);
-/// One search asks at most so many relays of each kind.
+/// One search asks at most this many relays of each kind.
 const ASKED_MAX: usize = 4;
-/// When a whole zone is lost, a node suspects many servers at once.
+/// The most searches at a time. When a whole zone is lost, a node suspects many servers at once.
 const SEARCHES_MAX: usize = 4;
 /// The pauses between searches while a server stays suspected. P59 (known cures): a server that was away for long may return behind a
 /// partial cut, and clients then wait for the next search.
 const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// A server that was not suspected for this long answers again.
+/// A server that was not suspected for this long counts as answering again.
 const CALM_AFTER: Duration = Duration::from_millis(500);
-/// A detour ends after so many direct pings in a row, with this pause before each.
+/// A detour ends after this many successful direct pings in a row, with `PING_PAUSE` before each.
 const PINGS_TO_RETURN: u32 = 3;
 const PING_PAUSE: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ impl Detours {
             for target in suspects {
                 let (suspected, _) = tasks.entry(target).or_insert_with_key(|target| {
                     let suspected = Arc::new(Notify::new());
-                    let task = tokio::spawn(detours.clone().look_after(target.clone(), suspected.clone()));
+                    let task = tokio::spawn(detours.clone().manage_route(target.clone(), suspected.clone()));
                     (suspected, AbortOnDropHandle::new(task))
                 });
                 suspected.notify_one();
@@ -94,13 +94,13 @@ impl Detours {
         }
     }
 
-    /// Ends when the server is reached directly and no longer suspected.
-    async fn look_after(self: Arc<Self>, target: String, suspected: Arc<Notify>) {
+    /// Manages the route to one server. Ends when the server is reached directly and is no longer suspected.
+    async fn manage_route(self: Arc<Self>, target: String, suspected: Arc<Notify>) {
         loop {
             self.search_while_suspected(&target, &suspected).await;
             tokio::select! {
                 () = suspected.notified() => {}
-                () = self.wait_for_direct_way(&target) => return self.choose(&target, None),
+                () = self.wait_for_direct_route(&target) => return self.choose(&target, None),
             }
         }
     }
@@ -119,7 +119,7 @@ impl Detours {
         }
     }
 
-    async fn wait_for_direct_way(&self, target: &String) {
+    async fn wait_for_direct_route(&self, target: &String) {
         let mut answers = 0;
         let is_needed = || self.routes.relay_to(target).is_some() && self.servers.addresses().contains(target);
         while answers < PINGS_TO_RETURN && is_needed() {
@@ -140,7 +140,7 @@ impl Detours {
         }
     }
 
-    /// A relay that reaches the target. `None` if the direct way works, or none does.
+    /// A relay that reaches the target. `None` if the direct route works, or if no route does.
     async fn search(&self, target: &str) -> Option<Relay> {
         // The semaphore is never closed.
         let _permit = self.searches.acquire().await.ok()?;
@@ -174,7 +174,7 @@ impl Detours {
         }
         let found = select_ok(asked).inspect_err(|failure| tracing::debug!(target, failure.why, "found no relay"));
         let (address, _) = found.await.ok()?;
-        // Not the connection of the pings: a target that doesn't read must not hold up those.
+        // A separate connection: if the target doesn't read, its traffic must not hold up the pings.
         let channel = self.connector.connect_lazy(&connection::endpoint(&address).ok()?);
         Some(Relay { address, channel })
     }
@@ -183,14 +183,14 @@ impl Detours {
     async fn ask(&self, relay: String, target: &str, after: Duration) -> Result<String, PingFailure> {
         sleep(after).await;
         let is_present = self.routes.relay_to(target).as_ref() == Some(&relay);
-        for _ in 0..if is_present { 1 } else { ANSWERS_TO_LEAVE } {
+        for _ in 0..if is_present { 1 } else { PINGS_TO_DETOUR } {
             self.pinger.ping_through(&relay, target).await?;
         }
         Ok(relay)
     }
 
-    /// The relays to ask, the preferred kind first: the present one, storage nodes, viewleaders. Those that already relay for
-    /// this node are always among them. The others are chosen at random, so that each gets its turn.
+    /// The relays to ask, by kind in the order of preference: the current relay, storage nodes, viewleaders. Servers that
+    /// already relay for this node come first in their kind. The others are chosen at random, so that each gets its turn.
     fn candidates(&self, target: &str) -> Vec<Vec<String>> {
         let present = self.routes.relay_to(target);
         let proven: BTreeSet<String> = self.routes.relays().into_values().collect();

@@ -1,13 +1,13 @@
 //! The streams between storage nodes: one per pair, opened by the node with the lower id.
 //!
-//! [`stream`] runs one gRPC stream. [`supervisor`] keeps a stream to every peer up, and tells
-//! the shards and the viewleader when one is down. [`silent_peers`] notices peers that don't answer,
-//! [`probes`] those that clients can't reach, and [`detours`] goes around cuts. What the streams send
-//! waits in [`crate::messaging::outbox::peer`].
+//! - [`stream`] runs one gRPC stream. Outgoing messages wait in [`crate::messaging::outbox::peer`].
+//! - [`supervisor`] keeps a stream to every peer up, and notifies the shards and the viewleader when a stream is down.
+//! - [`silent_peers`] notices peers that don't answer.
+//! - [`probes`] notices peers that clients can't reach.
+//! - [`detours`] routes connections around partial network cuts.
 //!
 //! Invariants:
-//! - P6 (addressed messages): every batch names the cluster, both nodes, and which start of them is meant. What does not
-//!   match is dropped.
+//! - P6 (addressed messages): every batch names the cluster, both nodes, and their incarnations. A batch that does not match is dropped.
 //! - The messages of one stream reach each shard in the order in which they were sent.
 
 pub(crate) mod detours;

@@ -20,24 +20,25 @@ use wire::v1::peer_client::PeerClient;
 use wire::{Connector, connection, v1};
 
 static PADDING: [u8; 10 << 10] = [0; _];
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
-/// While a node doesn't answer. Earlier probes go on meanwhile, because the node may only be busy.
+/// The pause between probes while a node doesn't answer. Earlier probes keep running, because the node may only be busy.
 const HURRIED_PROBE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// A stream that is silent for this long may be stuck behind a large packet.
 const STREAM_SILENCE_MAX: Duration = Duration::from_millis(300);
-/// Counted in looks, so that time in which this process doesn't run counts against no peer.
-const UNANSWERED_LOOKS_MAX: u32 = 7;
+/// A peer counts as unreachable after this many checks without an answer. Counting checks instead of time means that a pause of
+/// this process is not blamed on a peer.
+const UNANSWERED_CHECKS_MAX: u32 = 7;
 
-/// A start of a node at an address. Any change is a new beginning.
+/// One incarnation of a node at one address. If any of the three changes, probing starts afresh.
 type Target = (NodeId, Incarnation, String);
 
 #[derive(Default)]
 struct Watched {
     last_probe: Option<Instant>,
-    /// Since the first probe after the last answer.
-    unanswered_looks: Option<u32>,
+    /// The checks since the first unanswered probe. `None` once a probe is answered.
+    unanswered_checks: Option<u32>,
 }
 
 impl PeerStreams {
@@ -46,10 +47,10 @@ impl PeerStreams {
         let mut view = self.view.clone();
         view.mark_changed();
         let (mut watched, mut probes) = (BTreeMap::<Target, Watched>::new(), JoinSet::new());
-        let mut looks = tokio::time::interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             if view.has_changed().unwrap_or(false) {
                 let targets = targets(&view.borrow_and_update(), self.identity.node);
                 watched = targets
@@ -59,29 +60,29 @@ impl PeerStreams {
             }
             while let Some(ended) = probes.try_join_next() {
                 if let Some(peer) = ended.ok().flatten().and_then(|answered| watched.get_mut(&answered)) {
-                    peer.unanswered_looks = None;
+                    peer.unanswered_checks = None;
                 }
             }
             for (target, peer) in &mut watched {
-                peer.unanswered_looks = peer.unanswered_looks.map(|looks| looks.saturating_add(1));
+                peer.unanswered_checks = peer.unanswered_checks.map(|checks| checks.saturating_add(1));
                 let silence = self.outboxes.get(target.0).and_then(|outbox| outbox.silence());
-                let is_suspect = peer.unanswered_looks.is_some() || silence.is_some_and(|it| it > STREAM_SILENCE_MAX);
+                let is_suspect = peer.unanswered_checks.is_some() || silence.is_some_and(|it| it > STREAM_SILENCE_MAX);
                 let pause = if is_suspect { HURRIED_PROBE_EVERY } else { PROBE_EVERY };
                 if peer.last_probe.is_none_or(|last| last.elapsed() >= pause) {
-                    (peer.last_probe, peer.unanswered_looks) =
-                        (Some(Instant::now()), peer.unanswered_looks.or(Some(0)));
+                    (peer.last_probe, peer.unanswered_checks) =
+                        (Some(Instant::now()), peer.unanswered_checks.or(Some(0)));
                     let probing =
                         timeout(PROBE_MAX, probe(self.connector.clone(), self.identity.cluster, target.clone()));
                     probes.spawn(async { probing.await.ok().flatten() });
                 }
             }
-            let unreachable = watched.iter().filter(|(_, peer)| peer.unanswered_looks >= Some(UNANSWERED_LOOKS_MAX));
+            let unreachable = watched.iter().filter(|(_, peer)| peer.unanswered_checks >= Some(UNANSWERED_CHECKS_MAX));
             self.reports.unreachable_peers.send_replace(unreachable.map(|((node, ..), _)| *node).collect());
         }
     }
 }
 
-/// The nodes whose witness `own` is. Dead ones are among them: a sick node counts as dead until its witnesses reach it.
+/// The nodes for which `own` is a witness. This includes dead nodes: a sick node counts as dead until its witnesses reach it.
 fn targets(view: &View, own: NodeId) -> Vec<Target> {
     let alive: BTreeSet<NodeId> = view.nodes.values().filter(|node| node.alive).map(|node| node.id).collect();
     let watched = view

@@ -1,12 +1,12 @@
-//! Watches a few other nodes, and tells the viewleader which of them don't answer. P19 (failover).
+//! Watches a few other nodes, and reports to the viewleader which of them don't answer. P19 (failover).
 //!
-//! A machine that loses power closes no connection. The viewleader misses its heartbeats, but can't know whether only the
-//! way between the two is interrupted. The node's witnesses ([`types::witnesses`]) can tell.
+//! A machine that loses power closes no connection. The viewleader misses its heartbeats, but can't know whether only the link
+//! between the two is down. The node's witnesses ([`types::witnesses`]) can find that out.
 //!
 //! A node also counts as silent if it keeps sending, but says that nothing reaches it.
 //!
-//! All other peers are pinged only when their streams fall quiet. If any ping stays unanswered, [`crate::peers::detours`] looks for
-//! another way to the peer.
+//! Peers that this node doesn't watch are pinged only when their streams fall quiet. If any ping stays unanswered,
+//! [`crate::peers::detours`] searches for another route to the peer.
 
 use crate::peers::supervisor::PeerStreams;
 use std::collections::BTreeSet;
@@ -16,17 +16,17 @@ use tokio::time::MissedTickBehavior;
 use types::NodeId;
 use types::witnesses::watched_by;
 
-const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// A node that has been silent for this long is asked to answer.
+const CHECK_EVERY: Duration = Duration::from_millis(25);
+/// A node that has been silent for this long is pinged.
 const PING_AFTER: Duration = Duration::from_millis(75);
-/// A node that has been silent for this long doesn't answer.
+/// A node that has been silent for this long is reported to the viewleader.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 const _: () = assert!(wire::timing::fits(2, PING_AFTER, SILENT_AFTER), "one lost answer would make a node silent");
-/// An idle peer sends something once a second. After this time, it is asked even if its stream was not in use.
+/// An idle peer sends something once a second. After this much silence, it is pinged even if its stream was not in use.
 const IDLE_PING_AFTER: Duration = Duration::from_millis(1_200);
 /// A ping that is not answered within this time starts the search for a detour.
 const PONG_MAX: Duration = Duration::from_millis(70);
-/// If this task runs so late, answers may be waiting that this node hasn't read.
+/// If this much time passes between two checks, this node was stalled, and answers may be waiting unread.
 const LATE: Duration = Duration::from_millis(75);
 
 impl PeerStreams {
@@ -35,12 +35,12 @@ impl PeerStreams {
         let mut view = self.view.clone();
         view.mark_changed();
         let mut watched: Vec<Watched> = Vec::new();
-        let (mut looked, mut late) = (Instant::now(), Instant::now());
+        let (mut checked, mut late) = (Instant::now(), Instant::now());
         let mut clock_question = 0;
-        let mut looks = tokio::time::interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             // An error means that the node is ending.
             if view.has_changed().unwrap_or(false) {
                 let view = view.borrow_and_update();
@@ -48,11 +48,11 @@ impl PeerStreams {
                 let nodes = watched_by(self.identity.node, &alive);
                 watched = nodes.map(|node| Watched { node, pinged: None }).collect();
             }
-            if looked.elapsed() > LATE {
+            if checked.elapsed() > LATE {
                 late = Instant::now();
             }
-            looked = Instant::now();
-            let silent = watched.iter_mut().filter_map(|peer| self.look_after(peer, late).then_some(peer.node));
+            checked = Instant::now();
+            let silent = watched.iter_mut().filter_map(|peer| self.check_silence(peer, late).then_some(peer.node));
             let silent: BTreeSet<NodeId> = silent.collect();
             if self.reports.silent_peers.send_replace(silent.clone()) != silent {
                 self.reports.hurry.notify_one();
@@ -76,8 +76,9 @@ impl PeerStreams {
         }
     }
 
-    /// Whether the peer doesn't answer. Only the time since `late` counts.
-    fn look_after(&self, peer: &mut Watched, late: Instant) -> bool {
+    /// Pings the peer if it is quiet, and returns whether it counts as silent. Silence before `late`, this task's last stall,
+    /// doesn't count.
+    fn check_silence(&self, peer: &mut Watched, late: Instant) -> bool {
         let Some(outbox) = self.outboxes.get(peer.node) else { return false };
         let silence = outbox.silence();
         let is_quiet = silence.is_none_or(|silence| silence > PING_AFTER);

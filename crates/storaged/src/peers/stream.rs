@@ -19,10 +19,10 @@ use wire::v1;
 /// How long the other side may take to greet.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
-/// What the peer sends.
+/// The batches that the peer sends.
 pub(crate) type Inbound = Streaming<v1::PeerBatch>;
 
-/// What the stream sends: everything that waits in the outbox.
+/// The batches that this node sends: everything that waits in the outbox.
 pub(crate) struct Outbound {
     outbox: Arc<PeerOutbox>,
     number: StreamNumber,
@@ -59,10 +59,10 @@ impl Stream for OutboundAnswer {
     }
 }
 
-/// Waits for the peer's greeting, which says which start of the peer this is.
+/// Waits for the peer's greeting, which names the peer's incarnation.
 ///
 /// # Errors
-/// One line that says why there is none.
+/// One line that says why no greeting came.
 pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, String> {
     match tokio::time::timeout(GREETING_MAX, inbound.message()).await {
         Err(_) => Err("no greeting in time".to_owned()),
@@ -72,7 +72,7 @@ pub(crate) async fn greeting(inbound: &mut Inbound) -> Result<v1::PeerBatch, Str
     }
 }
 
-/// Runs a stream until it ends, and returns why it did. `from` is the peer's start, as it greeted. `take_news` sees
+/// Runs a stream until it ends, and returns why it ended. `from` is the incarnation in the peer's greeting. `on_batch` sees
 /// each batch before the shards do.
 pub(crate) async fn run(
     outbox: &PeerOutbox,
@@ -81,7 +81,7 @@ pub(crate) async fn run(
     mut inbound: Inbound,
     shards: &Shards,
     promises: &PromiseCounter,
-    take_news: impl Fn(&v1::PeerBatch),
+    on_batch: impl Fn(&v1::PeerBatch),
 ) -> String {
     if !outbox.open(number, from) {
         return "another stream took its place".to_owned();
@@ -105,7 +105,7 @@ pub(crate) async fn run(
                     return format!("a batch does not match: {why}");
                 }
                 outbox.heard(&batch);
-                take_news(&batch);
+                on_batch(&batch);
                 deliver(outbox, batch, shards, promises).await;
             }
             Ok(None) => return "the peer ended it".to_owned(),

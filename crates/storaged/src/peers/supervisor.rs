@@ -50,7 +50,7 @@ pub(crate) struct PeerStreams {
 }
 
 impl PeerStreams {
-    /// Gives every other node of the view an outbox, and a task that dials where this node has to. Ends with the node.
+    /// Gives every other node of the view an outbox, and starts a dialling task for each peer with a higher ID. Runs until the node ends.
     pub(crate) async fn follow_view(self: Arc<Self>) {
         let mut dialling: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         let mut changes = self.view.clone();
@@ -68,7 +68,7 @@ impl PeerStreams {
                     let peers = self.clone();
                     dialling.insert(*node, tokio::spawn(async move { peers.keep_dialling(&outbox).await }));
                 }
-                self.tell_shards(*node).await;
+                self.notify_shards(*node).await;
             }
             for outbox in self.outboxes.all() {
                 if !view.nodes.contains_key(&outbox.peer()) {
@@ -77,7 +77,7 @@ impl PeerStreams {
                         task.abort();
                     }
                     outbox.close();
-                    self.tell_shards(outbox.peer()).await;
+                    self.notify_shards(outbox.peer()).await;
                 }
             }
         }
@@ -105,7 +105,7 @@ impl PeerStreams {
         self.outboxes.all().iter().filter_map(|outbox| outbox.introduction()).collect()
     }
 
-    pub(crate) async fn tell_shards(&self, peer: NodeId) {
+    pub(crate) async fn notify_shards(&self, peer: NodeId) {
         self.shards.broadcast(|| ShardInput::PeerStreamChanged(peer)).await;
     }
 
@@ -113,7 +113,7 @@ impl PeerStreams {
         self.view.borrow().nodes.get(&peer).map(|node| node.address.clone())
     }
 
-    /// The newest start of the peer that this node has heard of.
+    /// The peer's incarnation according to this node's view.
     fn newest_incarnation(&self, peer: NodeId) -> Incarnation {
         self.view.borrow().nodes.get(&peer).map_or(Incarnation(0), |node| node.incarnation)
     }
@@ -127,7 +127,7 @@ impl PeerStreams {
             match self.dial(outbox, &address).await {
                 Ok(ended) => {
                     tracing::info!(%peer, address, why = ended, "the stream to a peer ended");
-                    self.tell_shards(peer).await;
+                    self.notify_shards(peer).await;
                     backoff.reset();
                     reported = false;
                 }
@@ -145,7 +145,7 @@ impl PeerStreams {
         }
     }
 
-    /// Connects, greets and runs the stream. Returns why it ended, once it was up.
+    /// Connects, greets and runs the stream. If the stream came up, returns `Ok` with the reason why it ended.
     async fn dial(&self, outbox: &Arc<PeerOutbox>, address: &str) -> Result<String, NotDialled> {
         let connector = self.connector.expecting(Identity::Node(outbox.peer()));
         let endpoint = connection::endpoint(address).map_err(NotDialled::other)?;
@@ -170,7 +170,7 @@ impl PeerStreams {
         ended
     }
 
-    /// Checks a peer's greeting, and returns which start of the peer this is.
+    /// Checks a peer's greeting, and returns the peer's incarnation.
     ///
     /// # Errors
     /// One line that says what does not match.
@@ -201,8 +201,8 @@ impl PeerStreams {
         self.reports.incidents.trust(outbox.peer());
         tracing::info!(peer = %outbox.peer(), address = self.address(outbox.peer()), "the stream with a peer is up");
         outbox.ask_clock(self.agreed_clock.ask());
-        let take_news = |batch: &v1::PeerBatch| {
-            // Not from the greeting: a copy must hear the old mark before its own can replace it.
+        let on_batch = |batch: &v1::PeerBatch| {
+            // The mark is not taken from the greeting: a peer on a stale copy must receive the old mark before its own can replace it.
             self.marks.note(outbox.peer(), LogMark { start: from, position: batch.synced });
             if let Some(answer) = self.agreed_clock.answer(batch.clock_question, &[]) {
                 outbox.tell_clock(answer);
@@ -213,13 +213,13 @@ impl PeerStreams {
                 self.agreed_clock.hear(&address, answer);
             }
         };
-        stream::run(outbox, number, from, inbound, &self.shards, &self.promises, take_news).await
+        stream::run(outbox, number, from, inbound, &self.shards, &self.promises, on_batch).await
     }
 
-    /// P20 (node registration): the view names a newer start of the peer, so this process should be gone.
+    /// P20 (node registration): refuses a peer if the view names a newer incarnation of it, because that process should have ended.
     ///
     /// # Errors
-    /// One line that says which starts these are.
+    /// One line that names both incarnations.
     fn check_start(&self, peer: NodeId, start: Incarnation) -> Result<(), String> {
         let newest = self.newest_incarnation(peer);
         if start < newest {
@@ -228,7 +228,7 @@ impl PeerStreams {
         Ok(())
     }
 
-    /// This node does not dial the peer, and has lost the stream from it: finds out whether the peer refuses connections.
+    /// Finds out whether a peer refuses connections. Called after the loss of a stream that the peer had dialled.
     pub(crate) async fn probe(&self, outbox: &PeerOutbox) {
         let peer = outbox.peer();
         for _ in 0..PROBES {

@@ -1,5 +1,5 @@
-//! The node as a process. [`node`] starts its parts in order, and ends them: first the [`servers`], then the [`runtime`], once
-//! the viewleaders have accepted it.
+//! The node as a process. [`node`] starts the parts in order, and ends them. The [`servers`] start first. The [`runtime`]
+//! starts once the viewleaders have accepted the node.
 
 pub mod cli;
 pub(crate) mod node;

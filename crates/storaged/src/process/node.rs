@@ -54,7 +54,7 @@ const EVENTS_LENGTH: usize = 64;
 /// Runs a storage node until `shutdown` resolves or the node fails.
 ///
 /// # Errors
-/// [`Error`], one line for the person who started it.
+/// [`Error`], with one line for the operator.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let scrub = OnceLock::new();
     let outcome = run_until_failure(&config, &scrub, shutdown).await;
@@ -79,7 +79,7 @@ async fn run_until_failure(config: &Config, scrub: &OnceLock<Arc<Scrub>>, mut sh
         tokio::select! {
             // The failure that ends the node comes before others that it causes.
             biased;
-            // P2 (durable before answered): at once. Dropping `life` ends everything else.
+            // P2 (durable before answered): a failure ends the node at once. Dropping `life` ends everything else.
             error = failure.reported() => return Err(error),
             outcome = &mut life => return outcome,
             () = &mut shutdown, if !stop.is_cancelled() => stop.cancel(),
@@ -87,7 +87,7 @@ async fn run_until_failure(config: &Config, scrub: &OnceLock<Arc<Scrub>>, mut sh
     }
 }
 
-/// The node's life, until `stop`. Sets `scrub`, which outlives it.
+/// Starts the node, and runs it until `stop`. Sets `scrub`, which the caller needs to repair the store after a failure.
 async fn live(
     config: &Config,
     scrub: &OnceLock<Arc<Scrub>>,
@@ -180,9 +180,9 @@ async fn live(
         incarnation = disk.identity.incarnation.0,
         "waiting for a viewleader to accept this node"
     );
-    let (events, mut heard) = mpsc::channel(EVENTS_LENGTH);
+    let (events, mut event_queue) = mpsc::channel(EVENTS_LENGTH);
     let storage_report = Arc::new(StorageReport::default());
-    let ((standing_writer, session_state), fencing_tokens) =
+    let ((session_state_writer, session_state), fencing_tokens) =
         (SessionStateWriter::new(), Arc::new(FencingTokens::default()));
     let session = Session {
         description,
@@ -196,7 +196,7 @@ async fn live(
         users,
         first_numbers: FirstNumbersFile::open(directory.clone(), failure.clone())?,
         reports: reports.clone(),
-        session_state: standing_writer,
+        session_state: session_state_writer,
         fencing_tokens: fencing_tokens.clone(),
         storage_report: storage_report.clone(),
         disk_space,
@@ -209,7 +209,7 @@ async fn live(
     let accepted = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        accepted = accepted(disk.identity, &mut heard) => Some(accepted),
+        accepted = accepted(disk.identity, &mut event_queue) => Some(accepted),
         error = servers.failed() => Some(Err(error)),
     };
     let (identity, first_view) = match accepted {
@@ -239,7 +239,7 @@ async fn live(
         health,
         disk_monitor,
         failure,
-        heard,
+        event_queue,
     )
     .await?;
     scrub.get_or_init(|| runtime.scrub.clone());
@@ -274,11 +274,11 @@ fn no_view() -> Arc<View> {
 /// [`Error::Refused`].
 async fn accepted(
     identity: Identity,
-    heard: &mut mpsc::Receiver<ViewleaderEvent>,
+    event_queue: &mut mpsc::Receiver<ViewleaderEvent>,
 ) -> Result<(AcceptedIdentity, Arc<View>), Error> {
     let mut accepted = None;
     loop {
-        match (heard.recv().await, accepted) {
+        match (event_queue.recv().await, accepted) {
             (Some(ViewleaderEvent::Accepted { cluster, node, accepted_at }), _) => {
                 let incarnation = identity.incarnation;
                 accepted = Some(AcceptedIdentity { cluster, node, incarnation, accepted_at });

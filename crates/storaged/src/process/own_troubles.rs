@@ -9,18 +9,18 @@ use types::clocks::ODD_MS;
 use types::health::{Severity, Trouble};
 use wire::routes::Routes;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Works until the node ends.
 pub(super) async fn watch(health: Health, agreed_clock: AgreedClock, routes: Routes) {
     loop {
         health.set(Source::Time, doubtful(agreed_clock.time()));
         health.set(Source::Detours, detour(&routes.relays()));
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_EVERY).await;
     }
 }
 
-/// P30 (agreed time). It is unknown whose clock is wrong, so none is named.
+/// P30 (agreed time): reports that the time is unknown or disputed. No host is named, because it is unknown whose clock is wrong.
 fn doubtful(time: Time) -> Option<Trouble> {
     if !time.is_settled {
         let what = "it can't tell the time, and refuses requests that depend on a TTL; start the missing servers, or compare \
@@ -32,7 +32,7 @@ fn doubtful(time: Time) -> Option<Trouble> {
     (time.latest_ms.saturating_sub(time.earliest_ms) > ODD_MS).then(|| Severity::Warning.because(what))
 }
 
-/// If the relay fails, the two can't talk any more.
+/// Warns of a detour: if the relay fails, this node can't reach the target any more.
 fn detour(relays: &BTreeMap<String, String>) -> Option<Trouble> {
     let (target, relay) = relays.first_key_value()?;
     Some(

@@ -233,7 +233,7 @@ impl NodeRuntime {
         Ok(NodeRuntime { shards, shard_tasks, helpers, engine_threads, scrub, log, engine })
     }
 
-    /// Resolves when a part has ended that should not have.
+    /// Resolves when a shard or a helper task ends unexpectedly.
     pub(crate) async fn failed(&mut self) -> Error {
         let ended = tokio::select! {
             ended = self.shard_tasks.join_next() => ended,
@@ -255,7 +255,7 @@ impl NodeRuntime {
         }
     }
 
-    /// Ends the rest, rebuilds a damaged store, and closes the log.
+    /// Ends the helper tasks and the engine's threads, rebuilds a damaged store, and closes the log.
     ///
     /// # Errors
     /// [`Error::Wal`] if the log failed.
@@ -274,7 +274,7 @@ impl NodeRuntime {
     }
 }
 
-/// A tenth of a second. Under load, the next write is nearly always earlier.
+/// See [`Settings::quiet_ticks`]. This is a tenth of a second: under load, the next write nearly always comes sooner.
 const QUIET_TICKS: u32 = 5;
 
 /// Deletes what a crash left of old generations and unfinished snapshots.
@@ -293,7 +293,8 @@ fn delete_leftovers(engine: &dyn Engine, partitions: &[RecoveredPartition], appl
     Ok(())
 }
 
-/// P3 (damage): a replica whose data does not fit begins out of service, with its promise alone.
+/// Builds a replica from what was recovered. P3 (damage): if its data is inconsistent, it begins out of service, and keeps its
+/// promise but no data.
 fn replica(
     identity: &AcceptedIdentity,
     settings: Settings,

@@ -1,5 +1,5 @@
-//! What listens: gRPC for clients and peers, HTTP for people and scripts, and a port for Redis clients. All answer before the node is accepted, and say
-//! that it is not.
+//! The node's listeners: gRPC for clients and peers, HTTP for people and scripts, and a port for Redis clients. Until the node
+//! is accepted, they answer that it is not ready.
 
 use crate::basics::error::Error;
 use crate::grpc::held_answers::HeldAnswers;
@@ -36,7 +36,7 @@ use wire::v1::scratch_server::ScratchServer;
 use wire::v1::verification_server::VerificationServer;
 use wire::{Connector, connection};
 
-/// How long open connections may delay the end.
+/// How long open connections may delay the node's shutdown.
 const FINISH_MAX: Duration = Duration::from_millis(300);
 
 pub(crate) struct Servers {
@@ -135,13 +135,13 @@ impl Servers {
         Ok(Servers { tasks, health })
     }
 
-    /// The node answers from now on.
+    /// Reports the node as serving in gRPC's health service.
     pub(crate) async fn accepted(&self) {
         self.health.set_serving::<KvServer<KvService>>().await;
         self.health.set_serving::<PeerServer<PeerService>>().await;
     }
 
-    /// Resolves when a server has ended that should not have.
+    /// Resolves when a server ends unexpectedly.
     pub(crate) async fn failed(&mut self) -> Error {
         match self.tasks.join_next().await {
             Some(Ok(Err(error))) => error,

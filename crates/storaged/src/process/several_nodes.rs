@@ -9,7 +9,7 @@ use std::process::Stdio;
 use tokio::process::{ChildStdin, Command};
 use tokio::task::JoinSet;
 
-/// What the nodes are made from.
+/// The settings from which the nodes' command lines are built.
 pub(crate) struct SeveralNodes {
     pub(crate) count: u16,
     pub(crate) data_dir: PathBuf,
@@ -22,7 +22,7 @@ pub(crate) struct SeveralNodes {
     pub(crate) arguments: Vec<OsString>,
 }
 
-/// Flags that differ between the nodes, or are not for them.
+/// Flags that are not passed on as given: they differ between the nodes, or are meant for the parent process.
 const OWN_FLAGS: [&str; 6] = ["--count", "--data-dir", "--listen", "--http", "--redis", "--exit-with-parent"];
 
 /// Runs the nodes until the process should stop, or all of them have ended.
@@ -68,7 +68,7 @@ fn start(
     let listen = following(&nodes.listen, number)?;
     let redis = nodes.redis.as_ref().map(|address| following(address, number)).transpose()?;
     let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
-    // The program may be `dhtctl`, which is this server under that name.
+    // The program may be `dhtctl`, which acts as this server when it is called by this name.
     command.arg0("storaged");
     let mut child = command
         .args(for_all(&nodes.arguments))

@@ -1,6 +1,6 @@
-//! What the services know of the node.
+//! The services' access to the node, and whether the node takes requests.
 //!
-//! P20 (node registration): they refuse all requests until the viewleaders have accepted this start of the node.
+//! P20 (node registration): the services refuse all requests until the viewleaders have accepted this start of the node.
 
 use crate::basics::clock::Clock;
 use crate::basics::identity::AcceptedIdentity;
@@ -63,7 +63,7 @@ impl Admission {
     /// The node, if it takes requests for this cluster now. [`ClusterId::NONE`] stands for any cluster.
     ///
     /// # Errors
-    /// The response to all such requests.
+    /// The refusal to send for each request, if the node takes none.
     pub(crate) fn accepting(&self, cluster: ClusterId) -> Result<&Arc<AcceptedNode>, Response> {
         let Some(node) = self.node() else {
             return Err(

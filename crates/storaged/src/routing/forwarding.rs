@@ -32,7 +32,7 @@ pub(crate) fn forward(node: &Arc<AcceptedNode>, view: &View, request: Forwarded,
     static FORWARDED: LazyLock<Counter> = LazyLock::new(|| counter!("storaged_forwarded_total"));
     let Forwarded { partition, operation, timeout_ms, sender, vouched_term } = request;
     let own_id = node.identity.node;
-    // A long batch can take a while.
+    // The view may have changed while a long batch was routed.
     if let Some(newer) = moved_since(node, view, partition) {
         return reply_to.send_now(refusal(own_id, Some(&newer), Some(partition), ErrorCode::NotPrimary, None));
     }
@@ -59,7 +59,7 @@ pub(crate) fn forward(node: &Arc<AcceptedNode>, view: &View, request: Forwarded,
             }
         });
     });
-    // On another thread, `follow_view` may have seen a newer view before this request was there.
+    // On another thread, `follow_view` may have handled a newer view before this request was queued.
     if let Some(newer) = moved_since(node, view, partition) {
         node.streams.fail_moved(&newer);
     }
@@ -80,8 +80,8 @@ fn outcome(unanswered: &Unanswered, changes: bool) -> ErrorCode {
     if unanswered.may_have_arrived && changes { ErrorCode::Unknown } else { ErrorCode::Unavailable }
 }
 
-/// When a partition gets another primary, tells clients to repeat their requests, because the old one may never answer. Works
-/// until the node ends.
+/// When a partition gets another primary, fails the requests that were forwarded to the old one, which may never answer. The
+/// clients then retry. Runs until the node ends.
 pub(crate) async fn follow_view(streams: NodeStreams, mut views: watch::Receiver<Arc<View>>) {
     while views.changed().await.is_ok() {
         let view = views.borrow_and_update().clone();

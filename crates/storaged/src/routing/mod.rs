@@ -1,8 +1,8 @@
-//! Behind the dispatcher: brings each request to its partition's primary.
+//! Brings each request to its partition's primary. The gRPC services and the dispatcher both use this.
 //!
 //! - [`admission`]: whether the node takes requests at all.
 //! - [`router`]: checks permissions, and chooses between a shard of this node and [`forwarding`].
-//! - [`single_calls`]: what the dispatcher calls.
+//! - [`single_calls`]: requests that arrive one at a time, such as the dispatcher's.
 //! - [`sizes`]: counts keys.
 
 pub(crate) mod admission;

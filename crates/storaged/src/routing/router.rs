@@ -1,6 +1,6 @@
 //! Decides where a request goes: to a shard of this node, once to another node, or back to its client.
 //!
-//! All requests for keys pass here, by every protocol, so their permissions are checked here.
+//! All requests for keys pass here, whatever their protocol, so their permissions are checked here.
 
 use crate::basics::clock::Moment;
 use crate::messaging::client_request::ClientRequest;
@@ -14,11 +14,11 @@ use types::access::Sender;
 use types::{ErrorCode, Term};
 use wire::requests::ClientOperation;
 
-/// A request whose limits are checked.
+/// A decoded request that has passed the checks of its limits.
 pub(crate) struct Incoming {
     pub(crate) operation: ClientOperation,
     pub(crate) timeout_ms: u32,
-    /// If another node has forwarded it: who has sent it to that node.
+    /// For a request that another node has forwarded: the original sender.
     pub(crate) forwarded_for: Option<Sender>,
     /// P17 (confirmed reads): the term for which the sender says that a follower vouches.
     pub(crate) vouched_term: Option<Term>,

@@ -1,4 +1,4 @@
-//! Requests that arrive one at a time: this is the node that the dispatcher sees.
+//! Routes requests that arrive one at a time, and implements [`dispatcher::Node`], the dispatcher's interface to the node.
 
 use crate::messaging::reply_to::ReplyTo;
 use crate::messaging::shard_inbox::ShardInput;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use types::{ClusterId, Epoch, PartitionId};
 use wire::requests::ClientOperation;
 
-/// Sends a request on its way. Waits while its shard's queue is full.
+/// Routes a request, whose answer goes into `slot`. Waits while the shard's queue is full.
 pub(crate) async fn send(admission: &Admission, principal: &Principal, request: Incoming, slot: ResponseSlot) {
     let node = match admission.accepting(ClusterId::NONE) {
         Ok(node) => node,

@@ -1,8 +1,8 @@
-//! Counts keys, with every write that was acknowledged before somebody asked.
+//! Counts keys, including every write that was acknowledged before the count was requested.
 //!
-//! That is more than a look at the engine's counters. A transaction is acknowledged before its participants have written, and the
-//! engine gets committed changes late, so both are awaited. And only a partition's primary knows what was acknowledged, so a node
-//! asks the primaries of the partitions that it does not serve itself.
+//! Reading the engine's counters is not enough. A transaction is acknowledged before its participants have written, and the
+//! engine gets committed changes late, so the count waits for both. Only a partition's primary knows what was acknowledged, so
+//! a node asks the primaries of the partitions that it does not serve itself.
 
 use crate::control::storage_report::stored_sizes;
 use crate::messaging::apply_scope::ApplyScope;
@@ -26,15 +26,15 @@ use wire::{connection, v1};
 
 /// How long an exact count may take.
 const COUNT_MAX: Duration = Duration::from_secs(4);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// On a busy node, each partition mostly waits for its followers.
+const POLL_EVERY: Duration = Duration::from_millis(5);
+/// How many partitions are counted concurrently. On a busy node, each of them mostly waits for its followers.
 const PARTITIONS_AT_ONCE: usize = 128;
-/// A node is busy if it answers so many writes within this time.
+/// A node is busy if it answers this many writes within `BUSY_TIME`.
 const BUSY_WRITES: u64 = 25;
 const BUSY_TIME: Duration = Duration::from_millis(25);
 
-/// Sizes of the partitions that this node serves as primary. A busy node leaves its newest writes out: an operator who watches a
-/// cluster asks every second, and the engine would have to write much more.
+/// Sizes of the partitions that this node serves as primary. A busy node leaves its newest writes out: an operator who watches
+/// a cluster asks every second, and applying them that often would make the engine write much more.
 pub(crate) async fn recent(node: &AcceptedNode) -> v1::SizesReply {
     if !is_busy(&node.reports.requests).await {
         let _perhaps_late = timeout(SIZES_WAIT_MAX, apply_acknowledged(node)).await;
@@ -61,7 +61,7 @@ pub(crate) async fn exact(node: &AcceptedNode) -> v1::SizesReply {
     reply
 }
 
-/// Only writes after the question count. So a client that has finished writing gets exact counts.
+/// Only writes that are answered after this call begins count. So a client that has finished writing gets exact counts.
 async fn is_busy(requests: &RequestCounts) -> bool {
     let before = requests.all_writes();
     tokio::time::sleep(BUSY_TIME).await;
@@ -74,7 +74,7 @@ async fn apply_acknowledged(node: &AcceptedNode) -> Option<()> {
         || async { Some(BTreeSet::from_iter(node.shards.ask_all(ShardInput::HidingAttempts).await?.concat())) };
     let awaited = hiding().await?;
     while !hiding().await?.is_disjoint(&awaited) {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
     node.shards.apply_committed(ApplyScope::All).await.map(drop)
 }
@@ -85,14 +85,15 @@ fn stored(node: &AcceptedNode, partitions: impl IntoIterator<Item = PartitionId>
     partitions.into_iter().map(|partition| stored.remove(&partition).unwrap_or_else(|| empty(partition))).collect()
 }
 
-/// The keys of each database, without those of etcd namespaces. Empty if all are in database 0, and `None` unless this node is still the primary.
+/// The number of keys in each Redis database, without those of etcd namespaces. Empty if all keys are in database 0. `None` if
+/// a read fails, as it does when this node is no longer the primary.
 async fn by_database(node: &AcceptedNode, partition: u32) -> Option<Vec<u64>> {
     let partition = PartitionId(partition);
     let has_none = async |prefix| {
         let page = list(node, partition, prefix, Bytes::new()).await?;
         Some(page.items.is_empty() && page.resume.is_none())
     };
-    // No list shows that key, but the engine counts it.
+    // Lists hide this key, but the engine counts it.
     let authority = ClientOperation::Get(namespaces::AUTHORITY.into());
     let is_its_home = authority.partition(node.view.borrow().partition_count) == partition;
     let has_authority = is_its_home && !matches!(request(node, partition, authority).await?, Answer::NotFound);
@@ -129,7 +130,7 @@ async fn list(node: &AcceptedNode, partition: PartitionId, prefix: &'static str,
     }
 }
 
-/// Needs no permission, because the answer stays in the node.
+/// Sends a request to a local shard. It needs no permission check, because the answer stays in the node.
 async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientOperation) -> Option<Answer> {
     let deadline = node.clock.now().after_ms(COUNT_MAX.as_millis() as u64);
     let request = ClientRequest { partition, operation, deadline, vouched_term: None, fence_question: None };
@@ -138,7 +139,7 @@ async fn request(node: &AcceptedNode, partition: PartitionId, operation: ClientO
     response.await.0.result.ok()
 }
 
-/// The keys of these partitions, as their primaries count them. Where a primary does not, this node's own replica counts.
+/// Counts the keys of these partitions at their primaries. If a primary gives no count, this node's own replica is counted instead.
 pub(crate) async fn of(node: &AcceptedNode, partitions: &BTreeSet<PartitionId>) -> KeyCount {
     let view = node.view.borrow().clone();
     let primary = |partition: &PartitionId| view.configuration(*partition)?.primary();

@@ -1,4 +1,4 @@
-//! All keys of a stopped cluster, in order. [`replcore::AdoptedLog`] decides what counts.
+//! Reads all keys of a stopped cluster, in order. [`replcore::AdoptedLog`] decides which log entries take effect.
 //!
 //! Both engines write to a store when they open it. So this works on copies of the stores.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use types::{ClusterId, Lifetime, NodeId, PartitionId, Record, RecordKey, View};
 
 const CACHE_BYTES: u64 = 16 << 20;
-/// Memory for the pages of all partitions together, and the least for one.
+/// Memory for the pages of all partitions together, and the minimum for one partition.
 const PAGES_BYTES: usize = 32 << 20;
 const PAGE_BYTES_MIN: usize = 1 << 10;
 
@@ -32,8 +32,8 @@ pub struct StoredKey {
 /// Reads the keys of stopped nodes.
 pub struct StoredKeys {
     pub cluster: ClusterId,
-    /// Partitions of which no majority could be read, or that wait for the decision of such a one. They may lack acknowledged
-    /// writes.
+    /// Partitions that may lack acknowledged writes: no majority of their replicas could be read, or they wait for a
+    /// transaction's decision from such a partition.
     pub without_majority: Vec<PartitionId>,
     readers: Vec<PartitionReader>,
     /// The next key of each reader.
@@ -50,7 +50,7 @@ struct Seals {
 }
 
 impl StoredKeys {
-    /// `scratch` is an empty directory with room for the stores of all nodes. It is in use until this value is dropped.
+    /// `scratch` is an empty directory with space for the stores of all nodes. It is in use until this value is dropped.
     ///
     /// # Errors
     /// [`Error`] if the nodes don't belong together, or one can't be read.

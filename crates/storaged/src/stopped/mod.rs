@@ -25,7 +25,7 @@ pub struct StoppedNode {
     pub key: DirectoryKey,
     /// The newest view on its disk.
     pub view: Arc<View>,
-    /// P32 (stale copies): a server has told it that it lacks changes.
+    /// P32 (stale copies): whether a server has proved that this directory lacks changes.
     pub is_stale: bool,
     pub is_encrypted: bool,
     directory: DataDirectory,
@@ -105,8 +105,8 @@ impl StoppedNode {
     }
 }
 
-/// Leaves out the advice of an error, which follows its first semicolon. It is meant for a node in a healthy cluster, and may
-/// be to start with an empty directory.
+/// Wraps an error as [`Error::Unreadable`], without the advice after its first semicolon. That advice is meant for a node in a
+/// healthy cluster, and may be to start with an empty directory.
 fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Error {
     let reason = error.to_string().split("; ").next().unwrap_or_default().to_owned();
     Error::Unreadable { path: path.to_owned(), reason }

@@ -58,7 +58,7 @@ impl PartitionReader {
         };
         let expiry = hidden.map(|hidden| Expiry::decode(&hidden.value)).transpose();
         let expiry = expiry.map_err(|error| unreadable(&self.store.origin, &error))?;
-        // The record of an earlier version may still be there.
+        // The expiry record may still belong to an earlier version of the key.
         Ok(expiry.filter(|expiry| expiry.version == record.seq).map(|expiry| expiry.lifetime))
     }
 

@@ -17,13 +17,13 @@ use wire::v1;
 use wire::v1::leader_message::Message as Down;
 use wire::v1::node_message::Message as Up;
 
-/// For this long after a session has ended in silence, the next ones are patient: the whole machine may be slow.
+/// For this long after a session has timed out, new sessions get a longer timeout, because the whole machine may be slow.
 const PATIENT_FOR: Duration = Duration::from_secs(10);
 /// How often the viewleader is asked which grants of locks have ended, at most.
 const ENDED_GRANTS_EVERY: Duration = Duration::from_secs(2);
 
 impl Session {
-    /// Heartbeats and reports up, views and answers down, until the session ends.
+    /// Sends heartbeats and reports, and handles the viewleader's messages, until the session ends.
     pub(super) async fn talk(
         &mut self,
         address: &str,
@@ -55,10 +55,10 @@ impl Session {
             let silent_for = silence.length(Instant::now());
             if silent_for > if is_patient { PATIENT_SESSION_SILENCE_MAX } else { SESSION_SILENCE_MAX } {
                 self.last_silence = Some(Instant::now());
-                self.viewleaders.is_silent(address);
+                self.viewleaders.note_silent(address);
                 return Err(SessionEnd::Broken("the viewleader is silent".to_owned()));
             }
-            // Reports that find no room now go with the next heartbeat.
+            // Reports that don't fit into the queue now go with the next heartbeat.
             for message in self.reports.incidents.take(up.capacity().saturating_sub(1)) {
                 send(up, message)?;
             }

@@ -13,14 +13,14 @@ use wire::v1;
 use wire::v1::leader_message::Message as Down;
 
 impl Session {
-    /// Before the view of the same epoch: the viewleaders take this node's epoch as a sign that it knows the users.
+    /// Must run before the view of the same epoch is taken: the viewleaders conclude from this node's epoch that it knows the users.
     pub(super) async fn learn_users(&self, users: v1::Users) -> Result<(), SessionEnd> {
         let users = Users::try_from(users).map_err(|error| format!("malformed users: {error}"))?;
         self.users.learn(users).await;
         Ok(())
     }
 
-    /// P34 (versions after a restore): before the node answers anybody, or reports the epoch of a new offset.
+    /// P34 (versions after a restore): must run before the node answers any request, or reports the epoch of a new offset.
     pub(super) async fn learn_version_offset(&mut self, version_offset: u64) {
         self.first_numbers.learn(FirstNumbers { version_offset, ..FirstNumbers::default() }).await;
         self.session_state.set_version_offset(VersionOffset(self.first_numbers.known.version_offset));
@@ -34,7 +34,7 @@ impl Session {
         self.clocks.follow(self.identity.node, &view);
         let view = Arc::new(view);
         self.view = Some(view.clone());
-        self.tell(ViewleaderEvent::View(view)).await
+        self.emit(ViewleaderEvent::View(view)).await
     }
 
     pub(super) async fn on_message(&mut self, message: Down, address: &str) -> Result<(), SessionEnd> {
@@ -54,18 +54,18 @@ impl Session {
                 Ok(())
             }
             Down::Activated(v1::ActivatedReply { partition, term, accepted }) => {
-                self.tell_replica(partition, Event::ActivationAnswered { term: Term(term), accepted }).await
+                self.emit_for_replica(partition, Event::ActivationAnswered { term: Term(term), accepted }).await
             }
             Down::DamageNoted(v1::DamageNoted { partition, epoch }) => {
-                self.tell_replica(partition, Event::DamageNoted { epoch: Epoch(epoch) }).await
+                self.emit_for_replica(partition, Event::DamageNoted { epoch: Epoch(epoch) }).await
             }
             Down::LeasesEnded(ended) => {
-                self.tell(ViewleaderEvent::LeasesEnded(ended.leases.into_iter().map(LeaseId).collect())).await
+                self.emit(ViewleaderEvent::LeasesEnded(ended.leases.into_iter().map(LeaseId).collect())).await
             }
             Down::GrantsEnded(ended) => {
-                // First, so that a partition which asks from now on is not forgotten.
+                // The flag is cleared first, so that the request of a partition that sets it from now on is not lost.
                 self.fencing_tokens.set_wants_ended_grants(false);
-                self.tell(ViewleaderEvent::GrantsEnded(ended.into())).await
+                self.emit(ViewleaderEvent::GrantsEnded(ended.into())).await
             }
             Down::Heartbeat(reply) => {
                 self.viewleaders.learn(&reply.member_addresses);
@@ -73,14 +73,14 @@ impl Session {
                 if reply.may_compact {
                     self.storage_report.compactor.permit();
                 }
-                self.clocks.hear(reply.clock_question, reply.clock_answer);
+                self.clocks.receive(reply.clock_question, reply.clock_answer);
                 let low = reply.low_space.into_iter().map(NodeId).collect();
                 self.disk_space
                     .send_if_modified(|space| std::mem::replace(&mut space.low_elsewhere, low) != space.low_elsewhere);
                 let (retired, newest) = (FencingToken(reply.tokens_retired), FencingToken(reply.tokens_issued));
                 self.first_numbers.learn(FirstNumbers { tokens_retired: retired.0, ..FirstNumbers::default() }).await;
                 if self.fencing_tokens.learn(retired, newest, reply.token_answer) {
-                    self.tell(ViewleaderEvent::FencingTokensIssued).await?;
+                    self.emit(ViewleaderEvent::FencingTokensIssued).await?;
                 }
                 Ok(())
             }
@@ -88,7 +88,7 @@ impl Session {
                 let replaced = self.certificate.replace(credentials);
                 replaced.map_err(|why| SessionEnd::Broken(format!("unusable credentials: {why}")))
             }
-            // The next registration will tell whether it is for good.
+            // The next registration will show whether the refusal is permanent.
             Down::Refused(error) => Err(SessionEnd::Broken(error.message)),
             Down::NotLeader(not_leader) => Err(self.on_not_leader(&not_leader, address)),
             Down::Registered(_) | Down::KeptOut(_) => Err(SessionEnd::Broken("a second registration".to_owned())),
@@ -106,7 +106,7 @@ impl Session {
         })
     }
 
-    async fn tell_replica(&self, partition: u32, event: Event) -> Result<(), SessionEnd> {
-        self.tell(ViewleaderEvent::ForReplica(PartitionId(partition), Box::new(event))).await
+    async fn emit_for_replica(&self, partition: u32, event: Event) -> Result<(), SessionEnd> {
+        self.emit(ViewleaderEvent::ForReplica(PartitionId(partition), Box::new(event))).await
     }
 }

@@ -1,7 +1,7 @@
 //! The node's session with the viewleader: registration first, then heartbeats and reports up, views and answers down.
 //!
-//! When a session breaks, the next address is tried at once. [`Reports`] keeps what replicas need to report until a
-//! viewleader hears it. Nothing that is served waits for a session: with every viewleader gone, reads and writes go on.
+//! When a session breaks, the next address is tried at once. [`Reports`] keeps the replicas' reports until a viewleader has
+//! received them. Clients' requests don't wait for a session: with every viewleader gone, reads and writes go on.
 //!
 //! P37 (sick servers): a node that can't work says so in its heartbeats. The viewleader then counts it as dead.
 //!
@@ -55,7 +55,7 @@ pub(crate) struct NodeDescription {
     pub(crate) preferred_primary: bool,
     /// The highest term that any replica on disk has promised.
     pub(crate) highest_promised: Term,
-    /// The last start has not closed its log.
+    /// Whether the previous start ended without closing its log.
     pub(crate) has_crashed: bool,
     pub(crate) started_by: StartedBy,
     pub(crate) flags: Vec<String>,
@@ -70,7 +70,7 @@ pub(crate) struct Session {
     pub(crate) identity: Identity,
     pub(crate) inquiry: Inquiry,
     pub(crate) clocks: ClockExchange,
-    /// The newest view that the node has heard of.
+    /// The newest view that the node knows. It may not be on disk yet.
     pub(crate) view: Option<Arc<View>>,
     pub(crate) users: UserTable,
     pub(crate) first_numbers: FirstNumbersFile,
@@ -78,7 +78,7 @@ pub(crate) struct Session {
     pub(crate) session_state: SessionStateWriter,
     pub(crate) fencing_tokens: Arc<FencingTokens>,
     pub(crate) storage_report: Arc<StorageReport>,
-    /// This node tells how much room it has, and hears which other nodes have little.
+    /// The session reports this node's free space, and notes here which other nodes have little.
     pub(crate) disk_space: Arc<watch::Sender<DiskSpace>>,
     pub(crate) health: Health,
     pub(crate) events: mpsc::Sender<ViewleaderEvent>,
@@ -89,7 +89,7 @@ pub(crate) struct Session {
 impl Session {
     /// Keeps a session until the node ends or is refused.
     pub(crate) async fn run(mut self) {
-        // Since a viewleader last accepted the node.
+        // Counted since a viewleader last accepted the node.
         let mut failed_attempts = 0;
         let mut has_warned = false;
         while !self.events.is_closed() {
@@ -101,7 +101,7 @@ impl Session {
             let Err(end) = self.hold(&address, &mut failed_attempts).await;
             self.session_state.set_has_session(false);
             if self.routes.relay_to(&address) != relay {
-                // Only the way to it has changed.
+                // The route to the viewleader has changed, so the same viewleader is tried again.
                 self.viewleaders.set_leader(&address);
             }
             node_metrics::show_session(false);
@@ -121,14 +121,14 @@ impl Session {
                 }
                 SessionEnd::Broken(why) => tracing::debug!(address, why, "no session with this viewleader"),
             }
-            // A hint where the leader is is followed at once, unless two members keep naming each other.
+            // The node follows a hint about the leader at once, unless two members keep naming each other.
             if failed_attempts > 0 && (failed_attempts % count == 0 || failed_attempts > 2 * count) {
                 tokio::time::sleep(BACKOFF).await;
             }
         }
     }
 
-    /// One session at one address. Sets `failed_attempts` to 0 once the node is accepted.
+    /// Opens a session at one address, and runs it until it ends. Sets `failed_attempts` to 0 once the node is accepted.
     async fn hold(&mut self, address: &str, failed_attempts: &mut usize) -> Result<Infallible, SessionEnd> {
         let patience = if *failed_attempts > self.viewleaders.count() { Patience::LONG } else { Patience::SHORT };
         let (up, mut down) = self.register(address, patience).await?;
@@ -145,7 +145,7 @@ impl Session {
         self.view.as_ref().map_or(Epoch(0), |view| view.epoch)
     }
 
-    async fn tell(&self, event: ViewleaderEvent) -> Result<(), SessionEnd> {
+    async fn emit(&self, event: ViewleaderEvent) -> Result<(), SessionEnd> {
         self.events.send(event).await.map_err(|_| SessionEnd::ForGood)
     }
 }

@@ -54,7 +54,7 @@ impl Session {
             Ok::<_, String>((down, first))
         };
         let Ok(registered) = tokio::time::timeout(patience.register, registering).await else {
-            self.viewleaders.is_silent(address);
+            self.viewleaders.note_silent(address);
             return Err(SessionEnd::Broken("no answer to the registration in time".to_owned()));
         };
         let (down, first) = registered?;
@@ -81,7 +81,7 @@ impl Session {
     /// P39 (an address is no identity): a new node joins the cluster that most of its addresses belong to.
     async fn choose_cluster(&mut self, connector: &Connector) -> Result<(), String> {
         let given = self.viewleaders.given();
-        // In an encrypted cluster, the handshake tells.
+        // In an encrypted cluster, the TLS handshake identifies the cluster.
         if self.identity.has_joined() || given.len() < 2 || connector.credentials.are_installed() {
             return Ok(());
         }
@@ -141,7 +141,7 @@ impl Session {
                 "this directory belongs to {} of cluster {}, but they registered it as {node} of {cluster}",
                 self.identity.node, self.identity.cluster
             );
-            self.tell(ViewleaderEvent::Refused(why)).await?;
+            self.emit(ViewleaderEvent::Refused(why)).await?;
             return Err(SessionEnd::ForGood);
         }
         self.identity = Identity { cluster, node, ..self.identity };
@@ -150,20 +150,20 @@ impl Session {
             return Err(SessionEnd::Broken("a registration with the view of another cluster".to_owned()));
         }
         self.viewleaders.learn(&registered.member_addresses);
-        self.clocks.hear(0, registered.clock_answer);
+        self.clocks.receive(0, registered.clock_answer);
         if let Some(users) = registered.users {
             self.learn_users(users).await?;
         }
         self.learn_version_offset(registered.version_offset).await;
         let accepted_at = Epoch(registered.accepted_at);
-        self.tell(ViewleaderEvent::Accepted { cluster, node, accepted_at }).await?;
+        self.emit(ViewleaderEvent::Accepted { cluster, node, accepted_at }).await?;
         self.learn(view).await
     }
 
-    /// A registration was refused: for now, or for good.
+    /// Decides whether a refused registration ends the node, or only this attempt.
     async fn on_refused(&mut self, error: v1::Error, address: &str) -> SessionEnd {
         match ErrorCode::from_number(error.code) {
-            // P39 (an address is no identity): only a start with the wrong --leaders ends.
+            // P39 (an address is no identity): a foreign server ends the node only if the node was started with the wrong --leaders.
             ErrorCode::WrongCluster
                 if !self.viewleaders.note_foreign_server(address)
                     || self.inquiry.is_registered()
@@ -172,8 +172,8 @@ impl Session {
                 SessionEnd::Broken(error.message)
             }
             ErrorCode::WrongCluster | ErrorCode::Refused | ErrorCode::Invalid => {
-                // The receiver ends the node. Without one, the node is ending already.
-                let _ended = self.tell(ViewleaderEvent::Refused(error.message)).await;
+                // The receiver of the event ends the node. If the receiver is gone, the node is ending already.
+                let _ended = self.emit(ViewleaderEvent::Refused(error.message)).await;
                 SessionEnd::ForGood
             }
             _ => SessionEnd::Broken(error.message),

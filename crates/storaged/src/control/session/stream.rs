@@ -11,7 +11,7 @@ use wire::{connection, v1};
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
     pub(super) connect: Duration,
-    /// The viewleaders must commit a registration.
+    /// Includes the time that the viewleaders need to commit the registration.
     pub(super) register: Duration,
 }
 
@@ -36,7 +36,7 @@ impl From<String> for SessionEnd {
     }
 }
 
-/// Never waits: a session whose messages don't leave is over.
+/// Queues a message without waiting. A full queue ends the session.
 pub(super) fn send(up: &mpsc::Sender<v1::NodeMessage>, message: Up) -> Result<(), SessionEnd> {
     let message = v1::NodeMessage { message: Some(message) };
     up.try_send(message).map_err(|_| SessionEnd::Broken("the stream takes no more messages".to_owned()))
