@@ -1,7 +1,7 @@
 //! Gives the disk space of deleted keys back. The node goes on serving.
 //!
-//! A compaction begins when an operator asks for it, or when it pays and the viewleaders say that it is this node's turn.
-//! What the engine can give back without a copy, it gives at once.
+//! A compaction begins when an operator asks for it, or when it is worthwhile and the viewleaders say that it is this node's
+//! turn. Space that the engine can free without copying the store is freed at once.
 
 use crate::basics::failure::NodeFailure;
 use crate::messaging::apply_scope::ApplyScope;
@@ -18,13 +18,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// For how many looks in a row a compaction must pay. Space that is soon used again is not worth giving back.
-const PAYING_LOOKS_MIN: u32 = 4;
-/// That number doubles with each failure in a row, up to about six hours.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// For how many checks in a row a compaction must be worthwhile. Space that is soon used again is not worth giving back.
+const WORTHWHILE_CHECKS_MIN: u32 = 4;
+/// The required number of checks doubles with each failure in a row, up to about six hours.
 const DOUBLINGS_MAX: u32 = 10;
-/// A store that takes this many times what its contents need is compacted even if those have never been larger.
+/// A store that takes this many times the space that its contents need is compacted even if the contents have never been larger.
 const WASTE_FACTOR: u64 = 3;
+/// A compaction must free more than this to be worthwhile.
 const UNUSED_BYTES_MIN: u64 = 64 << 20;
 /// The pause between two pages of the copy while the engine is busy for clients.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
@@ -32,15 +33,15 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// The last compaction since the node's start.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compaction {
-    /// 0: there was none.
+    /// Counts the compactions. 0: there was none.
     pub(crate) number: u64,
     pub(crate) is_running: bool,
     pub(crate) problem: Option<String>,
-    /// Another one would pay.
+    /// Whether another compaction is worthwhile.
     pub(crate) is_wanted: bool,
 }
 
-/// Asks for compactions, and tells how the last one went.
+/// Requests compactions, and reports how the last one went.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compactor(watch::Sender<Compaction>);
 
@@ -66,7 +67,7 @@ impl Compactor {
         });
     }
 
-    /// The viewleaders say that no other node is compacting.
+    /// Begins a compaction if one is wanted. Called when the viewleaders say that no other node is compacting.
     pub(crate) fn permit(&self) {
         if self.last().is_wanted {
             self.request();
@@ -84,13 +85,13 @@ impl Compactor {
         let mut judge = Judge::default();
         loop {
             store.scrub.ask_engine_for_damage();
-            if tokio::time::timeout(LOOK_EVERY, requests.wait_for(|last| last.is_running)).await.is_err() {
+            if tokio::time::timeout(CHECK_EVERY, requests.wait_for(|last| last.is_running)).await.is_err() {
                 store.reclaim(|| self.last().is_running).await;
                 let sizes = Sizes::of(&store.engine.statistics());
-                let is_wanted = judge.look(sizes) && store.check_room().is_ok() && !store.scrub.record().is_damaged();
+                let is_wanted = judge.check(sizes) && store.check_room().is_ok() && !store.scrub.record().is_damaged();
                 store.reusable_bytes.store(judge.reusable_bytes(sizes), Ordering::Relaxed);
                 self.0.send_modify(|last| last.is_wanted = is_wanted && !last.is_running);
-                if judge.paying_looks == 1 {
+                if judge.worthwhile_checks == 1 {
                     // The engine may give space back by itself at a checkpoint.
                     store.applier.checkpoint().await;
                 }
@@ -109,13 +110,13 @@ impl Compactor {
 }
 
 impl Store {
-    /// P63 (honest repairs): only the volumes that get the copy count.
+    /// P63 (honest repairs): checks that a copy of the store fits. Only the volumes that get the copy count.
     fn check_room(&self) -> Result<(), String> {
         let statistics = self.engine.statistics();
         self.disk.borrow().volumes.check_copy(&statistics, Volume::spare_bytes)
     }
 
-    /// Takes at most half of the engine's time, unless the disk is nearly full.
+    /// Frees the space that needs no copy of the store. Takes at most half of the engine's time, unless the disk is nearly full.
     async fn reclaim(&self, is_interrupted: impl Fn() -> bool) {
         while !is_interrupted() && !self.disk.borrow().is_lost {
             let Volume { free_bytes, room, .. } = self.disk.borrow().volumes.long_values;
@@ -160,7 +161,7 @@ impl Store {
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
     store: u64,
-    /// About what a fresh copy would take.
+    /// Approximate size of a fresh copy of the store.
     needed: u64,
 }
 
@@ -170,42 +171,46 @@ impl Sizes {
     }
 }
 
-/// Decides whether a compaction pays: it must give back half of the store. A store that is large because its keys are rewritten would
-/// grow again at once. So either the contents have shrunk to half since the last compaction, or the waste is far more than is usual.
+/// Decides whether a compaction is worthwhile. It must free half of the store. But a store that is large because its keys are
+/// rewritten would grow again at once. So the contents must also have shrunk to half since the last compaction, or the waste
+/// must be far above the usual.
 #[derive(Debug, Default)]
 struct Judge {
     /// The most that the contents have needed since the last compaction began, or since the start.
     peak_bytes: u64,
-    /// What the last compaction has left of the store. 0 before the first.
+    /// The size of the store after the last compaction. 0 before the first.
     compacted_bytes: u64,
-    paying_looks: u32,
-    /// In a row.
+    worthwhile_checks: u32,
+    /// Compactions that have failed in a row.
     failures: u32,
 }
 
 impl Judge {
-    fn look(&mut self, Sizes { store, needed }: Sizes) -> bool {
+    /// Takes the current sizes. Returns whether a compaction has been worthwhile for long enough.
+    fn check(&mut self, Sizes { store, needed }: Sizes) -> bool {
         self.peak_bytes = self.peak_bytes.max(needed);
         let is_bloated = store > WASTE_FACTOR * needed.max(self.compacted_bytes) + UNUSED_BYTES_MIN;
         let is_due = 2 * needed < self.peak_bytes || is_bloated;
         let pays = is_due && store.saturating_sub(needed) > needed.max(UNUSED_BYTES_MIN);
-        self.paying_looks = if pays { self.paying_looks.saturating_add(1) } else { 0 };
-        self.paying_looks >= PAYING_LOOKS_MIN << self.failures.min(DOUBLINGS_MAX)
+        self.worthwhile_checks = if pays { self.worthwhile_checks.saturating_add(1) } else { 0 };
+        self.worthwhile_checks >= WORTHWHILE_CHECKS_MIN << self.failures.min(DOUBLINGS_MAX)
     }
 
-    /// About how much deleted keys have left in the store's files. Of those before the start, only the size of the store tells.
+    /// Approximate bytes that deleted keys have left unused in the store's files. For keys that were deleted before the node's
+    /// start, the estimate rests on the size of the store.
     fn reusable_bytes(&self, Sizes { store, needed }: Sizes) -> u64 {
         self.peak_bytes.clamp(store / WASTE_FACTOR, store).saturating_sub(needed)
     }
 
-    /// Keys that were deleted during the compaction may have been copied first. So what was needed before still counts.
+    /// Notes a successful compaction. Keys that were deleted during it may have been copied first, so the earlier size still
+    /// counts for the peak.
     fn compacted(&mut self, before: Sizes, after: Sizes) {
         let peak_bytes = before.needed.max(after.needed);
         *self = Judge { peak_bytes, compacted_bytes: after.store, ..Judge::default() };
     }
 
     fn failed(&mut self) {
-        self.paying_looks = 0;
+        self.worthwhile_checks = 0;
         self.failures = self.failures.saturating_add(1);
     }
 }
@@ -218,16 +223,16 @@ mod tests {
     #[test]
     fn a_compaction_is_wanted_only_when_it_pays() {
         let sizes = |store: u64, needed: u64| Sizes { store: store << 20, needed: needed << 20 };
-        let lasting = |judge: &mut Judge, sizes| (0..PAYING_LOOKS_MIN).filter(|_| judge.look(sizes)).count() > 0;
+        let lasting = |judge: &mut Judge, sizes| (0..WORTHWHILE_CHECKS_MIN).filter(|_| judge.check(sizes)).count() > 0;
         let mut judge = Judge::default();
         assert!(!lasting(&mut judge, sizes(60, 0)) && !lasting(&mut judge, sizes(1_000, 600)));
         assert!(!lasting(&mut Judge::default(), sizes(1_000, 400)), "a new store is being filled");
-        assert!(!judge.look(sizes(1_000, 100)) && !judge.look(sizes(1_000, 600)), "the space was used again");
+        assert!(!judge.check(sizes(1_000, 100)) && !judge.check(sizes(1_000, 600)), "the space was used again");
         assert!(lasting(&mut judge, sizes(1_000, 100)));
         for failures in 1..=3 {
             judge.failed();
-            let looks = (1..1_000).find(|_| judge.look(sizes(1_000, 100)));
-            assert_eq!(looks, Some(PAYING_LOOKS_MIN << failures), "it was given up");
+            let checks = (1..1_000).find(|_| judge.check(sizes(1_000, 100)));
+            assert_eq!(checks, Some(WORTHWHILE_CHECKS_MIN << failures), "it was given up");
         }
         judge.compacted(sizes(1_000, 100), sizes(100, 100));
         assert!(!lasting(&mut judge, sizes(350, 100)), "keys were only rewritten");

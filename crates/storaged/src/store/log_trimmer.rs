@@ -5,8 +5,8 @@
 //! 2. the replicas trim their logs in memory, and write their metadata again; the view is written again too;
 //! 3. when all of that is durable, the segments that nothing needs any more are deleted.
 //!
-//! The same happens when the log takes much memory, and then one group of partitions at a time: see [`ApplyScope`]. It also happens
-//! when the disk is nearly full or a segment is damaged, and then nothing is kept for other nodes.
+//! The same happens when the log takes much memory, for one group of partitions at a time: see [`ApplyScope`]. It also happens
+//! when the disk is nearly full or a segment is damaged. In these two cases, no entries are kept for nodes that lack them.
 
 use crate::messaging::apply_scope::ApplyScope;
 use crate::messaging::shard_inbox::{ShardInput, Shards};
@@ -20,15 +20,15 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use wal::SegmentNumber;
 
-/// How often to look although no segment began: followers may have caught up meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Only with this many segments is there a need to look again.
+/// How often to check the log even if no new segment has begun: followers may have caught up meanwhile.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// A trim that is not urgent waits until the log has this many segments.
 const SEGMENTS_MANY: u64 = 3;
 /// Beyond this, the oldest part of the log is not kept any more for nodes that lack it. Otherwise one old entry that a
 /// single node lacks would keep everything written after it.
 const LOG_BYTES_MAX: u64 = 1 << 30;
 
-/// Asks for the present view to be written again, so that the segment which holds it can go. Answered with its new segment.
+/// Asks for the current view to be written again, so that the segment which holds it can be deleted. The answer is the new segment.
 pub(crate) type RewriteView = oneshot::Sender<SegmentNumber>;
 
 pub(crate) struct LogTrimmer {
@@ -38,7 +38,7 @@ pub(crate) struct LogTrimmer {
     pub(crate) shards: Shards,
     pub(crate) applier: Applier,
     pub(crate) rewrites: mpsc::Sender<RewriteView>,
-    /// The scrub has found a damaged segment.
+    /// Notified when the scrub has found a damaged segment.
     pub(crate) trim_all: Arc<Notify>,
     pub(crate) disk_space: watch::Receiver<DiskSpace>,
     pub(crate) memory: Arc<MemoryAccount>,
@@ -50,13 +50,13 @@ impl LogTrimmer {
         let mut reached = self.log.reached();
         let mut disk_space = self.disk_space.clone();
         let mut had_room = true;
-        // The number of the last group, now and when the last segment began.
+        // The number of the last group of partitions that was trimmed: now, and when the last segment began.
         let (mut group, mut group_before) = (0_u32, 0);
-        let mut looks = tokio::time::interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let (mut scope, mut keeps_nothing) = (ApplyScope::All, false);
-            // From how many segments on it is worth it.
+            // The trim is worthwhile only if the log has at least this many segments.
             let segments_min = tokio::select! {
                 changed = reached.changed() => match changed {
                     // A new log begins with small segments. Each trim costs the engine a checkpoint.
@@ -66,7 +66,7 @@ impl LogTrimmer {
                     Ok(()) => 2,
                     Err(_) => return std::future::pending().await,
                 },
-                _ = looks.tick() => SEGMENTS_MANY,
+                _ = checks.tick() => SEGMENTS_MANY,
                 () = self.trim_all.notified() => {
                     keeps_nothing = true;
                     1
@@ -117,7 +117,7 @@ impl LogTrimmer {
     }
 }
 
-/// Waits until this node's disk gets low on space, or has room again.
+/// Waits until this node's disk gets low on space, or has enough again.
 async fn room_changed(disk_space: &mut watch::Receiver<DiskSpace>, had_room: &mut bool) {
     let has_room = |space: &DiskSpace| space.here == Room::Enough;
     let changed = disk_space.wait_for(|space| has_room(space) != *had_room).await.is_ok();

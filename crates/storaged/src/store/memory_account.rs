@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How often to trim the log again while it takes room that writes need.
+/// How often to trim the log again while it takes memory that writes need.
 const TRIM_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct MemoryAccount {
     requests: AtomicUsize,
     log: AtomicUsize,
     history: AtomicUsize,
-    /// The log trimmer is told once when the log takes this much.
+    /// The log trimmer is notified once when the log takes this many bytes.
     trims_at: AtomicUsize,
     log_is_long: Notify,
     pace: Mutex<WritePace>,
@@ -45,7 +45,7 @@ impl MemoryAccount {
         MemoryBudget { bytes: self.bytes, index: self.index.load(Ordering::Relaxed) }
     }
 
-    /// The engine's index takes this much now.
+    /// Sets the memory that the engine's index takes.
     pub(crate) fn set_index(&self, bytes: u64) {
         self.index.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
@@ -58,7 +58,7 @@ impl MemoryAccount {
         }
     }
 
-    /// The replicas of a shard use `after` now instead of `before`.
+    /// Notes that the memory use of a shard's replicas has changed from `before` to `after`.
     pub(crate) fn change(&self, before: MemoryUse, after: MemoryUse) {
         // These wrap, so one addition is enough in both directions.
         self.requests.fetch_add(after.requests.wrapping_sub(before.requests), Ordering::Relaxed);
@@ -72,10 +72,10 @@ impl MemoryAccount {
         }
     }
 
-    /// Waits until the log should be trimmed for its memory. Safe to cancel.
+    /// Waits until the log takes so much memory that it should be trimmed. Safe to cancel.
     pub(crate) async fn log_is_long(&self) {
         if self.budget().needs_trim(self.used()) {
-            // The last time, something could not be trimmed: the state lacked it, or no majority had it.
+            // The last trim had to keep some entries, because the engine lacked them or no majority had them.
             let _either = tokio::time::timeout(TRIM_AGAIN, self.log_is_long.notified()).await;
         } else {
             self.log_is_long.notified().await;
@@ -111,7 +111,7 @@ impl MemoryAccount {
         self.pace().trim_begins(Instant::now(), scope.share_of(self.used().log), self.free());
     }
 
-    /// The log was trimmed.
+    /// Notes the end of a trim, and sets the size at which the next one begins.
     pub(crate) fn log_trimmed(&self, scope: ApplyScope) {
         self.pace().trim_ends(Instant::now());
         let trims_at = match scope {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
-    /// Guards against a log that fills the memory because nobody trims it, and against one that is trimmed all the time.
+    /// Guards against a log that fills the memory because it is never trimmed, and against one that is trimmed all the time.
     #[tokio::test(start_paused = true)]
     async fn the_trimmer_is_told_once_and_again_only_while_writes_need_room() {
         let account = MemoryAccount::new(MemoryBudget::new(200 << 20));

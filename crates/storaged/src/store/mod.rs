@@ -1,4 +1,4 @@
-//! The node's disk, and the memory of what has not reached the engine yet.
+//! The node's disk, and the memory used by writes that have not reached the engine yet.
 //!
 //! - [`disk`]: the data directory, the write-ahead log that all partitions share, and recovery.
 //! - [`engine_threads`]: the engine's writer and its readers.

@@ -6,12 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-/// The share of the free memory that may be taken at once, and the share that may be taken when the trim should be over.
+/// The share of the free memory that writes may take when a trim begins, and the share that they may have taken at its expected end.
 const SHARE_AT_FIRST: f64 = 0.125;
 const SHARE_WHEN_DUE: f64 = 0.75;
-/// Only a guess, until a trim has been timed.
+/// The expected duration of the first trim. Later trims are estimated from the one before.
 const FIRST_TRIM_TAKES: Duration = Duration::from_millis(500);
-/// A trim with much more to do than the last one is expected to take at most so many times as long.
+/// A trim with much more to do than the last one is expected to take at most this many times as long.
 const GROWTH_MAX: f64 = 4.0;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct WritePace {
     last: Option<(Duration, usize)>,
 }
 
-/// Sizes are in bytes, and from the moment when the trim began.
+/// A trim in progress. `log` and `free` are bytes of memory at the moment when it began.
 #[derive(Debug)]
 struct Trim {
     began: Instant,
@@ -46,14 +46,14 @@ impl WritePace {
         self.present.is_some()
     }
 
-    /// Whether new writes should wait, if so much memory is free now.
+    /// Whether new writes should wait, given that `free` bytes of memory are left.
     pub(crate) fn is_too_fast(&self, now: Instant, free: usize) -> bool {
         let Some(trim) = &self.present else { return false };
         let progress = (now - trim.began).div_duration_f64(trim.expected);
         let share = if progress < 1.0 {
             SHARE_AT_FIRST + (SHARE_WHEN_DUE - SHARE_AT_FIRST) * progress
         } else {
-            // However late the trim is, something is left.
+            // However late the trim is, some memory stays free.
             1.0 - (1.0 - SHARE_WHEN_DUE) / progress
         };
         trim.free.saturating_sub(free) as f64 > trim.free as f64 * share
@@ -67,8 +67,8 @@ mod tests {
     const MEMORY: usize = 128 << 20;
     const TRIMS_AT: usize = MEMORY / 5;
 
-    /// Clients and an engine with these speeds, in KiB per millisecond. Returns what was written in KiB per millisecond, and the
-    /// longest time without a write in milliseconds. The first trims only teach the pace.
+    /// Simulates clients and an engine with these speeds, in KiB per millisecond. Returns the write rate in the same unit, and
+    /// the longest time without a write in milliseconds. The first trims are a warm-up, and are not measured.
     fn simulate(clients: usize, engine: usize) -> (usize, u64) {
         const LEARNING_MS: u64 = 200_000;
         const MEASURED_MS: u64 = 400_000;

@@ -10,6 +10,7 @@
 //! state/         the engine
 //! users          the cluster's users
 //! first-numbers  where versions and fencing tokens began, after a restore
+//! verification   the progress and the findings of the scrub
 //! audit.…        the audit log
 //! ```
 
@@ -101,7 +102,7 @@ impl NodeDisk {
         .await
     }
 
-    /// The node is accepted: writes its view and, the first time, its id, and reads its partitions.
+    /// Once the node is accepted: writes its view and, the first time, its ID. Then reads its partitions.
     ///
     /// # Errors
     /// As [`NodeDisk::open`].
@@ -112,7 +113,7 @@ impl NodeDisk {
         view: Arc<View>,
     ) -> Result<JoinedDisk, Error> {
         let NodeDisk { identity, history, marks, replayed, log, engine } = self;
-        // The view first: an identity without a view would look like a log that was lost.
+        // The view is written first, because an identity without a view would look like a lost log.
         let known = replayed.view.newest().filter(|_| replayed.view.gap().is_none()).cloned();
         if known.as_ref().is_none_or(|known| known.epoch < view.epoch || known.cluster != view.cluster) {
             let written = shared_log::write_view(log.as_ref(), known.as_deref(), &view).await;
@@ -167,7 +168,7 @@ pub(crate) fn check(path: &Path, identity: &Identity, replayed: &ReplayedLog) ->
     }
 }
 
-/// Runs blocking work on a thread for such work.
+/// Runs `work` on one of tokio's threads for blocking calls.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

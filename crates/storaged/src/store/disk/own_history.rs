@@ -1,5 +1,5 @@
-//! P32 (stale copies): keeps this directory's [`Starts`] on disk, and ends the node if another server proves that it has lost
-//! something.
+//! P32 (stale copies): keeps this directory's [`Starts`] on disk, and ends the node if another server proves that the directory
+//! lacks records that the node had confirmed.
 
 use crate::basics::error::Error;
 use crate::basics::failure::NodeFailure;
@@ -14,15 +14,15 @@ const FILE: &str = "starts";
 
 #[derive(Default, Serialize, Deserialize)]
 struct StartsFile {
-    /// Start counts with their positions.
+    /// For each of the latest starts: its incarnation, and the position at which the log ended then.
     begun: Vec<(u64, u64)>,
     accepted_from: u64,
-    /// The server that has proved the directory to be stale. It may be down at the next start.
+    /// The server that has proved the directory to be stale. This is stored because that server may be down at the next start.
     stale_says: Option<String>,
 }
 
 impl StartsFile {
-    /// Without this file, a node is judged by its present position, which is never too strict.
+    /// A missing or damaged file counts as empty. The node is then judged by its current log position, which is never too strict.
     fn read(directory: &DataDirectory) -> Result<StartsFile, Error> {
         let content = match directory.read_small(FILE) {
             Err(error @ daemon::Error::Corrupt { .. }) => {
@@ -58,7 +58,7 @@ impl OwnHistory {
     /// Notes where the log ends at this start, before anything is added to it.
     ///
     /// # Errors
-    /// [`Error::StaleCopy`] if an earlier start has found that out; [`Error::Daemon`].
+    /// [`Error::StaleCopy`] if an earlier start has found the directory to be stale; [`Error::Daemon`].
     pub(crate) fn begin(
         directory: &Arc<DataDirectory>,
         start: Incarnation,

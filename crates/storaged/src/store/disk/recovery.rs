@@ -16,7 +16,7 @@ use std::sync::Arc;
 use types::{EntryId, PartitionId, Record, RecordKind, Term};
 use wal::{Files, SegmentNumber, Wal, Writer};
 
-/// Remembered requests are read from the engine in pages.
+/// The limits for one page of [`read_all`].
 const PAGE_RECORDS: usize = 256;
 const PAGE_BYTES: usize = 1 << 20;
 
@@ -26,7 +26,7 @@ pub(crate) struct ReplayedLog {
     partitions: BTreeMap<PartitionId, (Recovery, SegmentIndex)>,
     pub(crate) view: ReplayedView,
     pub(crate) position: LogPosition,
-    /// The last start has not closed the log.
+    /// Whether the previous start ended without closing the log.
     pub(crate) has_crashed: bool,
 }
 
@@ -98,7 +98,7 @@ impl ReplayedLog {
         self.partitions.values().map(|(recovery, _)| recovery.meta().promised).max().unwrap_or_default()
     }
 
-    /// Joins each partition's log with its state. Damage in one partition is noted there.
+    /// Joins each partition's log with its state. Damage in one partition only marks that partition as damaged.
     ///
     /// # Errors
     /// [`EngineError`] where the whole engine fails.
@@ -135,7 +135,7 @@ fn read_state(engine: &dyn Engine, keyspace: Keyspace) -> Result<(EntryId, Vec<(
     Ok((applied, requests.into_iter().map(|(name, record)| (name, record.value)).collect()))
 }
 
-/// All records of a kind that has few.
+/// Reads all records of one kind. Use it only for kinds that have few records.
 ///
 /// # Errors
 /// As [`Engine::scan`].
@@ -155,7 +155,7 @@ pub(crate) fn read_all(
     }
 }
 
-/// Opens and replays the log. Its thread holds the directory's lock as long as it may write.
+/// Opens and replays the log. The log's thread holds the directory's lock as long as it may write.
 ///
 /// # Errors
 /// [`Error::Wal`], also for a record that makes no sense.
@@ -178,8 +178,8 @@ pub(crate) fn open_log(
     Ok((replayed, writer))
 }
 
-/// Opens the engine. `None` chooses the one that has written the store. P3 (damage): a corrupt store is moved aside and
-/// replaced by an empty one. Partitions that the log can't rebuild go out of service.
+/// Opens the engine. Without a `kind`, uses the engine that has written the store. P3 (damage): a corrupt store is moved aside
+/// and replaced by an empty one. Partitions that the log can't rebuild go out of service.
 ///
 /// # Errors
 /// [`Error::Engine`].

@@ -1,4 +1,4 @@
-//! The newest view in the write-ahead log, which holds a whole view now and then, and between them only what changed.
+//! Finds the newest view in the write-ahead log. The log holds a whole view now and then, and only the changes in between.
 //!
 //! Old segments are deleted, so the log may begin with changes to a view that is gone. A whole view follows then. If none
 //! follows, or a record can't be read, the view on disk is outdated. That is safe: the node asks the viewleaders for the
@@ -14,7 +14,7 @@ use wire::v1;
 pub(crate) struct ReplayedView {
     /// The newest view that can be read.
     newest: Option<Arc<View>>,
-    /// Why the log tells of a newer one that can't be read.
+    /// Set if the log has a newer view that can't be read: the reason.
     gap: Option<String>,
 }
 

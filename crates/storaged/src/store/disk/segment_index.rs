@@ -11,7 +11,7 @@ pub(crate) struct SegmentIndex {
 }
 
 impl SegmentIndex {
-    /// Entries up to `highest` were written to `segment`, or to later ones.
+    /// Notes that entries up to `highest` were written to `segment`, or to later segments.
     pub(crate) fn written(&mut self, segment: SegmentNumber, highest: Seq) {
         match self.segments.last_mut() {
             // After a truncation, lower entries may follow higher ones. Then the older ones are kept, which is harmless.

@@ -36,7 +36,7 @@ impl WalSharedLog {
         WalSharedLog { writer, reached, position }
     }
 
-    /// The newest segment.
+    /// Subscribes to the number of the newest segment.
     pub(crate) fn reached(&self) -> watch::Receiver<SegmentNumber> {
         self.reached.subscribe()
     }
@@ -50,7 +50,7 @@ impl SharedLog for WalSharedLog {
     fn submit(&self, records: Records, done: Done) {
         let (reached, position, count) = (self.reached.clone(), self.position.clone(), records.len());
         self.writer.submit(records, move |segment| {
-            // P32 (stale copies): first, so that the position covers every answer that this sync lets out.
+            // P32 (stale copies): the position advances first, so that it covers every answer that this sync releases.
             position.advance(segment, count);
             reached.send_if_modified(|newest| {
                 let newer = segment > *newest;

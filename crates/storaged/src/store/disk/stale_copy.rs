@@ -18,7 +18,7 @@ pub struct StaleCopy {
 }
 
 impl StaleCopy {
-    /// Changes nothing.
+    /// Locks the directory and reads its identity. Changes nothing.
     ///
     /// # Errors
     /// [`Error`] if the directory is in use, or is not that of a storage node.
@@ -40,11 +40,11 @@ impl StaleCopy {
         (self.identity.cluster, self.identity.node)
     }
 
-    /// Makes the directory the node's newest one. `last_start` is the latest that the viewleaders know. The replicas of
-    /// `outdated` go out of service (P3, damage), so that they are rebuilt from newer ones and never vote.
+    /// Makes the directory the node's newest one. `last_start` is the latest incarnation that the viewleaders know. The
+    /// replicas of `outdated` go out of service (P3, damage), so that they are rebuilt from newer ones and never vote.
     ///
     /// # Errors
-    /// [`Error`] if the directory can't be written. It is still refused then.
+    /// [`Error`] if the directory can't be written. It then still counts as a stale copy.
     pub fn accept(self, last_start: Incarnation, outdated: &[PartitionId]) -> Result<(), Error> {
         let files = Environment::default().log_files;
         let (replayed, log) = recovery::open_log(files, &self.directory, WalOptions::default(), Arc::default())?;

@@ -10,9 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often to measure.
 const MEASURE_EVERY: Duration = Duration::from_millis(500);
-/// How often to measure when there is less than twice the reserve: a fast disk takes tens of MiB meanwhile.
+/// How often to measure when less than twice the reserve is free. Even in this time, a fast disk writes tens of MiB.
 const MEASURE_CLOSELY_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) struct DiskMonitor {
@@ -22,10 +21,10 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Measures for the first time, so that the node never takes values that it has no room for.
+    /// Measures for the first time, so that the node never takes values that it has no space for.
     ///
     /// # Errors
-    /// [`Error::System`] if the file system can't tell.
+    /// [`Error::System`] if the free space can't be measured.
     pub(crate) async fn begin(layout: Arc<Layout>, space: Arc<watch::Sender<DiskSpace>>) -> Result<DiskMonitor, Error> {
         let monitor = DiskMonitor { layout, space, reusable_bytes: Arc::default() };
         let measured = monitor.measure().await?;
@@ -33,7 +32,7 @@ impl DiskMonitor {
         Ok(monitor)
     }
 
-    /// The newest news, from here and from the viewleaders.
+    /// Subscribes to this node's measurements, and to the viewleaders' reports about other nodes.
     pub(crate) fn space(&self) -> watch::Receiver<DiskSpace> {
         self.space.subscribe()
     }
@@ -42,7 +41,7 @@ impl DiskMonitor {
         self.layout.clone()
     }
 
-    /// Where it learns how much space in the store's files is unused.
+    /// The counter in which the compactor reports the unused space in the store's files.
     pub(crate) fn reusable_bytes(&self) -> Arc<AtomicU64> {
         self.reusable_bytes.clone()
     }
@@ -66,7 +65,7 @@ impl DiskMonitor {
                     pause = self.note(measured);
                     is_known = true;
                 }
-                // What was measured last still counts.
+                // The last measurement stays valid.
                 Err(error) if is_known => {
                     tracing::warn!(%error, "the free disk space is unknown");
                     is_known = false;
@@ -81,7 +80,7 @@ impl DiskMonitor {
         crate::store::disk::blocking(move || layout.measure(&before)).await
     }
 
-    /// Tells everybody if there is news. Returns the time until the next measurement.
+    /// Stores a measurement, and wakes the subscribers if the level has changed. Returns the time until the next measurement.
     fn note(&self, volumes: Volumes) -> Duration {
         let before = self.space.borrow().here;
         let (now, fullest) = fullest(&volumes, before, self.reusable_bytes.load(Ordering::Relaxed));
@@ -94,16 +93,16 @@ impl DiskMonitor {
         let of_store = [&volumes.state, &volumes.tree, &volumes.long_values];
         let is_only_log_full = now == Room::NoneLeft && of_store.iter().all(|volume| volume.room < Room::NoneLeft);
         self.space.send_if_modified(|space| {
-            let is_news = (space.here, space.is_only_log_full) != (now, is_only_log_full);
+            let has_changed = (space.here, space.is_only_log_full) != (now, is_only_log_full);
             (space.here, space.is_only_log_full, space.volumes) = (now, is_only_log_full, volumes);
             space.reusable_bytes = self.reusable_bytes.load(Ordering::Relaxed);
-            is_news
+            has_changed
         });
         if is_close { MEASURE_CLOSELY_EVERY } else { MEASURE_EVERY }
     }
 }
 
-/// The volume with the least room. Space that the store can reuse counts only on the store's own volumes.
+/// The fullest volume, and its level. Space that the store can reuse counts only on the store's own volumes.
 fn fullest(volumes: &Volumes, before: Room, reusable_bytes: u64) -> (Room, &Volume) {
     let room = |volume: &Volume| {
         let has_store = volumes.of_store().iter().any(|of_store| of_store.device == volume.device);

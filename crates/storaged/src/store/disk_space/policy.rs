@@ -3,7 +3,7 @@
 use types::{Edit, ErrorCode, NodeId, PartitionId, TransactionOperation, View};
 use wire::requests::ClientOperation;
 
-/// The partitions in which a request stores values. What it deletes needs no room.
+/// The partitions in which a request stores values. Deletes are left out.
 pub(crate) fn stores_values_in(operation: &ClientOperation, view: &View) -> Vec<PartitionId> {
     match operation {
         ClientOperation::Mutate(mutation, ..) if mutation.kind.value().is_some() => {
@@ -23,12 +23,12 @@ pub(crate) fn stores_values_in(operation: &ClientOperation, view: &View) -> Vec<
     }
 }
 
-/// Whether the partition can commit without any node that has little room.
+/// Whether the partition can commit without any node that has little space.
 pub(crate) fn majority_has_room(replicas: &[NodeId], has_room: impl Fn(NodeId) -> bool) -> bool {
     replicas.iter().filter(|node| has_room(**node)).count() > replicas.len() / 2
 }
 
-/// Why a partition takes no new values, if it takes none. `replicas` begin with the primary.
+/// The error with which a partition refuses new values, or `None` if it takes them. `replicas` begin with the primary.
 pub(crate) fn refusal(replicas: &[NodeId], has_room: impl Fn(NodeId) -> bool) -> Option<ErrorCode> {
     let primary_has_room = replicas.first().is_some_and(|primary| has_room(*primary));
     match majority_has_room(replicas, has_room) {

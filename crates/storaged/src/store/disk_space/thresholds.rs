@@ -1,6 +1,6 @@
 //! How much free space counts as little.
 
-/// How much free space a disk has.
+/// The level of free space on a disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Room {
     #[default]
@@ -11,23 +11,23 @@ pub(crate) enum Room {
     NoneLeft,
 }
 
-/// The default reserve is this part of the disk, …
+/// The default reserve is the size of the disk divided by this.
 const RESERVE_DIVISOR: u64 = 20;
-/// … but not more than this.
+/// The cap for that share of the disk.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
-/// The free space at which a node stops taking new values, unless it is set.
+/// The free space at which a node stops taking new values, unless `--disk-reserve` is set.
 ///
-/// It is enough for what was accepted before: two more segments of the write-ahead log, and the changes that wait in memory.
-/// These can be eight times `unapplied_bytes_max`, and the state store may need twice their size. On a very small disk, half of
-/// it must do.
+/// The reserve is enough for writes that were accepted before: two more segments of the write-ahead log, and the changes that
+/// wait in memory. These can be eight times `unapplied_bytes_max`, and the engine may need twice their size. But the reserve is
+/// never more than half of the disk.
 pub(crate) fn default_reserve_bytes(disk_bytes: u64, segment_bytes: u64, unapplied_bytes_max: u64) -> u64 {
     let needed = segment_bytes.saturating_mul(2).saturating_add(unapplied_bytes_max.saturating_mul(16));
     (disk_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX).max(needed).min(disk_bytes / 2)
 }
 
-/// How much room `free_bytes` are. It only counts as more than `before` once it exceeds the threshold by a quarter. Otherwise a node
-/// at the edge would change its mind all the time.
+/// The level for `free_bytes`. It improves on `before` only once the free space exceeds the threshold by a quarter. Otherwise
+/// the level would flap at a threshold.
 pub(crate) fn room(before: Room, free_bytes: u64, reserve_bytes: u64) -> Room {
     let with_thresholds_at = |quarters: u64| {
         let threshold = |bytes: u64| bytes.saturating_mul(quarters) / 4;
@@ -40,7 +40,7 @@ pub(crate) fn room(before: Room, free_bytes: u64, reserve_bytes: u64) -> Room {
     with_thresholds_at(4).max(before.min(with_thresholds_at(5)))
 }
 
-/// How much can be written before the disk has less room than `now`.
+/// How many bytes can be written before the disk's level gets worse than `now`.
 pub(crate) fn spare_bytes(now: Room, free_bytes: u64, reserve_bytes: u64) -> u64 {
     match now {
         Room::Enough => free_bytes.saturating_sub(reserve_bytes),

@@ -1,6 +1,6 @@
 //! P63 (honest repairs): the volumes that a node writes to. The log, the store and the store's folders may each have their own.
 //!
-//! New values need room on all of them. A copy of the store needs room only where it is written.
+//! New values need space on all of them. A copy of the store needs space only where it is written.
 
 use super::thresholds::{self, Room};
 use crate::basics::config::Config;
@@ -38,7 +38,7 @@ pub(crate) struct Volume {
     pub(crate) device: u64,
     pub(crate) free_bytes: u64,
     pub(crate) reserve_bytes: u64,
-    /// Without regard to space that the store can reuse.
+    /// The level of free space, without counting space that the store can reuse.
     pub(crate) room: Room,
 }
 
@@ -56,10 +56,10 @@ impl Layout {
         }
     }
 
-    /// Blocks, and a network file system may take long.
+    /// Measures all volumes. Blocks, which may take long on a network file system.
     ///
     /// # Errors
-    /// [`Error::System`] if a file system can't tell.
+    /// [`Error::System`] if a volume can't be measured.
     pub(crate) fn measure(&self, before: &Volumes) -> Result<Volumes, Error> {
         let measure = |index: usize| {
             let folder = self.folders[index].clone();
@@ -103,18 +103,19 @@ impl Volumes {
         [&self.data_dir, &self.log, &self.state, &self.tree, &self.long_values]
     }
 
-    /// Those that get a copy of the store.
+    /// The volumes to which a copy of the store is written.
     pub(crate) fn of_store(&self) -> [&Volume; 2] {
         [&self.tree, &self.long_values]
     }
 
-    /// P66 (room): what the store can grow by. It is unknown how new values will divide between two volumes, so both count.
+    /// P66 (room): the bytes by which the store can grow. It is unknown how new values will divide between two volumes, so both count.
     pub(crate) fn room_for_replicas(&self) -> u64 {
         let is_shared = self.tree.device == self.long_values.device;
         self.tree.bytes_beyond_reserve() + if is_shared { 0 } else { self.long_values.bytes_beyond_reserve() }
     }
 
-    /// Says where a copy of the store doesn't fit, and what to do. `usable` tells how much of a volume the copy may take.
+    /// Checks that a copy of the store fits. The error names the volume, and says what to do. `usable` returns how many bytes
+    /// of a volume the copy may take.
     pub(crate) fn check_copy(&self, store: &Statistics, usable: fn(&Volume) -> u64) -> Result<(), String> {
         let long_bytes = store.long_value_bytes;
         let tree_bytes = fresh_bytes(store).saturating_sub(long_bytes / 2 * 3);
@@ -131,7 +132,7 @@ impl Volumes {
     }
 }
 
-/// About what the contents of a store take after they were written once.
+/// Approximate bytes that a store's contents would take in a fresh store.
 pub(crate) fn fresh_bytes(store: &Statistics) -> u64 {
     store.keyspaces.values().map(|it| it.user_bytes / 2 * 3 + it.user_records * KEY_OVERHEAD_BYTES).sum()
 }

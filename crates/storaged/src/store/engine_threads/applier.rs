@@ -1,7 +1,7 @@
 //! Writes to the engine: committed changes of all shards, snapshots that arrive, checkpoints and deletions.
 //!
-//! Shards hand over rarely and much, with rewrites of one key merged, because a put costs the engine more than everything
-//! before it. Reads of the engine may have to wait for the write under way, so each call is short.
+//! Shards hand changes over rarely and in large batches, with rewrites of one key merged, because the engine's put is the most
+//! expensive step of a write. Reads of the engine may have to wait for the write under way, so each call is short.
 
 use super::read_ahead::read_ahead;
 use super::{ReplyTo, reply, report_damage, spawn, store_progress::StoreProgress};
@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use types::{EntryId, PartitionId, Record, RecordKey, Seq};
 
-/// Snapshots that are complete wait for others, so that one checkpoint serves all; after this many jobs they wait no more.
+/// Complete snapshots wait for others, so that one checkpoint serves them all. They wait for at most this many jobs.
 const JOBS_PER_CHECKPOINT: usize = 32;
 
-/// So many changes are read ahead at a time. Their pages must stay in memory until they are applied.
+/// This many changes are read ahead at a time. Their pages must stay in memory until they are applied.
 const CHANGES_PER_READ_AHEAD: usize = 1024;
 /// Reading a record takes a slow disk about as long as writing this many bytes.
 const BYTES_PER_READ: usize = 4096;
@@ -48,7 +48,7 @@ pub(crate) struct SnapshotPart {
     pub(crate) records: Vec<(RecordKey, Record)>,
     /// Records of earlier parts to delete.
     pub(crate) deleted: Vec<RecordKey>,
-    /// With the last part: the entry that the state corresponds to. The part is answered once all parts are durable.
+    /// Set in the last part: the entry that the state corresponds to. That part is answered once all parts are durable.
     pub(crate) start: Option<EntryId>,
 }
 
@@ -98,7 +98,7 @@ impl Applier {
     }
 }
 
-/// The engine, with an eye on calls that hang.
+/// The engine, wrapped so that [`StoreProgress`] notices calls that hang.
 struct Store<'a> {
     engine: &'a dyn Engine,
     progress: StoreProgress,
@@ -189,12 +189,12 @@ fn work(store: &Store<'_>, queue: &mpsc::Receiver<Job>) -> Result<(), EngineErro
     }
 }
 
-/// Keyspaces to delete. A partition may take minutes, and nothing waits for it: deletions take what time is left.
+/// Keyspaces to delete. Deleting a partition may take minutes and nothing waits for it, so other jobs go first.
 #[derive(Default)]
 struct Deletions {
     waiting: VecDeque<Keyspace>,
     jobs_since: usize,
-    /// As long as the last step took, so that deletions take at most half of the engine's time.
+    /// The pause before the next step. It is as long as the last step took, so that deletions take at most half of the engine's time.
     pause: Duration,
 }
 
@@ -203,7 +203,7 @@ impl Deletions {
         self.waiting.is_empty()
     }
 
-    /// Deletions make progress, if slowly, even if other jobs never end.
+    /// Makes a step every few jobs, so that deletions progress even if the queue is never empty.
     fn after_a_job(&mut self, store: &Store<'_>) -> Result<(), EngineError> {
         self.jobs_since += 1;
         if self.jobs_since >= JOBS_PER_DELETION_STEP { self.step(store) } else { Ok(()) }
@@ -252,8 +252,8 @@ impl InstalledSnapshots {
     }
 }
 
-/// Applies the batches in calls of about [`CHANGES_PER_CALL`], unless one batch has more. P1 (committed state only):
-/// a batch must be applied at once. P61 (large partitions): a partition with many changes brings several batches.
+/// Applies the batches in calls of about [`CHANGES_PER_CALL`] changes, unless one batch has more. P1 (committed state only): a
+/// batch must be applied atomically. P61 (large partitions): a partition with many changes brings several batches.
 fn apply(store: &Store<'_>, batches: Vec<(PartitionId, Apply)>, reply_to: &ReplyTo) -> Result<(), EngineError> {
     let mut applied: Vec<(Keyspace, EntryId)> = Vec::with_capacity(batches.len());
     let mut damaged = Vec::new();
@@ -270,7 +270,7 @@ fn apply(store: &Store<'_>, batches: Vec<(PartitionId, Apply)>, reply_to: &Reply
     Ok(())
 }
 
-/// Ends each group with the batch that brings it to so many changes, or so many bytes of values.
+/// Splits the batches into groups. A group ends with the batch that brings it to `changes_max` changes or `bytes_max` bytes of values.
 fn groups(
     mut batches: impl Iterator<Item = ApplyBatch>,
     changes_max: usize,
@@ -291,8 +291,8 @@ fn groups(
     })
 }
 
-/// Applies the group in one call. P3 (damage): leaves out a partition whose data is damaged, and tells its replica.
-/// Returns those that it has left out.
+/// Applies the group in one call. P3 (damage): leaves out a partition whose data is damaged, and notifies its replica. Returns
+/// the keyspaces that were left out.
 fn apply_group(
     store: &Store<'_>,
     group: &mut Vec<ApplyBatch>,

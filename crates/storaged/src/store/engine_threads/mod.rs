@@ -6,7 +6,7 @@
 //! - [`prefetcher`] reads records that requests will need, if the data is larger than memory.
 //! - [`store_progress`] notices when the engine hangs.
 //!
-//! A failure of the whole store ends the node. P3 (damage): a damaged partition is its replica's business.
+//! A failure of the whole store ends the node. P3 (damage): damage in one partition is reported to its replica.
 
 pub(crate) mod applier;
 pub(crate) mod prefetcher;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
 
-/// Where a thread sends what a shard asked for.
+/// The channel on which a thread sends its results to a shard.
 pub(crate) type ReplyTo = UnboundedSender<Completion>;
 
 fn spawn(

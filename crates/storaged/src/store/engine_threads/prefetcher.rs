@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use types::RecordKey;
 
 const THREADS_MAX: usize = 16;
-/// As long as the threads keep up, there is one for so many jobs.
+/// As long as the threads keep up, there is one thread for this many jobs.
 const JOBS_PER_THREAD: usize = 4;
 
 /// The records of one request.
@@ -32,7 +32,7 @@ struct Shared {
     jobs: Mutex<Jobs>,
 }
 
-/// Jobs are known by the numbers that the shard gives them. The lowest goes first.
+/// The shard's jobs, by the numbers that it gives them. The lowest number goes first.
 #[derive(Debug, Default)]
 struct Jobs {
     not_begun: BTreeMap<u64, Prefetch>,
@@ -48,7 +48,7 @@ impl Jobs {
         self.not_begun.len() + self.reading
     }
 
-    /// Counts the threads that are missing as started, and returns their number.
+    /// Returns how many more threads are needed, and counts them as started.
     fn add_threads(&mut self, is_late: bool) -> usize {
         let wanted = if is_late { self.open() } else { self.open().div_ceil(JOBS_PER_THREAD) };
         let missing = wanted.min(THREADS_MAX).saturating_sub(self.threads);
@@ -56,7 +56,7 @@ impl Jobs {
         missing
     }
 
-    /// A thread's next job. Without one, the thread counts as ended.
+    /// Takes a thread's next job. If there is none, the thread counts as ended.
     fn begin(&mut self) -> Option<(u64, Prefetch)> {
         let job = self.not_begun.pop_first();
         match job {
@@ -66,7 +66,7 @@ impl Jobs {
         job
     }
 
-    /// Returns whether the shard has to be woken.
+    /// Notes that a job is done. Returns whether the shard has to be woken.
     fn end(&mut self, number: u64) -> bool {
         self.reading -= 1;
         self.done.push(number);
@@ -79,7 +79,7 @@ impl Prefetcher {
         Prefetcher { shared: Arc::new(Shared { engine: Arc::downgrade(engine), reply_to, jobs: Mutex::default() }) }
     }
 
-    /// The job may wait until [`Prefetcher::start_threads`].
+    /// Queues a job. It may not begin until [`Prefetcher::start_threads`] is called.
     pub(crate) fn add(&self, number: u64, prefetch: Prefetch) {
         self.shared.jobs().not_begun.insert(number, prefetch);
     }
@@ -89,7 +89,7 @@ impl Prefetcher {
         self.shared.jobs().not_begun.remove(&number);
     }
 
-    /// If jobs are late, each gets a thread of its own.
+    /// Starts the threads that the queued jobs need. With `is_late`, each job gets a thread of its own, up to [`THREADS_MAX`].
     pub(crate) fn start_threads(&self, is_late: bool) {
         let missing = self.shared.jobs().add_threads(is_late);
         for _ in 0..missing {

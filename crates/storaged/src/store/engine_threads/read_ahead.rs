@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 const THREADS_MAX: usize = 16;
-/// Fewer are not worth starting a thread.
+/// Fewer changes are not worth starting a thread.
 const CHANGES_PER_THREAD_MIN: usize = 8;
 
 /// Returns when the records that these batches replace are in memory.
@@ -21,7 +21,7 @@ pub(super) fn read_ahead(engine: &dyn Engine, batches: &[ApplyBatch]) {
     thread::scope(|scope| {
         for _ in 0..threads {
             let read = || std::iter::from_fn(next).for_each(|(keyspace, key)| engine.warm(keyspace, key));
-            // The other threads do its share, or else the applier.
+            // If a thread can't be started, the other threads do its share, or else the applier does.
             let _not_started = thread::Builder::new().name("read-ahead".to_owned()).spawn_scoped(scope, read);
         }
     });

@@ -1,7 +1,7 @@
 //! Reads pages of the state for clients' scans.
 //!
-//! A thread of its own, because the snapshot reader is throttled. The requests that shards have open bound the pages that
-//! wait here.
+//! This is a thread of its own, because the snapshot reader is throttled. Its queue is bounded by the number of requests that
+//! the shards have pending.
 //!
 //! A page is read at one instant: `applied` is the same before and after the read. The applier gives a partition new
 //! changes every few seconds at most, so a page rarely has to be read again.
@@ -17,7 +17,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use types::{PageQuery, Record, RecordKey, Seq};
 
-/// The engine knows no prefixes, so it is asked for one record, and then for more and more, up to this.
+/// The engine can't scan by prefix, so it is asked for one record first, and then for more and more, up to this many at a time.
 const STEP_RECORDS_MAX: usize = 128;
 
 /// One page to read.
@@ -104,7 +104,7 @@ fn read_once(
     let size = |(name, record): &(Bytes, Record)| name.len() + record.value.len() + ITEM_BYTES;
     let mut bytes: usize = records.iter().map(size).sum();
     loop {
-        // Only as many as the page is likely to take. The next page would read the others again.
+        // Reads only as many records as the page is likely to hold. Any others would be read again for the next page.
         let room = bytes_max.saturating_sub(bytes);
         let fitting = bytes.checked_div(records.len()).map_or(1, |average| room / average);
         let step = fitting.min(records.len().clamp(1, STEP_RECORDS_MAX)).min(records_max.saturating_sub(records.len()));

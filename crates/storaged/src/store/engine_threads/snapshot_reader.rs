@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use types::{NodeId, PartitionId, Record, RecordKey, RecordKind, Seq};
 
 const PAGE_RECORDS_MAX: usize = 4096;
-/// The thread looks this often whether the allowed rate has changed.
-const NAP_MAX: Duration = Duration::from_millis(50);
+/// The longest sleep before the thread checks whether the allowed rate has changed.
+const SLEEP_MAX: Duration = Duration::from_millis(50);
 
 /// One page to read.
 #[derive(Debug)]
@@ -108,7 +108,7 @@ fn work(
         }
         pause = match queue.next(began.elapsed().as_micros() as u64, bytes_per_second_max.load(Ordering::Relaxed)) {
             NextPage::Idle => Duration::MAX,
-            NextPage::Wait(wait_us) => Duration::from_micros(wait_us).min(NAP_MAX),
+            NextPage::Wait(wait_us) => Duration::from_micros(wait_us).min(SLEEP_MAX),
             NextPage::Read((page, reply_to)) => {
                 let bytes = answer(engine, &page, &reply_to)?;
                 queue.count(bytes);
@@ -123,7 +123,7 @@ fn work(
 
 /// Reads a page for its replica. Returns its size.
 fn answer(engine: &dyn Engine, page: &SnapshotPage, reply_to: &ReplyTo) -> Result<usize, EngineError> {
-    // In this order, the records are at least as new as `applied`.
+    // `applied` is read first, so that the records are at least as new as it.
     let read: Result<(Seq, _), _> =
         engine.applied(page.keyspace).and_then(|applied| Ok((applied.seq, read(engine, page)?)));
     match read {
@@ -141,7 +141,7 @@ fn answer(engine: &dyn Engine, page: &SnapshotPage, reply_to: &ReplyTo) -> Resul
     }
 }
 
-/// The next records of any kind but requests: those come from the replica's memory.
+/// Reads the next records. Remembered requests are skipped, because the replica sends them from its memory.
 fn read(engine: &dyn Engine, page: &SnapshotPage) -> Result<Vec<(RecordKey, Record)>, EngineError> {
     let (first, mut after) = match &page.after {
         Some(key) => (key.kind, Some(key.name.clone())),

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use types::health::Severity;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A call that writes little takes milliseconds. A busy disk makes that a second or two.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// The time allowed for a call that writes little. Such a call takes milliseconds, or a second or two on a busy disk.
 const SMALL_CALL_MAX: Duration = Duration::from_secs(4);
 /// Even a very slow disk writes this much in a second.
 const BYTES_PER_SECOND_MIN: usize = 1 << 20;
@@ -38,7 +38,7 @@ impl StoreProgress {
         StoreProgress { call: Arc::default(), health }
     }
 
-    /// Makes a call that writes about so many bytes.
+    /// Makes a call that writes about this many bytes.
     pub(super) fn write<T>(&self, bytes: usize, call: impl FnOnce() -> T) -> T {
         self.watch_call(SMALL_CALL_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64), call)
     }
@@ -61,20 +61,20 @@ impl StoreProgress {
         }
     }
 
-    /// Looks at the present call again and again, until the node ends.
+    /// Checks the current call periodically, until the node ends.
     pub(crate) async fn watch(self) {
-        let mut looks = tokio::time::interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
-            self.look();
+            checks.tick().await;
+            self.check();
         }
     }
 
-    fn look(&self) {
+    fn check(&self) {
         let mut call = self.call.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(call) = call.as_mut() else { return };
-        call.seen_for += LOOK_EVERY;
+        call.seen_for += CHECK_EVERY;
         if call.seen_for > call.may_take {
             self.health.set(Source::StateStore, Some(Severity::Disabling.because("its state store hangs")));
         }
@@ -89,12 +89,12 @@ mod tests {
     fn patience(bytes: usize) -> Duration {
         let progress = StoreProgress::default();
         progress.write(bytes, || {
-            let mut looks = 0;
+            let mut checks = 0;
             while !progress.health.has(Source::StateStore) {
-                progress.look();
-                looks += 1;
+                progress.check();
+                checks += 1;
             }
-            LOOK_EVERY * looks
+            CHECK_EVERY * checks
         })
     }
 
@@ -109,9 +109,9 @@ mod tests {
     #[test]
     fn a_store_that_answers_again_is_not_stalled() {
         let progress = StoreProgress::default();
-        progress.write(0, || (0..100).for_each(|_| progress.look()));
+        progress.write(0, || (0..100).for_each(|_| progress.check()));
         assert!(!progress.health.has(Source::StateStore));
-        (0..100).for_each(|_| progress.look());
+        (0..100).for_each(|_| progress.check());
         assert!(!progress.health.has(Source::StateStore), "an idle store does not stall");
     }
 }

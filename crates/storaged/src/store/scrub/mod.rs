@@ -3,10 +3,10 @@
 //! A *pass* reads the store and then the write-ahead log from the disk, at a bounded rate. It begins when the last one is
 //! older than `--verify-every`, or when `dhtctl verify` asks. A restart doesn't lose its progress.
 //!
-//! - [`worker`] decides what to do next, and keeps the pace.
-//! - [`pass`] reads.
+//! - [`worker`] decides what to do next, and limits the rate.
+//! - [`pass`] reads the data.
 //! - [`repair`] gets rid of the damage.
-//! - [`record`] is what all of them remember.
+//! - [`record`] is their shared state, which is saved across restarts.
 //!
 //! Left out: the small files beside the log and the store, and comparing replicas with each other.
 
@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 
 const RECORD_FILE: &str = "verification";
 
-/// What the worker, the service and the heartbeats share.
+/// The state that the scrub's worker, the gRPC service and the heartbeats share.
 pub(crate) struct Scrub {
     record: Mutex<ScrubRecord>,
     /// Held while the record is written, so that an older one never replaces a newer one.
@@ -73,7 +73,7 @@ impl Scrub {
         self.save();
     }
 
-    /// Has repaired what the engine has come across at its start, in a compaction, or while it moved values.
+    /// Schedules a repair of any damage that the engine has found at its start, in a compaction, or while it moved values.
     pub(crate) fn ask_engine_for_damage(&self) {
         let Some(what) = self.engine.take_damage() else { return };
         let mut record = self.record();
@@ -100,12 +100,12 @@ impl Scrub {
         number
     }
 
-    /// About how much a pass reads.
+    /// Approximate bytes that a pass reads.
     pub(crate) fn total_bytes(&self) -> u64 {
         self.engine.statistics().disk_bytes + self.log.writer().counters().retained_bytes
     }
 
-    /// Blocks. A failure only means that work is repeated.
+    /// Writes the record to disk. Blocks. A failure only means that work is repeated.
     fn save(&self) {
         let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
         let content = self.record().encode();

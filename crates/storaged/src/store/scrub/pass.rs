@@ -15,10 +15,10 @@ pub(super) struct Step {
     pub(super) segment: Option<SegmentCheck>,
 }
 
-/// Blocks. `segment` comes from the step before.
+/// Reads the next piece at `position`. Blocks. `segment` comes from the previous step.
 ///
 /// # Errors
-/// Why nothing could be read, if that says nothing about the data.
+/// Why the read has failed, if the failure is no sign of damaged data.
 pub(super) fn step(scrub: &Scrub, position: Position, segment: Option<SegmentCheck>) -> Result<Step, String> {
     match position {
         Position::Store(position) => read_store(scrub, &position).map_err(|error| error.to_string()),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use std::time::Duration;
 
-/// A rebuild that kills the process must not be repeated at every start.
+/// The most attempts at a rebuild that kills the process. Without a limit, it would be repeated at every start.
 const REBUILDS_MAX: u32 = 3;
 /// A node whose engine keeps failing on the damage tries a failed repair again after this time.
 const RETRY_AFTER_MS: u64 = 3_600_000;
@@ -17,14 +17,14 @@ pub(crate) struct ScrubRecord {
     pub(crate) begun_pass: u64,
     pub(crate) finished_pass: u64,
     pub(crate) running: Option<Pass>,
-    /// What the last pass has read.
+    /// The bytes that the last pass has read.
     pub(crate) read_bytes: u64,
     /// The last damage that was found.
     pub(crate) finding: Option<Finding>,
     /// P63 (honest repairs): as long as this is set, the node doesn't restart for damage in its store.
     #[serde(default)]
     pub(crate) failed_rebuild: Option<FailedRebuild>,
-    /// Where the store's copy doesn't fit, while a rebuild waits for that.
+    /// Set while a rebuild waits for disk space: a message that says where the store's copy doesn't fit.
     #[serde(skip)]
     pub(crate) lack_of_room: Option<String>,
     #[serde(skip)]
@@ -82,7 +82,7 @@ pub(crate) enum Repair {
     Waiting(String),
     Running,
     Done(String),
-    /// It is tried again when a pass that an operator has asked for finds the damage.
+    /// The repair is tried again when a pass that an operator has asked for finds the damage.
     Failed(String),
 }
 
@@ -98,7 +98,7 @@ impl ScrubRecord {
     /// JSON, followed by its SHA-1 as a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut stored = self.clone();
-        // What the next start should find if this one ends during the rebuild.
+        // During a rebuild, the stored record is what the next start should find if this process dies.
         if let Some(finding) = stored.finding.as_mut().filter(|_| self.is_rebuilding) {
             finding.in_store = finding.rebuilds < REBUILDS_MAX;
             if !finding.in_store {
@@ -116,7 +116,8 @@ impl ScrubRecord {
         serde_json::from_slice(json).ok().filter(|_| Sha1::digest(json)[..] == *checksum)
     }
 
-    /// A time in the future counts like one in the past. Otherwise a clock that was once wrong would stop the scrub.
+    /// Whether a new pass should begin. If the last pass seems to have ended in the future, the distance counts as its age.
+    /// Otherwise a clock that was once wrong would stop the scrub.
     pub(crate) fn is_due(&self, now_ms: u64, every: Duration) -> bool {
         let age = Duration::from_millis(now_ms.abs_diff(self.verified_at_ms));
         !every.is_zero() && self.running.is_none() && (self.verified_at_ms == 0 || age >= every)
@@ -160,7 +161,7 @@ impl ScrubRecord {
         self.finding = Some(finding);
     }
 
-    /// Returns whether the store needs it.
+    /// Notes that a rebuild begins. Returns false, and changes nothing, if the store needs none.
     pub(crate) fn begin_rebuild(&mut self) -> bool {
         let Some(finding) = self.finding.as_mut().filter(|finding| finding.in_store) else { return false };
         (finding.in_store, finding.repair, self.is_rebuilding) = (false, Repair::Running, true);
@@ -178,7 +179,8 @@ impl ScrubRecord {
         }
     }
 
-    /// The engine has failed, so the node can't wait for an operator's request.
+    /// Forgets a failed rebuild after [`RETRY_AFTER_MS`]. Called when the engine has failed, because the node then can't wait
+    /// for an operator's request.
     pub(crate) fn forget_old_failure(&mut self, now_ms: u64) {
         self.failed_rebuild.take_if(|failed| now_ms.abs_diff(failed.at_ms) >= RETRY_AFTER_MS);
     }

@@ -6,8 +6,8 @@
 //!   then go out of service, and are filled from other nodes. The node waits until the cluster can do without it,
 //!   unless the engine has failed on the damage.
 //!
-//! P63 (honest repairs): the node doesn't restart for a copy that has no room, or after one that has failed. The repair of the store
-//! is done only when the copy has opened in the store's place.
+//! P63 (honest repairs): the node doesn't restart if the copy would not fit, or after a copy has failed. The repair of the
+//! store is done only when the copy has opened in the store's place.
 
 use super::Scrub;
 use super::record::{Damage, Finding, Repair, ScrubRecord};
@@ -24,10 +24,11 @@ use wal::{SegmentCheck, SegmentNumber};
 /// How long the cluster must have been able to do without this node. A node that has just returned needs this time to
 /// report the replicas that it has lost.
 const CALM_MIN: Duration = Duration::from_secs(1);
-/// Nodes wait for different times. So when several have found damage, the later ones see the first one leave.
+/// The extra wait for each position in the view's list of nodes. When several nodes have found damage, the later ones then see
+/// the first one leave.
 const CALM_PER_RANK: Duration = Duration::from_millis(500);
 const RANKS: usize = 16;
-/// Each attempt costs a checkpoint.
+/// The pause between attempts to trim a damaged segment away. Each attempt costs a checkpoint.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Repairer {
@@ -38,10 +39,12 @@ pub(crate) struct Repairer {
     /// See [`Config::restart`](crate::Config::restart).
     restart: CancellationToken,
     trimmed_at: Option<Instant>,
+    /// Since when no partition has needed this node for its majority.
     calm_since: Option<Instant>,
 }
 
-/// The node is stopping, and nothing writes to the store any more. Blocks while a damaged store is rebuilt.
+/// Rebuilds a damaged store, and saves the progress of a running pass. Blocks. Called while the node stops, once nothing writes
+/// to the store any more.
 pub(crate) fn close(scrub: &Scrub) {
     rebuild_store(scrub);
     if scrub.record().running.is_some() {
@@ -49,7 +52,7 @@ pub(crate) fn close(scrub: &Scrub) {
     }
 }
 
-/// The engine has met damage, and refuses all work. Blocks. Returns whether the node can start again.
+/// Rebuilds the store after the engine has failed on damaged data. Blocks. Returns whether the node can start again.
 pub(crate) fn after_failure(scrub: &Scrub, what: String) -> bool {
     tracing::error!(what, "the engine has met damaged data; the node will repair it");
     let now_ms = scrub.environment.wall_clock_ms();
@@ -63,9 +66,9 @@ pub(crate) fn after_failure(scrub: &Scrub, what: String) -> bool {
     !record.is_damaged()
 }
 
-/// Notes whether the copy of the store has room, if one is needed. `usable` tells how much of a volume it may take. Blocks.
+/// Notes whether a copy of the store fits, if one is needed. `usable` returns how many bytes of a volume the copy may take. Blocks.
 pub(super) fn look_for_room(scrub: &Scrub, usable: fn(&Volume) -> u64) {
-    // If the free space is unknown, the attempt will tell.
+    // If the free space is unknown, the copy is tried anyway.
     let lack = || scrub.layout.measure(&Volumes::default()).ok()?.check_copy(&scrub.engine.statistics(), usable).err();
     let is_needed = scrub.record().needs_rebuild();
     let lack_of_room = if is_needed && lack().is_some() {
@@ -89,7 +92,7 @@ impl Repairer {
         Repairer { node, view, trim, restart, trimmed_at: None, calm_since: None }
     }
 
-    /// Does what can be done now. Must be called several times a second until it returns false.
+    /// Advances the repair, and returns whether it is unfinished. Must be called several times a second until it returns false.
     pub(super) fn advance(&mut self, scrub: &Scrub) -> bool {
         let mut record = scrub.record();
         let ScrubRecord { finding: Some(finding), failed_rebuild, lack_of_room, .. } = &mut *record else {
@@ -158,7 +161,8 @@ fn partitions_that_need(view: &View, node: NodeId) -> usize {
     if view.replication < 3 { 0 } else { stop.count() }
 }
 
-/// Rebuilds the store if it is damaged, whatever the node stops for: the next start might discard all of it. Blocks.
+/// Rebuilds the store if it is damaged. This runs whatever the reason for the stop, because the next start might discard the
+/// whole store. Blocks.
 fn rebuild_store(scrub: &Scrub) {
     let state = scrub.data_dir.join("state");
     // The node needs no reserve while it is stopped. A store that won't open again has only this chance.

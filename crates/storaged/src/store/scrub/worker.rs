@@ -1,4 +1,4 @@
-//! The scrub's task: begins passes, keeps their pace, and has their findings repaired.
+//! The scrub's task: begins passes, limits their rate, and drives the repair of the damage that they find.
 
 use super::Scrub;
 use super::pass::{self, Step};
@@ -17,14 +17,14 @@ use types::health::Severity;
 use types::{NodeId, View};
 use wal::SegmentCheck;
 
-/// How often to look at the wall clock. The first look leaves the node time to catch up after its start.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// How often to check whether a pass is due. The wait before the first check leaves the node time to catch up after its start.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 const REPAIR_EVERY: Duration = Duration::from_millis(100);
-const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_secs(1);
+const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Time for the node to notice that its whole directory is gone, which looks like damage at first.
 const LOSS_NOTICED_AFTER: Duration = Duration::from_secs(1);
-/// A crash loses this much of a pass.
+/// How often the progress of a pass is saved. A crash loses the work since then.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct ScrubWorker {
@@ -32,7 +32,8 @@ pub(crate) struct ScrubWorker {
     every: Duration,
     bytes_per_second: u64,
     repairer: Repairer,
-    /// P37 (sick servers): a repair restarts the node. Without its directory, it would lose the files that it still has open.
+    /// P37 (sick servers): no repair runs while the data directory is lost. A repair restarts the node, which would then lose
+    /// the files that it still has open.
     health: Health,
     /// The segment that is being read, with the number of its pass.
     segment: Option<(u64, SegmentCheck)>,
@@ -61,7 +62,7 @@ impl ScrubWorker {
 
     /// Works until the node ends.
     pub(crate) async fn run(mut self) {
-        let look_every = if self.every.is_zero() { LOOK_EVERY } else { LOOK_EVERY.min(self.every) };
+        let check_every = if self.every.is_zero() { CHECK_EVERY } else { CHECK_EVERY.min(self.every) };
         loop {
             let running = {
                 let record = self.scrub.record();
@@ -69,8 +70,8 @@ impl ScrubWorker {
             };
             let pause = match running {
                 Some((number, pass)) => self.step(number, pass).await,
-                None if self.health.has(Source::Directory) => look_every,
-                None => self.repair().await.unwrap_or(look_every),
+                None if self.health.has(Source::Directory) => check_every,
+                None => self.repair().await.unwrap_or(check_every),
             };
             self.show();
             let _timed_out = tokio::time::timeout(pause, self.scrub.requested.notified()).await;
@@ -84,7 +85,7 @@ impl ScrubWorker {
         }
     }
 
-    /// Returns the pause that keeps the rate.
+    /// Runs one step of the pass. Returns the pause that keeps the pass at its rate.
     async fn step(&mut self, number: u64, pass: Pass) -> Duration {
         let began = Instant::now();
         let segment = self.segment.take().filter(|(of, _)| *of == number).map(|(_, segment)| segment);
@@ -119,7 +120,7 @@ impl ScrubWorker {
         share.saturating_sub(began.elapsed())
     }
 
-    /// Returns whether something has happened that a restart must not forget.
+    /// Records the result of a step. Returns whether it must be saved at once: damage was found, or the pass has ended.
     fn note(&self, number: u64, step: Step) -> bool {
         let now_ms = self.scrub.environment.wall_clock_ms();
         let mut record = self.scrub.record();
@@ -139,12 +140,13 @@ impl ScrubWorker {
         is_important
     }
 
-    /// Returns when to continue, if a repair is unfinished.
+    /// Advances the repair. Returns the pause before the next call, if the repair is unfinished.
     async fn repair(&mut self) -> Option<Duration> {
         let was_damaged = self.scrub.record().is_damaged();
         if was_damaged {
             let scrub = self.scrub.clone();
-            // The damaged store stays on the disk, so the reserve must remain beside both. It fails only if the node is ending.
+            // The damaged store stays on the disk, so the reserve must remain free besides the store and its copy. The task
+            // fails only if the node is ending.
             let _ending =
                 tokio::task::spawn_blocking(move || look_for_room(&scrub, Volume::bytes_beyond_reserve)).await;
         }
@@ -153,7 +155,7 @@ impl ScrubWorker {
             self.save().await;
         }
         is_unfinished.then_some(if self.scrub.record().lack_of_room.is_some() {
-            LOOK_FOR_ROOM_EVERY
+            CHECK_SPACE_EVERY
         } else {
             REPAIR_EVERY
         })
@@ -161,7 +163,7 @@ impl ScrubWorker {
 
     async fn save(&mut self) {
         let scrub = self.scrub.clone();
-        // It fails only if the node is ending.
+        // The task fails only if the node is ending.
         let _ending = tokio::task::spawn_blocking(move || scrub.save()).await;
         self.saved_at = Instant::now();
     }
